@@ -56,9 +56,10 @@ struct VoucherTests {
 
     /// Has the signer say that the archive consists of these headers and this device, and offers that to the gate.
     private func offer(
-        _ archive: [UInt8], headers: [UInt8], device: [UInt8], to client: GateClient
+        _ archive: [UInt8], headers: [UInt8], device: [UInt8], chunkSize: Int = 8192, to client: GateClient
     ) throws -> UInt32? {
-        let index = try ChunkIndex(chunks: [(UInt64(device.count), SHA256.hash(device))])
+        let chunks = stride(from: 0, to: device.count, by: chunkSize).map { device[$0...].prefix(chunkSize) }
+        let index = try ChunkIndex(chunks: chunks.map { (UInt64($0.endIndex), SHA256.hash(Array($0))) })
             .caibx(sizes: (4096, 4096, 4096))
         let stored = try headers.withUnsafeBytes { try FrameCompressor().compress($0) }
         func contents(_ path: String) throws -> [UInt8] {
@@ -68,12 +69,109 @@ struct VoucherTests {
         let certificate = try #require(LayerVoucher.certificate(inPEM: pem))
         let key = try contents(signer.key)
         let voucher = try #require(
-            LayerVoucher(archive: SHA256.hash(archive), headers: SHA256.hash(stored), index: SHA256.hash(index))
-                .signed(by: certificate, key: key))
+            LayerVoucher(
+                archive: SHA256.hash(archive), headers: SHA256.hash(stored),
+                index: device.isEmpty ? nil : SHA256.hash(index)
+            )
+            .signed(by: certificate, key: key))
         let answer = try client.ask(
             .offerLayer(SHA256.hash(archive)), try [stored, voucher.encoded(), index].map(GateImage.sealed))
         guard case .reply(let errno, _, _) = answer else { return nil }
         return errno
+    }
+
+    /// Opens an image of one layer. Each name stands for another image.
+    private func open(
+        _ layer: Layer, named name: String = "first", mount: Bool = true, in client: GateClient
+    ) throws -> GateProtocol.Event {
+        let rootfs = #"{"type":"layers","diff_ids":["\#(SHA256.hash(layer.archive))"]}"#
+        let config = Array(#"{"author":"\#(name)","rootfs":\#(rootfs)}"#.utf8)
+        let manifest = Array(#"{"config":{"digest":"\#(SHA256.hash(config))"},"layers":[]}"#.utf8)
+        return try client.ask(
+            .openOrdinary(manifest: SHA256.hash(manifest), mount: mount), try [manifest, config].map(GateImage.sealed))
+    }
+
+    private func image(_ answer: GateProtocol.Event) throws -> GateProtocol.ImageInfo {
+        guard case .image(let info) = answer else { throw FixtureError("not opened: \(answer)") }
+        return info
+    }
+
+    private func errno(_ answer: GateProtocol.Event) -> Int32? {
+        if case .reply(let errno, _, _) = answer { Int32(errno) } else { nil }
+    }
+
+    @Test func aFalseLayerIsNeverMountedAgainAndItsIndexerStaysDistrusted() throws {
+        var gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        var client = try gate.connect()
+        func restart() throws {
+            client.close()
+            gate.stop()
+            gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+            client = try gate.connect()
+        }
+        let (layer, lie) = (try Layer("a", "b"), try Layer("b", "a").headers)
+        let archive = SHA256.hash(layer.archive)
+        #expect(try offer(layer.archive, headers: lie, device: layer.device, to: client) == 0)
+        let info = try image(try open(layer, mount: false, in: client))
+        #expect(try client.fill(.init(blob: info.blobs[0].handle, chunk: 0), layer.device) == .resident)
+        try #require(try Wait.until(.seconds(20)) { try client.counters()[.falseVouchers] == 1 })
+        for isRestarted in [false, true] {
+            if isRestarted { try restart() }
+            #expect(try image(try open(layer, mount: false, in: client)).tainted)
+            #expect(errno(try open(layer, in: client)) == EACCES)
+            #expect(errno(try client.ask(.beginLayer(archive))) == EEXIST)
+            #expect(errno(try open(layer, named: "second", in: client)) == EACCES)
+        }
+
+        #expect(errno(try client.ask(.removeImage(manifest: info.manifest))) == 0)
+        try restart()
+        #expect(try offer(layer.archive, headers: lie, device: layer.device, to: client) == UInt32(EACCES))
+        #expect(errno(try client.ask(.beginLayer(archive))) == 0)
+        _ = try client.ask(
+            .appendLayer(archive, count: .init(layer.archive.count)), [try GateImage.sealed(layer.archive)])
+        #expect(errno(try client.ask(.endLayer(archive))) == 0)
+        let whole = try image(try open(layer, in: client))
+        #expect(try !whole.tainted && File(path: whole.path + "/a", flags: O_RDONLY).bytes(at: 0, count: 1) == [1])
+
+        try Directory.removeFlat(gate.state + "/gate/distrusted")
+        let other = try Layer("c")
+        #expect(try offer(other.archive, headers: other.headers, device: other.device, to: client) == 0)
+    }
+
+    @Test func damageOnDiskIsRepairedAndNotBlamedOnTheIndexer() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let layer = try Layer("a", "b")
+        #expect(
+            try offer(layer.archive, headers: layer.headers, device: layer.device, chunkSize: 4096, to: client) == 0)
+        let blob = try image(try open(layer, mount: false, in: client)).blobs[0].handle
+        func fill(_ chunk: Int) throws {
+            let bytes = Array(layer.device.dropFirst(chunk * 4096).prefix(4096))
+            #expect(try client.fill(.init(blob: blob, chunk: UInt32(chunk)), bytes) == .resident)
+        }
+        try fill(0)
+        let blobs = gate.state + "/gate/blobs/"
+        try File(path: blobs + Directory.names(blobs)[0] + "/data", flags: O_WRONLY).writeAll([9], at: 5)
+        try fill(1)
+        try #require(
+            try Wait.until(.seconds(10)) { try client.counters()[.verifyFailures] == 1 }, "\(gate.process.log)")
+        #expect(try Wait.until(.seconds(10)) { try client.residency(blob) == [0b10] })
+        try fill(0)
+        #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 }, "\(gate.process.log)")
+        #expect(try client.counters()[.falseVouchers] == 0)
+    }
+
+    @Test func anIndexerThatHidesAllDataOfALayerIsFoundAtOnce() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let layer = try Layer("a")
+        #expect(try offer(layer.archive, headers: try Layer().headers, device: [], to: client) == UInt32(EACCES))
+        #expect(try client.counters()[.falseVouchers] == 1)
+        #expect(try Directory.names(gate.state + "/gate/layers").isEmpty)
+        #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == UInt32(EACCES))
     }
 
     @Test(arguments: Statement.allCases)
@@ -86,10 +184,7 @@ struct VoucherTests {
         let headers = statement == .otherNames ? try Layer("b", "a").headers : layer.headers
         #expect(try offer(layer.archive, headers: headers, device: layer.device, to: client) == 0)
 
-        let config = Array("{\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[\"\(SHA256.hash(layer.archive))\"]}}".utf8)
-        let manifest = Array("{\"config\":{\"digest\":\"\(SHA256.hash(config))\"},\"layers\":[]}".utf8)
-        let opened = try client.ask(
-            .openOrdinary(manifest: SHA256.hash(manifest), mount: true), try [manifest, config].map(GateImage.sealed))
+        let opened = try open(layer, in: client)
         guard case .image(let info) = opened, let blob = info.blobs.first else {
             throw FixtureError("not opened: \(opened)")
         }
@@ -114,14 +209,10 @@ struct VoucherTests {
         let gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
         let client = try gate.connect()
-        func errno(_ request: GateProtocol.Request) throws -> UInt32? {
-            guard case .reply(let errno, _, _) = try client.ask(request, []) else { return nil }
-            return errno
-        }
         for number in 0..<UInt8(40) {
             let layer = SHA256.hash([number])
-            #expect(try errno(.beginLayer(layer)) == 0, "layer \(number)")
-            #expect(try errno(.appendLayer(layer, count: 0)) == 0)
+            #expect(errno(try client.ask(.beginLayer(layer))) == 0, "layer \(number)")
+            #expect(errno(try client.ask(.appendLayer(layer, count: 0))) == 0)
         }
         #expect(try Directory.names(gate.state + "/gate/layers").isEmpty)
     }

@@ -3,6 +3,7 @@ import Glibc
 import Integrity
 import LayerFormat
 import LinuxSystem
+import Synchronization
 import Zstandard
 
 // Layers of ordinary images: `layers/ARCHIVE/{headers.zst,index,sum}` has what the gate knows of a layer besides its file
@@ -48,6 +49,7 @@ extension Store {
         let path = layerDirectory(layer)
         try Directory.removeFlat(path)
         try Directory.rename(temporary, to: path)
+        unwrittenMarks.withLock { _ = $0.remove(falseMark(layer)) }
     }
 
     private static func contents(_ path: String) throws(SystemError) -> [UInt8] {
@@ -120,10 +122,12 @@ extension Store {
         } catch { throw StoreError(.digestMismatch, "layer \(layer): \(error)", errno: EIO) }
     }
 
-    /// Decompresses the headers of a layer.
-    func eachHeader(of layer: Digest, _ take: (UnsafeRawBufferPointer) throws -> Void) throws {
+    /// Decompresses the headers of a layer. `directory` has them while the layer is not in its place.
+    func eachHeader(of layer: Digest, in directory: String? = nil, _ take: (UnsafeRawBufferPointer) throws -> Void)
+        throws
+    {
         let bytes = try attempt("layer \(layer)") { () throws(SystemError) in
-            try Self.contents(layerDirectory(layer) + "/headers.zst")
+            try Self.contents((directory ?? layerDirectory(layer)) + "/headers.zst")
         }
         var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
         try bytes.withUnsafeBytes { raw in try decompressor.feed(raw) { piece in try take(piece) } }

@@ -29,13 +29,13 @@ extension Store {
     /// Removes every blob and layer that no image names, and leftovers of interrupted removals and pulls. Removes
     /// nothing and throws when the manifest of any image cannot be read: that image may need any blob.
     ///
-    /// - Parameter kept: layers whose image is about to be opened.
+    /// - Parameter kept: layers whose image is about to be opened. False ones are not kept.
     package func removeUnnamedBlobs(
         kept: Set<Digest> = []
     ) throws(StoreError) -> (blobs: [RemovedBlob], bytes: UInt64) {
         var needed: Set<String> = []
-        var layers = kept
-        for layer in kept {
+        var layers = kept.filter { !isFalse($0) }
+        for layer in layers {
             guard let index = (try? self.layer(layer))?.index else { continue }
             needed.insert(Self.directoryName(.init(blob: layer, index: index)))
         }

@@ -17,10 +17,11 @@ extension Store {
         return bytes.map { String(decoding: $0, as: UTF8.self) }
     }
 
-    /// Adds a layer without its data. `voucher` was checked, and `indexer` has signed it.
+    /// Adds a layer without its data. `voucher` was checked, and `indexer` has signed it. Returns false, and
+    /// adds nothing, when the layer has no data and its headers are not its archive.
     package func addVouched(
         _ voucher: LayerVoucher, by indexer: String, headers: File, index: File?
-    ) throws(StoreError) {
+    ) throws(StoreError) -> Bool {
         if let digest = voucher.index {
             guard let index else {
                 throw StoreError(.manifestMismatch, "layer \(voucher.archive) has no chunk index", errno: EINVAL)
@@ -31,31 +32,25 @@ extension Store {
         try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
             try Directory.removeFlat(temporary)
             try Directory.create(temporary, mode: 0o700)
-            try Self.writeNew(temporary + "/voucher", Array(indexer.utf8))
+            if voucher.index != nil { try Self.writeNew(temporary + "/voucher", Array(indexer.utf8)) }
             try Self.writeNew(temporary + "/index", Array((voucher.index?.hex ?? "").utf8))
         }
         try Self.copyChecked(
             headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: voucher.headers)
+        var isFalse = false
+        if voucher.index == nil { isFalse = try !areWholeArchive(headersOf: voucher.archive, in: temporary) }
         try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
-            try placeLayer(voucher.archive, from: temporary)
+            if isFalse { try Directory.removeFlat(temporary) } else { try placeLayer(voucher.archive, from: temporary) }
         }
-        if voucher.index == nil { try proveHeaders(of: voucher.archive) }
+        return !isFalse
     }
 
-    /// Checks a layer without data, whose headers are its whole archive.
-    private func proveHeaders(of layer: Digest) throws(StoreError) {
+    private func areWholeArchive(headersOf layer: Digest, in directory: String) throws(StoreError) -> Bool {
         var archive = SHA256()
-        do { try eachHeader(of: layer) { archive.update($0) } } catch {
-            throw StoreError(.invalidLayer, "layer \(layer): \(error)", errno: EINVAL)
-        }
-        let found = archive.finalize()
-        guard found == layer else {
-            try attempt("remove layer \(layer)") { () throws(SystemError) in
-                try Directory.removeFlat("\(root)/layers/\(layer.hex)")
-            }
-            throw StoreError(.digestMismatch, "the headers of layer \(layer) hash to \(found)", errno: EIO)
-        }
-        unlink(voucherPath(layer))
+        do { try eachHeader(of: layer, in: directory) { archive.update($0) } } catch let error as StoreError {
+            throw error
+        } catch { return false }
+        return archive.finalize() == layer
     }
 
     /// Puts a layer's archive together again, from its headers and its data, and compares its digest. If it is right,
@@ -65,6 +60,8 @@ extension Store {
     /// be zeros.
     package func prove(_ blob: Blob) throws(StoreError) -> Bool {
         let layer = blob.key.blob
+        // Headers that the disk has damaged say nothing about the indexer.
+        _ = try self.layer(layer)
         var parser = TarParser()
         var archive = SHA256()
         var reader = DeviceReader(blob)
@@ -93,7 +90,7 @@ extension Store {
         } catch let error as StoreError { throw error } catch let error as SystemError {
             throw StoreError(error, "read layer \(layer)")
         } catch { return false }
-        guard archive.finalize() == layer, reader.hasZeroGaps else { return false }
+        guard archive.finalize() == layer, reader.fits else { return false }
         unlink(voucherPath(layer))
         blob.noteProven()
         return true
@@ -105,7 +102,9 @@ private struct DeviceReader {
     private let file: File
     private let buffer: UnsafeMutableRawBufferPointer
     private var end: UInt64 = 0
-    private(set) var hasZeroGaps = true
+    private let size: UInt64
+    /// Whether all files lie within the device, with only zeros between them.
+    private(set) var fits = true
     private let owner: Owner
 
     private final class Owner {
@@ -115,6 +114,7 @@ private struct DeviceReader {
 
     init(_ blob: Blob) {
         file = blob.reader
+        size = blob.boundaries.rawSize
         owner = Owner()
         buffer = owner.buffer
     }
@@ -135,10 +135,12 @@ private struct DeviceReader {
     mutating func skip(to offset: UInt64) throws(SystemError) {
         var isZero = true
         try read(offset - min(offset, end)) { bytes in isZero = isZero && bytes.allSatisfy { $0 == 0 } }
-        hasZeroGaps = hasZeroGaps && isZero
+        fits = fits && isZero
     }
 
     mutating func hash(_ section: DataSection, into archive: inout SHA256) throws(SystemError) {
+        fits = fits && section.device + section.count <= size
+        guard fits else { return }
         try skip(to: section.device)
         try read(section.count) { archive.update($0) }
     }

@@ -34,6 +34,7 @@ extension ImageAdmin {
     }
 
     func mount(_ image: StoredImage) throws(StoreError) {
+        try store.refuseFalseLayers(among: image.blobs)
         if isMounted(image.digest, in: try entries()) { return }
         let open = image.blobs.map { blobs.open($0) }
         try store.withBootstrap(of: image) { bootstrap throws(StoreError) in

@@ -62,7 +62,9 @@ extension ImageAdmin {
         }
         var devices: [BootstrapWriter.Device] = []
         for key in keys {
-            devices.append(.init(size: try store.blob(key).boundaries.rawSize, tag: key.blob.hex))
+            let blob = try store.blob(key)
+            try store.refuseFalseLayers(among: [blob])
+            devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
         }
         do throws(ErofsError) {
             var id = Array(uuid.rawBytes.prefix(16))

@@ -79,9 +79,7 @@ final class ImageAdmin: Sendable {
                 for digest in try store.imageDigests() { reportIfGood(digest, entries, number) }
                 outbox.send(.end, number: number)
             case .verify(let handle, let first, let count):
-                let verified = try verification.verify(handle, first: Int(first), count: Int(count))
-                if case .verified(_, _, _, let bad) = verified, !bad.isEmpty { requireGuards(of: handle) }
-                outbox.send(verified, number: number)
+                outbox.send(try verify(handle, first: Int(first), count: Int(count)), number: number)
             case .removeImage(let digest):
                 outbox.send(.reply(errno: 0, value: try remove(digest), message: ""), number: number)
             case .bootstrapFile(let digest):
@@ -97,6 +95,12 @@ final class ImageAdmin: Sendable {
             }
             outbox.send(.reply(errno: UInt32(error.errno), value: 0, message: error.message), number: number)
         }
+    }
+
+    func verify(_ handle: UInt32, first: Int, count: Int) throws(StoreError) -> GateProtocol.Event {
+        let verified = try verification.verify(handle, first: first, count: count)
+        if case .verified(_, _, _, let bad) = verified, !bad.isEmpty { requireGuards(of: handle) }
+        return verified
     }
 
     private func reportIfGood(_ digest: Digest, _ entries: [MountEntry], _ number: Caller) {
@@ -178,7 +182,7 @@ final class ImageAdmin: Sendable {
     private func info(_ image: StoredImage, in entries: [MountEntry]) -> GateProtocol.ImageInfo {
         .init(
             manifest: image.digest, mounted: isMounted(image.digest, in: entries),
-            tainted: taints.contains(image.digest),
+            tainted: taints.contains(image.digest) || store.falseLayer(among: image.blobs) != nil,
             bootstrapSize: image.bootstrapSize, path: image.mountPath,
             blobs: image.blobs.map { blob in
                 .init(

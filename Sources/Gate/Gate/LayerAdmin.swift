@@ -28,11 +28,8 @@ final class LayerAdmin: Sendable {
     private let outbox: Outbox
     private let log: GateLog
     private let lane = JobThread("layers", capacity: 256)
-    /// Proofs read whole layers, for which chunkd's requests must not wait.
-    private let proofs = JobThread("proofs", capacity: 256)
+    private let proofs: LayerProofs
     private let drafts: Drafts
-    /// Indexers that have vouched for a layer which turned out to be another one. They are not believed any more.
-    private let liars = Mutex<Set<String>>([])
     private let authoritiesFound = Atomic(0)
 
     /// Layers that are being written. Only the lane's thread uses them.
@@ -48,16 +45,17 @@ final class LayerAdmin: Sendable {
         self.syncer = syncer
         self.outbox = outbox
         self.log = log
+        proofs = LayerProofs(images: images, syncer: syncer)
         drafts = Drafts()
     }
 
     func start() throws(SystemError) {
-        syncer.onVouched.withLock { $0 = { [weak self] in self?.prove($0) } }
+        syncer.onVouched.withLock { $0 = { [proofs] in proofs.add($0) } }
         authoritiesFound.store(countAuthorities(), ordering: .relaxed)
         try lane.start()
-        try proofs.start()
+        try proofs.thread.start()
         // An earlier process may have ended before a complete layer was proven.
-        for open in images.blobs.all where open.blob.isVouched && open.blob.isComplete { prove(open) }
+        for open in images.blobs.all where open.blob.isVouched && open.blob.isComplete { proofs.add(open) }
     }
 
     /// Queues a request about layers; false when too many wait.
@@ -153,43 +151,26 @@ final class LayerAdmin: Sendable {
         } catch {
             throw StoreError(.untrusted, "no indexer is trusted: \(error)", errno: EACCES)
         }
-        guard let voucher, voucher.archive == layer, let signer = VoucherAuthorities(pem: trusted).signer(of: voucher),
-            !liars.withLock({ $0.contains(signer) })
+        guard let voucher, voucher.archive == layer, let signer = VoucherAuthorities(pem: trusted).signer(of: voucher)
         else {
             throw StoreError(
                 .untrusted, "the index of layer \(layer) is not signed by an indexer of \(authorities)", errno: EACCES)
         }
         try images.turn.withLock { _ throws(StoreError) in
-            try images.store.addVouched(
-                voucher, by: signer, headers: files[0], index: files.count > 2 ? files[2] : nil)
+            let refusal = StoreError(.untrusted, "\(signer) has signed a false index", errno: EACCES)
+            if images.store.distrusts(signer) { throw refusal }
+            guard try images.store.addVouched(voucher, by: signer, headers: files[0], index: files.dropFirst(2).first)
+            else {
+                proofs.blame(signer, for: layer)
+                throw refusal
+            }
             images.newLayers.withLock { $0[layer] = .now }
         }
         guard let index = voucher.index else { return }
         // An earlier image may have left the layer's data here. It proves nothing about these headers.
         let open = images.blobs.open(try images.store.blob(.init(blob: layer, index: index)))
         open.blob.noteVouched()
-        if open.blob.isComplete { prove(open) }
-    }
-
-    /// Has the archive of a complete layer put together and hashed, since only its indexer has vouched for it.
-    private func prove(_ open: OpenBlob) {
-        // If the queue is full, the layer is proven by a later process. Until then its reads ask this one.
-        _ = proofs.add { [self] in
-            let layer = open.blob.key.blob
-            let indexer = images.store.indexer(of: layer) ?? "unknown"
-            do throws(StoreError) {
-                guard try images.store.prove(open.blob) else {
-                    _ = liars.withLock { $0.insert(indexer) }
-                    images.counters.add(.falseVouchers)
-                    log.log(
-                        .error, "an indexer vouched for another layer than this: its indexes are not taken any more",
-                        ["layer": "\(layer)", "indexer": indexer])
-                    return images.taintImages(of: open, "its layer \(layer) is not what \(indexer) had signed")
-                }
-                syncer.graduate(open)
-                log.log(.info, "layer proven", ["layer": "\(layer)"])
-            } catch { log.log(.warning, "layer not proven", ["layer": "\(layer)", "error": "\(error)"]) }
-        }
+        if open.blob.isComplete { proofs.add(open) }
     }
 
     private func draft(_ layer: Digest) throws(StoreError) -> LayerDraft {

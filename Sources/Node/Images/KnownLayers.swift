@@ -67,6 +67,14 @@ package final class KnownLayers: Sendable {
         }
     }
 
+    /// Forgets a layer whose headers the gate has taken anew: the earlier ones may have been false.
+    func forget(_ archive: Digest) {
+        state.withLock { state in
+            state.layers[archive] = nil
+            state.sizes.removeAll { $0.archive == archive }
+        }
+    }
+
     private func read(_ archive: Digest) async throws -> LayerData {
         let file = try await gate.layerHeaders(archive)
         let data = try await disk.run {

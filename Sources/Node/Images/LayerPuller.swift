@@ -132,6 +132,7 @@ package struct LayerPuller: Sendable {
             throw error
         }
         try await gate.endLayer(layer.archive)
+        layers.forget(layer.archive)
         shared?.confirm(layer.descriptor.digest)
         // Without places, chunks that are removed later are only reached from the layer's beginning.
         if let notes { try? await layers.keep(notes, of: layer) }

@@ -66,6 +66,7 @@ extension PartsLoader {
                 }
             }
             let isTrusted = try await gate.offerLayer(layer.archive, files)
+            layers.forget(layer.archive)
             metrics.layers[isTrusted ? "lazy" : "untrusted"].increment()
             if isTrusted { share(layer, parts, voucher: try await voucher ?? [], of: image) }
             return isTrusted

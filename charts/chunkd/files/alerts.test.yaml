@@ -28,6 +28,15 @@ tests:
       - eval_time: 3h
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: a false index
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_gate_false_vouchers_total{instance="n1", job="c"}', values: 0x10 1x50}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdFalseIndex"}', value: 1}
   - name: self events
     interval: 1m
     input_series:

@@ -10,6 +10,12 @@ groups:
         annotations:
           summary: Readers on {{ $labels.instance }} may have seen zeros
           description: chunkgate and its keeper were lost while partly fetched images were mounted. These images are tainted.
+      - alert: ChunkdFalseIndex
+        expr: increase(chunkd_gate_false_vouchers_total[1h]) > 0 or (chunkd_gate_false_vouchers_total > 0 unless chunkd_gate_false_vouchers_total offset 1h)
+        labels: {severity: critical}
+        annotations:
+          summary: A lazy index on {{ $labels.instance }} does not match its layer
+          description: An indexer has signed other content than the image has. Images with that layer are tainted, and other nodes may use the same index.
       - alert: ChunkdSelfEvents
         expr: increase(chunkd_gate_self_events_total[1h]) > 0
         labels: {severity: critical}

@@ -1,0 +1,57 @@
+import ChunkModel
+import ChunkStore
+import Keeping
+import LinuxSystem
+import Synchronization
+
+/// Puts the archives of complete layers together and hashes them, since only their indexers have vouched for them.
+struct LayerProofs: Sendable {
+    let images: ImageAdmin
+    let syncer: Syncer
+    /// Proofs read whole layers, for which chunkd's requests must not wait.
+    let thread = JobThread("proofs", capacity: 256)
+
+    func add(_ open: OpenBlob) {
+        // If the queue is full, the layer is proven by a later process. Until then its reads ask this one.
+        _ = thread.add {
+            do throws(StoreError) { try prove(open) } catch {
+                images.log.log(.warning, "layer not proven", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])
+            }
+        }
+    }
+
+    private func prove(_ open: OpenBlob) throws(StoreError) {
+        let (store, layer) = (images.store, open.blob.key.blob)
+        if store.isFalse(layer) { return }
+        if try !store.prove(open.blob) {
+            // The disk may be at fault. Damaged chunks are fetched again, and the proof follows.
+            for first in stride(from: 0, to: open.blob.boundaries.count, by: GateProtocol.maxVerifyChunks) {
+                let result = try images.turn.withLock { _ throws(StoreError) in
+                    try images.verify(open.handle, first: first, count: GateProtocol.maxVerifyChunks)
+                }
+                guard case .verified(_, _, absent: 0, bad: []) = result else { return }
+            }
+            // Damage may also have been repaired since the first try.
+            guard try store.prove(open.blob) else {
+                let indexer = store.indexer(of: layer) ?? "unknown"
+                return images.turn.withLock { _ in
+                    images.taintImages(of: open, "its layer \(layer) is not what \(indexer) had signed")
+                    blame(indexer, for: layer)
+                }
+            }
+        }
+        syncer.graduate(open)
+        images.log.log(.info, "layer proven", ["layer": "\(layer)"])
+    }
+
+    /// Records that an indexer has vouched for a false layer.
+    func blame(_ indexer: String, for layer: Digest) {
+        do throws(SystemError) { try images.store.distrust(indexer, for: layer) } catch {
+            images.log.log(.warning, "distrust not written: the next worker will not know of it", ["error": "\(error)"])
+        }
+        images.counters.add(.falseVouchers)
+        images.log.log(
+            .error, "an indexer vouched for another layer than this: its indexes are not taken any more",
+            ["layer": "\(layer)", "indexer": indexer])
+    }
+}
