@@ -192,9 +192,8 @@ let package = Package(
         ours(
             "LazyIndex",
             [
-                "ChunkModel", "Deflate", "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "NodeBase",
-                "OCISpec",
-                "RegistryClient", "Zstandard",
+                "ChunkModel", "Deflate", "ErofsFormat", "HTTPTransfer", "Integrity", "LayerFormat", "LinuxSystem",
+                "NodeBase", "OCISpec", "RegistryClient", "Zstandard",
             ]),
         ours("Stores", ["ChunkModel", "ChunkResolution", "Fetching", "HTTPTransfer", "OCISpec"]),
         ours(

@@ -55,6 +55,41 @@ struct ImageIndexTests {
         #expect((unknown["lazyIndex"] as? [String: Any])?["isTrusted"] == nil)
     }
 
+    @Test("a layer is read once for all images, and the same image gets the same index")
+    func reuse() async throws {
+        let work = try await Work()
+        func index(_ image: String, _ more: [String]) async throws -> ChunkctlRun {
+            try await ChunkctlRun.run(["image", "index", image, "--plain-http", "-o", "json"] + more)
+        }
+        let (next, reuse) = (work.registry.host + "/other/app:2", ["--reuse", work.image])
+        try work.registry.pushOrdinaryImage(of: work.files.path + "/tree", to: next)
+        let early = try await index(next, work.signing + reuse)
+        #expect(early.status == 1 && (early.output + early.errors).contains("no lazy index to reuse"))
+
+        let first = try #require(try await index(work.image, work.signing).json()["artifactDigest"] as? String)
+        let second = time(nil)
+        #expect(Wait.until(.seconds(3)) { time(nil) > second })
+        #expect(try await index(work.image, work.signing).json()["artifactDigest"] as? String == first)
+
+        let pki = work.files.path + "/pki"
+        _ = try await ChunkctlRun.run("pki", "issue", pki, "other", "--indexer")
+        let stranger = try await index(next, ["--cert", pki + "/other.crt", "--key", pki + "/other.key"] + reuse)
+        #expect(try stranger.json()["reusedLayers"] as? Int == 0, "the word of another indexer was signed")
+
+        // The layer that both images have cannot be read any more.
+        let layers = try #require(try await work.inspect(work.image)["layers"] as? [[String: Any]])
+        let hex = try #require(layers[0]["digest"] as? String).dropFirst(7)
+        let stored = work.registry.dataDirectory + "/docker/registry/v2"
+        try Command.run("shred", "--exact", "\(stored)/blobs/sha256/\(hex.prefix(2))/\(hex)/data")
+        #expect(try await index(next, work.signing).status == 1)
+        #expect(try await index(next, work.signing + reuse).json()["reusedLayers"] as? Int ?? 0 > 0)
+        let made = try await work.inspect(next, "--indexers", pki + "/ca.crt")["lazyIndex"] as? [String: Any]
+        #expect(made?["signedBy"] as? [String] == ["spiffe://test.local/chunkd/indexer/pipeline"])
+
+        try Command.run("rm", "-r", "\(stored)/repositories/other/app/_layers/sha256/\(hex)")
+        #expect(try await index(next, work.signing + reuse).status == 1, "a repository without the layer got its names")
+    }
+
     @Test("an index is carried in an OCI layout, and is the same beside the copy of its image")
     func carried() async throws {
         let work = try await Work()

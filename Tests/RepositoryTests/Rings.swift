@@ -128,9 +128,8 @@ enum Rings {
         module(
             "LazyIndex",
             [
-                "ChunkModel", "Deflate", "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "NodeBase",
-                "OCISpec",
-                "RegistryClient", "Zstandard",
+                "ChunkModel", "Deflate", "ErofsFormat", "HTTPTransfer", "Integrity", "LayerFormat", "LinuxSystem",
+                "NodeBase", "OCISpec", "RegistryClient", "Zstandard",
             ]),
         module(
             "Images",

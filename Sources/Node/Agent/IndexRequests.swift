@@ -20,7 +20,7 @@ final class IndexRequests: Sendable {
     private let http: PeerHTTP
     private let metrics: AgentMetrics
     private let logger: Logger
-    private let known = Mutex<[Digest: ContinuousClock.Instant]>([:])
+    private let known = Mutex<[Reference: ContinuousClock.Instant]>([:])
 
     init(_ address: PeerAddress, store: IdentityStore, metrics: AgentMetrics, logger: Logger) {
         self.address = address
@@ -34,9 +34,9 @@ final class IndexRequests: Sendable {
         guard let digest = image.digest else { return }
         let now = ContinuousClock.now
         let isNews = known.withLock { known in
-            if let last = known[digest], now - last < Self.pause { return false }
+            if let last = known[image], now - last < Self.pause { return false }
             if known.count >= Self.maxKnown { known = [:] }
-            known[digest] = now
+            known[image] = now
             return true
         }
         if isNews { Task { await send(image, digest) } }

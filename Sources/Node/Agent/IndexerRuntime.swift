@@ -103,8 +103,8 @@ final class IndexerRuntime: Sendable {
             logger.info(
                 "index made",
                 metadata: [
-                    "image": "\(image)", "layers": "\(made.layers)", "imageBytes": "\(made.imageSize)",
-                    "indexBytes": "\(made.indexSize)",
+                    "image": "\(image)", "layers": "\(made.layers)", "reusedLayers": "\(made.reusedLayers)",
+                    "imageBytes": "\(made.imageSize)", "indexBytes": "\(made.indexSize)",
                 ])
             return true
         } catch {

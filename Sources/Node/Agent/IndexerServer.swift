@@ -26,7 +26,7 @@ final class IndexerServer: PeerRequestHandler {
         else {
             return PeerResponse(400)
         }
-        let answer = queue.withLock { $0.add(image, digest, now: ContinuousClock.now - start) }
+        let answer = queue.withLock { $0.add(image.byDigest(digest), now: ContinuousClock.now - start) }
         arrival.yield()
         return PeerResponse(answer == .full ? 503 : 202)
     }
@@ -36,8 +36,7 @@ final class IndexerServer: PeerRequestHandler {
         for await _ in news {
             while !Task.isCancelled, let image = queue.withLock({ $0.next() }) {
                 let isMade = await make(image)
-                guard let digest = image.digest else { continue }
-                queue.withLock { $0.end(digest, isMade: isMade, now: ContinuousClock.now - start) }
+                queue.withLock { $0.end(image, isMade: isMade, now: ContinuousClock.now - start) }
             }
         }
     }

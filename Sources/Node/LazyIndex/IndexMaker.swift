@@ -1,5 +1,6 @@
 internal import ChunkModel
 internal import Glibc
+internal import HTTPTransfer
 internal import Integrity
 internal import LayerFormat
 internal import LinuxSystem
@@ -27,6 +28,8 @@ package struct IndexMaker: Sendable {
         package let artifact: Descriptor
         package let list: IndexList
         package let layers: Int
+        /// Layers that were not read, since another index has their parts.
+        package var reusedLayers = 0
         /// Bytes of the image's compressed layers, and of the index.
         package let imageSize: UInt64
         package let indexSize: UInt64
@@ -50,12 +53,22 @@ package struct IndexMaker: Sendable {
     private let work: WorkQueue
     /// Directory for one compressed layer at a time.
     private let directory: String
+    private let known = IndexedLayers()
 
     package init(registry: RegistryClient, signer: Signer, work: WorkQueue, directory: String) {
         self.registry = registry
         self.signer = signer
         self.work = work
         self.directory = directory
+    }
+
+    /// Lets later indexes take layers from the index beside an image. Indexes that this maker has made count anyway.
+    package func reuse(_ reference: Reference, platform: Platform) async throws {
+        let (manifest, image) = try await image(reference, platform)
+        guard let index = try await registry.lazyIndex(of: manifest.digest, in: reference) else {
+            throw LazyIndexError.noIndex("\(reference)")
+        }
+        known.add(image.layers, of: reference, index, in: reference)
     }
 
     /// - Parameters:
@@ -65,32 +78,91 @@ package struct IndexMaker: Sendable {
         _ reference: Reference, platform: Platform, in place: some IndexStore, annotations: [String: String] = [:],
         progress: @escaping @Sendable (_ done: UInt64, _ total: UInt64) -> Void
     ) async throws -> Made {
-        let found = try await registry.imageManifest(reference, platform: platform)
-        guard found.manifest.layers.first?.mediaType != MediaTypes.bootstrap else {
-            throw LazyIndexError.notOrdinary(found.descriptor.digest)
-        }
-        let config = try await registry.blob(found.manifest.config, of: reference, limit: OCILimits.maxConfigSize)
-        let image = try OrdinaryImage(manifest: found.manifest, config: config)
+        let (manifest, image) = try await image(reference, platform)
+        // Signatures and times differ each time, so those of an equal index are kept. Without one, they are made anew.
+        var earlier: LazyIndex?
+        if let source = place.source { earlier = try? await registry.lazyIndex(of: manifest.digest, in: source) }
         let total = image.layers.reduce(0) { $0 + $1.descriptor.size }
         var layers: [Digest: LazyIndex.Layer] = [:]
         var order: [Digest] = []
-        var done: UInt64 = 0
+        var (done, reused): (UInt64, Int) = (0, 0)
         for layer in image.layers {
             if layers[layer.archive] == nil {
+                // Parts that are gone or damaged are made anew.
+                let copy = try? await copy(layer, reference)
+                if copy != nil { reused += 1 }
                 let before = done
-                let parts = try await read(layer, reference) { progress(before + $0, total) }
-                layers[layer.archive] = try await push(parts, of: layer, to: place)
+                let parts =
+                    if let copy { copy.parts } else {
+                        try await read(layer, reference) { progress(before + $0, total) }
+                    }
+                let kept = await voucher(earlier?.layers[layer.archive], in: place.source, for: parts, of: layer)
+                layers[layer.archive] = try await push(parts, kept ?? copy?.voucher, of: layer, to: place)
                 order.append(layer.archive)
             }
             done += layer.descriptor.size
             progress(done, total)
         }
         let index = LazyIndex(layers: layers)
-        let attached = try await place.attach(index.parts(in: order), annotations: annotations, to: found.descriptor)
-        return Made(
-            manifest: found.descriptor, artifact: attached.artifact, list: attached.list, layers: order.count,
-            imageSize: total,
-            indexSize: layers.values.reduce(0) { $0 + $1.size })
+        let parts = index.parts(in: order)
+        var annotations = annotations
+        let created = RegistryClient.createdAnnotation
+        if earlier?.parts(in: order) == parts, let time = earlier?.artifact?.annotations[created] {
+            annotations[created] = time
+        }
+        let attached = try await place.attach(parts, annotations: annotations, to: manifest)
+        if let source = place.source { known.add(image.layers, of: reference, index, in: source) }
+        var made = Made(
+            manifest: manifest, artifact: attached.artifact, list: attached.list, layers: order.count,
+            imageSize: total, indexSize: layers.values.reduce(0) { $0 + $1.size })
+        made.reusedLayers = reused
+        return made
+    }
+
+    private func image(_ reference: Reference, _ platform: Platform) async throws -> (Descriptor, OrdinaryImage) {
+        let found = try await registry.imageManifest(reference, platform: platform)
+        guard found.manifest.layers.first?.mediaType != MediaTypes.bootstrap else {
+            throw LazyIndexError.notOrdinary(found.descriptor.digest)
+        }
+        let config = try await registry.blob(found.manifest.config, of: reference, limit: OCILimits.maxConfigSize)
+        return (found.descriptor, try OrdinaryImage(manifest: found.manifest, config: config))
+    }
+
+    /// The parts of a layer from another index; nil unless this signer has vouched for them there.
+    private func copy(
+        _ layer: OrdinaryImage.Layer, _ reference: Reference
+    ) async throws -> (parts: LayerParts, voucher: LayerVoucher)? {
+        guard let entry = known[layer, of: reference] else { return nil }
+        // An index has the names of a layer's files, so a repository gets it only if it has the layer.
+        _ = try await registry.blobRange(
+            layer.descriptor.digest, of: reference, range: 0..<1, totalSize: layer.descriptor.size
+        ) { _ in .continue }
+        func bytes(_ part: Descriptor?, _ limit: Int) async throws -> [UInt8]? {
+            guard let part else { return nil }
+            return try await registry.blob(part, of: entry.repository, limit: limit)
+        }
+        let parts = LayerParts(
+            headers: try await bytes(entry.parts.headers, Limits.maxBootstrapSize) ?? [],
+            chunks: try await bytes(entry.parts.chunks, Limits.maxChunkIndexSize),
+            places: try await bytes(entry.parts.places, LazyIndex.maxPlacesSize))
+        return await voucher(entry.parts, in: entry.repository, for: parts, of: layer).map { (parts, $0) }
+    }
+
+    /// A stored voucher, if it can be read and this signer has signed it for exactly these parts.
+    private func voucher(
+        _ stored: LazyIndex.Layer?, in repository: Reference?, for parts: LayerParts, of layer: OrdinaryImage.Layer
+    ) async -> LayerVoucher? {
+        guard let stored, let repository,
+            let bytes = try? await registry.blob(stored.voucher, of: repository, limit: LayerVoucher.maxBytes),
+            let voucher = LayerVoucher(decoding: bytes), voucher.certificate == signer.certificate,
+            voucher.statement == Self.unsigned(parts, of: layer).statement, voucher.claimedSigner != nil
+        else { return nil }
+        return voucher
+    }
+
+    private static func unsigned(_ parts: LayerParts, of layer: OrdinaryImage.Layer) -> LayerVoucher {
+        LayerVoucher(
+            archive: layer.archive, headers: SHA256.hash(parts.headers), index: parts.chunks.map { SHA256.hash($0) })
     }
 
     private func read(
@@ -105,11 +177,10 @@ package struct IndexMaker: Sendable {
     }
 
     private func push(
-        _ parts: LayerParts, of layer: OrdinaryImage.Layer, to place: some IndexStore
+        _ parts: LayerParts, _ voucher: LayerVoucher?, of layer: OrdinaryImage.Layer, to place: some IndexStore
     ) async throws -> LazyIndex.Layer {
-        let statement = LayerVoucher(
-            archive: layer.archive, headers: SHA256.hash(parts.headers), index: parts.chunks.map { SHA256.hash($0) })
-        guard let voucher = statement.signed(by: signer.certificate, key: signer.key) else {
+        guard let voucher = voucher ?? Self.unsigned(parts, of: layer).signed(by: signer.certificate, key: signer.key)
+        else {
             throw LazyIndexError.cannotSign
         }
         func push(_ bytes: [UInt8], _ type: String) async throws -> Descriptor {

@@ -1,4 +1,3 @@
-package import ChunkModel
 package import OCISpec
 
 /// The images that an indexer was asked for. It decides which one is next. A value: its owner acts.
@@ -24,15 +23,16 @@ package struct IndexQueue: Sendable {
     static let pause = Duration.seconds(600)
 
     private var waiting: [Reference] = []
-    private var progress: [Digest: Progress] = [:]
+    private var progress: [Reference: Progress] = [:]
 
     package init() {}
 
     package var count: Int { waiting.count }
 
-    /// Takes a request for an image, which is named by its manifest's digest.
-    package mutating func add(_ image: Reference, _ digest: Digest, now: Duration) -> Answer {
-        switch progress[digest] {
+    /// Takes a request for an image, which is named by its manifest's digest. A copy in another repository needs its
+    /// own index.
+    package mutating func add(_ image: Reference, now: Duration) -> Answer {
+        switch progress[image] {
         case .waiting, .made: return .known
         case .failed(let time) where now - time < Self.pause: return .known
         case .failed, nil: break
@@ -41,7 +41,7 @@ package struct IndexQueue: Sendable {
         if progress.count >= Self.maxKnown {
             progress = progress.filter { if case .waiting = $0.value { true } else { false } }
         }
-        progress[digest] = .waiting
+        progress[image] = .waiting
         waiting.append(image)
         return .taken
     }
@@ -49,7 +49,7 @@ package struct IndexQueue: Sendable {
     /// Takes the image that has waited longest out of the queue.
     package mutating func next() -> Reference? { waiting.isEmpty ? nil : waiting.removeFirst() }
 
-    package mutating func end(_ digest: Digest, isMade: Bool, now: Duration) {
-        progress[digest] = isMade ? .made : .failed(at: now)
+    package mutating func end(_ image: Reference, isMade: Bool, now: Duration) {
+        progress[image] = isMade ? .made : .failed(at: now)
     }
 }

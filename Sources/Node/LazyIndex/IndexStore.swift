@@ -14,6 +14,8 @@ package enum IndexList: String, Sendable {
 
 /// A place for lazy indexes.
 package protocol IndexStore: Sendable {
+    /// The repository from which its indexes can be read again; nil if there is none.
+    var source: Reference? { get }
     func put(_ part: [UInt8], _ digest: Digest) async throws
     /// Makes an index known whose parts are stored.
     func attach(
@@ -31,6 +33,8 @@ package struct RegistryIndexStore: IndexStore {
         self.registry = registry
         self.repository = repository
     }
+
+    package var source: Reference? { repository }
 
     package func put(_ part: [UInt8], _ digest: Digest) async throws {
         _ = try await registry.push(.bytes(part), digest: digest, to: repository)

@@ -13,7 +13,9 @@ struct LayerParts: Sendable {
     var chunks: [UInt8]?
     /// The places where the compressed layer can be entered; nil when there are no chunks.
     var places: [UInt8]?
+}
 
+extension LayerParts {
     private static let piece = 1 << 20
 
     /// Reads a compressed layer once. This blocks. `progress` gets the number of compressed bytes that were read.
@@ -88,12 +90,14 @@ package enum LazyIndexError: Error, CustomStringConvertible {
     case notOrdinary(Digest)
     case wrongArchive(layer: Digest, expected: Digest, found: Digest)
     case cannotSign
+    case noIndex(String)
 
     package var description: String {
         switch self {
         case .notOrdinary(let manifest): "image \(manifest) was built by chunkd: it needs no index"
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
+        case .noIndex(let image): "\(image) has no lazy index to reuse: make that first"
         case .cannotSign: "the key cannot sign, or the certificate is no certificate in PEM"
         }
     }

@@ -24,6 +24,9 @@ struct ImageIndexCommand: AsyncParsableCommand {
             certificate's authority (/etc/chunkd/indexers.pem) start the image before its layers have come. The certificate
             is that of an indexer, for example from: chunkctl pki issue ./pki pipeline --indexer
 
+            With --reuse, layers of a base image or an earlier version are taken from its index. It must be in the same
+            registry, and signed with the same certificate.
+
             With --to, the index is written to an OCI layout instead, which may have the image too. Carry it to a network
             without a way out, copy the image there, and store the index beside the copy with --from.
 
@@ -49,6 +52,10 @@ struct ImageIndexCommand: AsyncParsableCommand {
         completion: .directory)
     var from: String?
 
+    @Option(
+        help: ArgumentHelp("Indexed image whose layers need not be read again. May be repeated.", valueName: "image"))
+    var reuse: [String] = []
+
     @Flag(help: "Also push an image index, TAG-lazy, that names the image and its lazy index.")
     var inIndex = false
 
@@ -65,8 +72,9 @@ struct ImageIndexCommand: AsyncParsableCommand {
 
     func validate() throws {
         if from != nil {
-            guard cert == nil, key == nil, to == nil else {
-                throw ValidationError("--from stores an index that is signed already: leave out --cert, --key and --to")
+            guard cert == nil, key == nil, to == nil, reuse.isEmpty else {
+                throw ValidationError(
+                    "--from stores an index that is signed already: leave out --cert, --key, --to and --reuse")
             }
         } else if cert == nil || key == nil {
             throw ValidationError("--cert and --key are needed: nodes only take signed indexes")
@@ -110,7 +118,8 @@ struct ImageIndexCommand: AsyncParsableCommand {
         let progress = ProgressLine(common.output)
         defer { progress.end() }
         let making = Task {
-            try await maker.make(
+            for image in reuse { try await maker.reuse(try Reference(image), platform: platform) }
+            return try await maker.make(
                 target, platform: platform, in: place,
                 annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: Double(time(nil)))]
             ) { done, total in
@@ -214,6 +223,7 @@ private struct ImageIndexOutput: Encodable {
     /// `registry`, `tag` when the registry keeps no list of referrers, or `layout`.
     let listedBy: String
     let layers: Int
+    let reusedLayers: Int
     let imageBytes: UInt64
     let indexBytes: UInt64
     /// The image index that names image and lazy index, with its tag and digest. Nil without `--in-index`.
@@ -226,6 +236,7 @@ private struct ImageIndexOutput: Encodable {
         artifactDigest = made.artifact.digest
         listedBy = made.list.rawValue
         layers = made.layers
+        reusedLayers = made.reusedLayers
         imageBytes = made.imageSize
         indexBytes = made.indexSize
     }
@@ -234,7 +245,8 @@ private struct ImageIndexOutput: Encodable {
         Table.pairs(
             [
                 ("image", reference), ("digest", manifestDigest.description), ("index", artifactDigest.description),
-                ("layers", String(layers)), ("size", "\(Table.bytes(indexBytes)) for \(Table.bytes(imageBytes))"),
+                ("layers", "\(layers), of which \(reusedLayers) reused"),
+                ("size", "\(Table.bytes(indexBytes)) for \(Table.bytes(imageBytes))"),
             ] + (imageIndex.map { [("both", $0)] } ?? []))
     }
 }

@@ -32,6 +32,7 @@ extension ImageInspection {
 /// An OCI layout that carries lazy indexes.
 struct LayoutIndexStore: IndexStore {
     let layout: LayoutArtifacts
+    var source: Reference? { nil }
 
     func put(_ part: [UInt8], _: Digest) async throws { try await layout.put(part) }
 
