@@ -37,7 +37,7 @@ extension EndToEnd {
             try node.unmount(mount)
         }
 
-        @Test("a complete blob graduates: reads raise no event any more")
+        @Test("a complete blob graduates: reads raise no event any more", .engines("fanotify", "loop"))
         func graduation() throws {
             let images = try Images()
             let node = try Node([images.registry])

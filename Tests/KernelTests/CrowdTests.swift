@@ -18,7 +18,8 @@ struct CrowdTests {
         (image, big) = try GateImage.random("image", chunks: 256, using: &random, in: scratch)
     }
 
-    @Test func aMappingOfTheBackingFileFetchesNothing() throws {
+    @Test(.engines("fanotify"))
+    func aMappingOfTheBackingFileFetchesNothing() throws {
         let gate = try RunningGate(scratch)
         let client = try gate.connect()
         let info = try client.open(image)

@@ -94,7 +94,8 @@ struct DamageTests {
         #expect(try readers.wait() == [right])
     }
 
-    @Test func aMountOfAReleaseThatSetNoMarkIsTaintedWhenDamageIsFound() throws {
+    @Test(.engines("fanotify"))
+    func aMountOfAReleaseThatSetNoMarkIsTaintedWhenDamageIsFound() throws {
         let gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
         let client = try gate.connect()

@@ -154,7 +154,8 @@ struct GateTests {
         #expect(after.blobs.first?.residentCount == UInt32(few))
     }
 
-    @Test func firstAccessesAreToldInTheReadersOrderWhateverIsThereAlready() throws {
+    @Test(.engines("fanotify", "tree"))
+    func firstAccessesAreToldInTheReadersOrderWhateverIsThereAlready() throws {
         let gate = try RunningGate(scratch)
         let client = try gate.connect()
         let info = try client.open(image)
@@ -217,7 +218,8 @@ struct GateTests {
         try requireNoSelfEvents(client)
     }
 
-    @Test func aCompleteBlobGraduatesAndIsNeverAskedForAgain() throws {
+    @Test(.engines("fanotify", "loop"))
+    func aCompleteBlobGraduatesAndIsNeverAskedForAgain() throws {
         let gate = try RunningGate(scratch)
         let client = try gate.connect()
         let info = try client.open(image)
@@ -260,7 +262,8 @@ struct GateTests {
         try requireNoSelfEvents(first)
     }
 
-    @Test func aGroupThatWasLostLeavesAMountTaintedAndSaysSo() throws {
+    @Test(.engines("fanotify"))
+    func aGroupThatWasLostLeavesAMountTaintedAndSaysSo() throws {
         let first = try RunningGate(scratch)
         let client = try first.connect()
         let info = try client.open(image)

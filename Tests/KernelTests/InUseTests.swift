@@ -113,7 +113,8 @@ struct InUseTests {
         try expectRight(first, client)
     }
 
-    @Test func containersAreGuardedAgainAfterEverythingWasKilledAndTheImageIsTainted() throws {
+    @Test(.engines("fanotify"))
+    func containersAreGuardedAgainAfterEverythingWasKilledAndTheImageIsTainted() throws {
         let first = try RunningGate(scratch)
         let info = try first.connect().open(image)
         let root = try overlay(on: info.path)
@@ -139,7 +140,8 @@ struct InUseTests {
         #expect(try next.counters()[.taintedImages] == 0)
     }
 
-    @Test func anImageThatDoesNotLoadAnyMoreIsGuardedAfterAGapToo() throws {
+    @Test(.engines("fanotify"))
+    func anImageThatDoesNotLoadAnyMoreIsGuardedAfterAGapToo() throws {
         let first = try RunningGate(scratch)
         let info = try first.connect().open(image)
         let user = try scratch.makeDirectory("user")
@@ -179,7 +181,8 @@ struct InUseTests {
         try expectRight(try next.open(image).path, next)
     }
 
-    @Test func aFullDiskHidesNoGap() throws {
+    @Test(.engines("fanotify"))
+    func aFullDiskHidesNoGap() throws {
         let disk = try LoopFileSystem(.ext4, size: 32 << 20)
         let first = try RunningGate(scratch, state: disk.path + "/state")
         let info = try first.connect().open(image)

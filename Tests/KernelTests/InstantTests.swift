@@ -29,6 +29,8 @@ struct InstantTests {
         fileprivate var next: (calls: [String], threads: String) {
             switch self {
             case .readNotRecorded: (["fstat", "newfstatat"], "shard-")
+            case .writtenNotAnswered where EngineChoice.isFuse: (["writev", "splice"], "fill-")
+            case .answeredNotDurable where EngineChoice.isFuse: (["fdatasync"], "sync")
             case .writtenNotAnswered: (["write"], "fill-")
             case .answeredNotDurable: (["close"], "fill-")
             }
@@ -39,7 +41,9 @@ struct InstantTests {
 
     @Test(arguments: Instant.allCases)
     func aWorkerThatDiesThereCostsNoByteAndNoReader(_ instant: Instant) throws {
-        let gate = try RunningGate(scratch, arguments: ["--shards", "1"])
+        // With FUSE, no system call lies between a request and its record.
+        let engine = instant == .readNotRecorded ? ["--engine", "fanotify"] : []
+        let gate = try RunningGate(scratch, arguments: ["--shards", "1"] + engine)
         defer { gate.killAndUnmount() }
         let first = try gate.connect()
         let path = try first.open(image).path + "/big"

@@ -155,6 +155,9 @@ struct KeeperTests {
         for chunk in 0..<3 { try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk)) }
         // The next worker knows of durable chunks only.
         #expect(Wait.until(.seconds(10)) { (try? image.durable(gate.state))?.residentCount == 3 })
+        // Without EROFS, names come from the worker too, and none may start on this disk.
+        let opened = try File(path: info.path + "/big", flags: O_RDONLY)
+        defer { withExtendedLifetime(opened) {} }
         try disk.fail()
         let worker = try gate.child()
         kill(worker, SIGKILL)
@@ -250,7 +253,8 @@ struct KeeperTests {
         #expect(blobs.allSatisfy { $0.residentCount == $0.chunkCount }, "\(blobs)")
     }
 
-    @Test func aStartThatTheKernelRefusesSaysWhatToChange() throws {
+    @Test(.engines("fanotify"))
+    func aStartThatTheKernelRefusesSaysWhatToChange() throws {
         func start(_ state: String, _ prefix: String...) throws -> Command.Output {
             let arguments = ["--state-dir", state, "--run-dir", scratch.appending("run"), "--agent-user", ""]
             let words = prefix + [Programs.path("chunkgate")] + arguments
@@ -269,7 +273,8 @@ struct KeeperTests {
         #expect(container.status == 1 && container.errors.contains("is on overlayfs"), "\(container.errors)")
     }
 
-    @Test func aRecoveryThatIsInterruptedDoesNotHideTheGap() throws {
+    @Test(.engines("fanotify"))
+    func aRecoveryThatIsInterruptedDoesNotHideTheGap() throws {
         var gate = try RunningGate(scratch)
         _ = try gate.connect().open(image)
         gate.kill()

@@ -27,7 +27,7 @@ struct MountProofTests {
         guard case .reply(UInt32(EIO), _, let message) = refused else {
             throw FixtureError("a mount that reads zeros was given out: \(refused)")
         }
-        #expect(message.contains("no event"))
+        #expect(message.contains(EngineChoice.isFuse ? "replaced by another program" : "no event"))
         #expect(try !MountEntry.all().contains { $0.mountPoint == info.path })
         #expect(try client.counters()[.unguardedMounts] == 1)
         // The next worker looks at the file that is there.

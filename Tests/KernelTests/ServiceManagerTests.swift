@@ -74,7 +74,8 @@ struct ServiceManagerTests {
         return try RunningGate(scratch, arguments: arguments, environment: environment, descriptors: files)
     }
 
-    @Test func aReadWhoseEventADeadWorkerTookWithItEnds() throws {
+    @Test(.engines("fanotify"))
+    func aReadWhoseEventADeadWorkerTookWithItEnds() throws {
         var gate = try start()
         let info = try gate.connect().open(image)
         #expect(Wait.until(.seconds(5)) { manager.names.count == 11 }, "\(manager.names)")

@@ -26,7 +26,8 @@ struct ShortageTests {
         #expect(try readers.wait() == [.bytes(big)], sourceLocation: location)
     }
 
-    @Test func withoutDescriptorsAReadFailsAndTheNextOneSucceeds() throws {
+    @Test(.engines("fanotify"))
+    func withoutDescriptorsAReadFailsAndTheNextOneSucceeds() throws {
         let gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
         let client = try gate.connect()

@@ -185,7 +185,7 @@ enum Rings {
         module("chunkctl", []),
         module("chunksim", ["ClusterSimulator", "LinuxSystem"], foundation, ["ArgumentParser"]),
         // For tests.
-        module("TestSupport", ["CLinux", "ChunkModel", "LinuxSystem", "Integrity"], foundation),
+        module("TestSupport", ["CLinux", "ChunkModel", "LinuxSystem", "Integrity"], foundation, ["Testing"]),
         module(
             "PeerTestSupport", ["ChunkModel", "LinuxSystem", "PeerTransport", "DevelopmentPKI", "TestSupport"],
             foundation, nio),

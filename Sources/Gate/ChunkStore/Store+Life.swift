@@ -1,6 +1,7 @@
 import ChunkModel
 import Glibc
 import LinuxSystem
+import Synchronization
 
 // The images that the kernel has in memory.
 extension Store {
@@ -12,6 +13,7 @@ extension Store {
     /// open file, which does not count.
     package func isAlive(_ digest: Digest) -> Bool {
         guard mayHaveFileSystems else { return false }
+        if hasTree.withLock({ $0 })(digest) { return true }
         do throws(SystemError) {
             return try bootstrapFile(digest).isOpenElsewhere()
         } catch  where error.errno == ENOENT {
@@ -19,6 +21,9 @@ extension Store {
             return Self.isInMountTable(digest)
         } catch { return true }
     }
+
+    /// Makes images count as alive that this process serves in place of EROFS.
+    package func askForTrees(_ isAlive: @escaping @Sendable (Digest) -> Bool) { hasTree.withLock { $0 = isAlive } }
 
     /// Whether a mount, or a container's overlay, names the image.
     private static func isInMountTable(_ digest: Digest) -> Bool {
@@ -32,8 +37,7 @@ extension Store {
         return try imageDigests().filter { isAlive($0) }
     }
 
-    /// Without pre-content marks chunkgate may serve images itself, in place of EROFS. It keeps their bootstraps open as
-    /// well.
+    /// Without pre-content marks chunkgate may serve images itself, in place of EROFS.
     private var mayHaveFileSystems: Bool { !needsMarks || Self.hasFileSystems() }
 
     /// Whether there is any EROFS file system of ours: on files, which has a backing device `erofs-N`, or on loop

@@ -23,6 +23,8 @@ package final class Store: Sendable {
     /// Called with each data file before it can be marked, so that the keeper holds it.
     private let keep: @Sendable (String, File) throws(SystemError) -> Void
     let needsMarks: Bool
+    /// Says whether this process serves an image in place of EROFS.
+    let hasTree = Mutex<@Sendable (Digest) -> Bool>({ _ in false })
     /// Paths of marks of distrust that the disk has not taken.
     let unwrittenMarks = Mutex<Set<String>>([])
 

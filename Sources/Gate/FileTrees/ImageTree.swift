@@ -69,7 +69,8 @@ package final class ImageTree: ReaderAnswers {
     }
 
     package func answer(_ number: Int32, _ verdict: ReadVerdict) {
-        channel.end(number, verdict) { read, buffer in
+        // Readers get EIO, as from EROFS. "No space left" would make them look at their own files.
+        channel.end(number, verdict == .allow ? .allow : .deny(.io)) { read, buffer in
             let node = TreeAnswer.inode(read.inode, tree)
             guard let size = try? tree.node(node).size, read.range.count <= buffer.count,
                 let pieces = try? tree.pieces(of: node, in: read.range)

@@ -70,6 +70,7 @@ final class GateCore: Sendable {
             let trees = ImageTrees(router: router, slots: files.channel.slots, keeper: keeper, log: log)
             loops = [RequestLoop(files, router: router), trees]
             self.trees = trees
+            store.askForTrees(trees.isAlive)
         }
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
         fills = FillPool(blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log)

@@ -63,7 +63,6 @@ final class ImageAdmin: Sendable {
     }
 
     private func perform(_ request: GateProtocol.Request, _ number: Caller, _ files: [File]) {
-        trees?.forgetEnded()
         do throws(StoreError) {
             switch request {
             case .openImage(let digest, let mount, let blobCount):

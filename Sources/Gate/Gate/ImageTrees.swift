@@ -19,8 +19,6 @@ final class ImageTrees: ReaderLoop {
     private struct Served {
         let tree: ImageTree
         let thread: LoopThread
-        /// Open as long as the kernel has the file system, which shows that the image is in use.
-        let bootstrap: File
     }
     private struct Table {
         var served: [Int: Served] = [:]
@@ -40,12 +38,13 @@ final class ImageTrees: ReaderLoop {
     /// Mounts an image. `bootstrap` has its verified bytes.
     func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer, readAheadKiB: Int) throws(SystemError) {
         let (requests, mount) = try ImageTree.make(source: image.bootstrapPath)
-        let file = try File(path: image.bootstrapPath, flags: O_RDONLY | O_NOFOLLOW)
+        // It only names the image. An open file would keep the image in use until systemd has closed its copy.
+        let file = try File(naming: image.bootstrapPath)
         let number = table.withLock { table in
             table.last += 1
             return table.last
         }
-        let served = try served(number, image, bootstrap, requests: requests, file: file)
+        let served = try served(number, image, bootstrap, requests: requests)
         // The first request is answered before others get the descriptor. Refused, it would end the file system.
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
         defer { buffer.deallocate() }
@@ -85,7 +84,7 @@ final class ImageTrees: ReaderLoop {
                 let image = try images.load(digest)
                 try images.store.withBootstrap(of: image) { bytes throws(StoreError) in
                     do throws(SystemError) {
-                        let served = try served(number, image, bytes, requests: requests, file: bootstrap)
+                        let served = try served(number, image, bytes, requests: requests)
                         table.withLock { $0.served[number] = served }
                     } catch { throw StoreError(error, "serve \(digest)") }
                 }
@@ -97,7 +96,7 @@ final class ImageTrees: ReaderLoop {
     }
 
     private func served(
-        _ number: Int, _ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer, requests: File, file: File
+        _ number: Int, _ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer, requests: File
     ) throws(SystemError) -> Served {
         let tree: BootstrapTree
         do throws(ErofsError) {
@@ -107,7 +106,7 @@ final class ImageTrees: ReaderLoop {
             tree: ImageTree(
                 image.digest, tree, blobs: image.blobs.map { .init(inode: $0.inode.inode, data: $0.reader) },
                 channel: FuseChannel(requests, number: number, slots: slots)),
-            thread: LoopThread("tree-\(number)"), bootstrap: file)
+            thread: LoopThread("tree-\(number)"))
     }
 
     var isEmpty: Bool { table.withLock { $0.served.isEmpty } }
@@ -117,9 +116,9 @@ final class ImageTrees: ReaderLoop {
         table.withLock { $0.served.values.filter { $0.tree.image == image }.map(\.tree.channel.requests) }
     }
 
-    /// Notices at once which images are in use no more. Their threads would notice soon.
-    func forgetEnded() {
-        for (number, served) in table.withLock({ $0.served }) where served.tree.channel.hasEnded { forget(number) }
+    /// Whether the kernel has a file system of the image. The kernel is asked, since its thread notices an end later.
+    func isAlive(_ image: Digest) -> Bool {
+        table.withLock { $0.served.values.contains { $0.tree.image == image && !$0.tree.channel.hasEnded } }
     }
 
     private func forget(_ number: Int) {

@@ -265,3 +265,10 @@ package enum FileSystemKind: Equatable, Sendable, CustomStringConvertible {
         }
     }
 }
+
+extension File {
+    /// A descriptor that names a file without opening it (O_PATH).
+    package convenience init(naming path: String) throws(SystemError) {
+        try self.init(path: path, flags: CLINUX_O_PATH)
+    }
+}

@@ -10,7 +10,7 @@ package struct FileSystemSpace: Equatable, Sendable {
 
 extension FileSystemSpace {
     /// Measures the file system below a path.
-    package init(at path: String) throws(SystemError) { try self.init(of: File(path: path, flags: CLINUX_O_PATH)) }
+    package init(at path: String) throws(SystemError) { try self.init(of: File(naming: path)) }
 
     /// Measures the file system that holds an open file. This is one system call, which a frozen file system does not
     /// hold up.

@@ -96,8 +96,7 @@ package final class ProcessFixture: Sendable {
         posix_spawnattr_setflags(&attributes, Int16(POSIX_SPAWN_SETSIGMASK))
 
         var merged = ["PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"]
-        // The engine of chunkgate is a parameter of the whole test run.
-        merged["CHUNKD_ENGINE"] = ProcessInfo.processInfo.environment["CHUNKD_ENGINE"]
+        merged["CHUNKD_ENGINE"] = EngineChoice.current
         merged.merge(environment) { $1 }
         let command = ["env", "-C", directory] + command
         var arguments: [UnsafeMutablePointer<CChar>?] = command.map { strdup($0) } + [nil]
