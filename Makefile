@@ -5,6 +5,9 @@ SHELL := /bin/bash
 
 SWIFT ?= swift
 RELEASE = $(SWIFT) build -c release --static-swift-stdlib
+# A shorter debug build: one compiler process per module, no index of the system's modules, a faster linker, and only as much
+# debug information as backtraces need. For a debugger, or for many processors: make build DEBUG_FLAGS=
+DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-clang-modules -use-ld=lld -gline-tables-only
 PREFIX ?= /usr/local
 DESTDIR ?=
 # Seconds each fuzz target runs in `make test` and by default in `make fuzz`.
@@ -25,7 +28,7 @@ PACKAGES ?= .build/packages
 # Where `make release` leaves the programs; another directory of programs may be named.
 BUILT ?= .build/release
 
-.PHONY: help deps build release test demo bench bench-cluster bench-containers compare-images chaos power-cuts \
+.PHONY: help deps build release test test-engines demo bench bench-cluster bench-containers compare-images chaos power-cuts \
 	mutants simulate fuzz lint chart units image packages try-host try-kernel install uninstall clean
 
 help: ## this list
@@ -38,16 +41,21 @@ deps: ## install what building and testing need of the distribution: shown first
 deps-%:
 	@scripts/install-deps $*
 
-test bench bench-cluster bench-containers compare-images chaos power-cuts mutants chart units try-host try-kernel: deps-test
+test test-engines bench bench-cluster bench-containers compare-images chaos power-cuts mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## debug build of everything, tests included
-	$(SWIFT) build --build-tests
+	$(SWIFT) build --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS))
 
 release: deps-build ## optimised build of the programs, with the Swift runtime linked in
 	@for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done
 
 test: build ## run every test and a short fuzz run; kernel tests need root and Linux 6.14
 	@SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test
+
+test-engines: build ## all tests of the kernel and of real processes, and chaos, with each engine of older kernels (root, 45 minutes)
+	@for engine in fuse loop tree; do export CHUNKD_ENGINE=$$engine; \
+		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
+		CHUNKD_PROGRAMS=$$PWD/.build/debug Benchmarks/chaos/run --seconds 40; done
 
 try-kernel: build ## boot Debian's Linux 6.1 in an emulator, and have chunkd serve an image there, with EROFS and without
 	@scripts/try-kernel

@@ -1,5 +1,6 @@
 """How each figure of the table is measured: beside its floor, in the same run, medians of several rounds."""
 
+import contextlib
 import json
 import os
 import statistics
@@ -256,6 +257,7 @@ class Bench:
                 files = node.mount(self.reference("many-files"))
                 seconds = timed_shell(f"find {files} -type f -size +0 | wc -l")
             found[engine] = {"cold": cold, "cached": cached, "from disk": disk, "find": seconds}
+        self.resident_engines()
         # Loop devices read past the page cache of the blob's file, so that no byte is in memory twice.
         for engine, kind, least in (("fuse", "cold", 0.9), ("loop", "cold", 0.9), ("tree", "cold", 0.7), ("fuse", "cached", 0.5),
                                     ("tree", "cached", 0.5), ("loop", "from disk", 0.95)):
@@ -267,6 +269,24 @@ class Bench:
         seconds = found["tree"]["find"]
         self.row("find through 100,000 files, engine tree", seconds, " s", "≤ 5 s", seconds <= 5,
                  with_erofs=found["fanotify"]["find"])
+
+    def resident_engines(self):
+        """Random reads of data that is here, in an image that is not complete. The engines take turns."""
+        times = {engine: [] for engine in ("fanotify", "fuse", "loop", "tree")}
+        with contextlib.ExitStack() as ending:
+            files = {}
+            for engine in times:
+                node = ending.enter_context(Node([self.registry.host], ["readAhead: {windowMax: 0}", f"gate: {{engine: {engine}}}"]))
+                files[engine] = node.mount(self.reference("resident")) + "/data"
+                reader("sequential", files[engine])
+            os.sync()
+            for number in range(MANY_ROUNDS):
+                for engine, file in files.items():
+                    times[engine].append(reader("random", file, 20000, number)["mean_us"])
+        for engine in ("fuse", "loop", "tree"):
+            ratio = median(times[engine]) / median(times["fanotify"])
+            self.row(f"resident random 4 KiB read, engine {engine} ÷ fanotify", ratio, "", "≤ 1.1", ratio <= 1.1,
+                     ours_us=times[engine], floor_us=times["fanotify"])
 
     def one_file(self):
         with Node([self.registry.host]) as node:

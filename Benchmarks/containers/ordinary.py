@@ -11,7 +11,6 @@ import time
 
 import rig
 from nodes import DIRECTORY, REGISTRY, SCRIPTS
-from parts import Containerd
 
 ROUNDS = 3
 LINK = "200mbit"
@@ -80,22 +79,13 @@ class Ordinary:
             ours, floors = [], []
             cluster.rates(rate, "off")
             for _ in range(ROUNDS):
-                with Containerd(1, "overlayfs") as containerd:
-                    cluster.clear(1)
-                    floors.append(round(containerd.pull(image), 3))
-                    containerd.remove_image(image)
-                cluster.clear(1)
-                begin = time.monotonic()
-                os.makedirs(f"{cluster.directory(1)}/mnt", exist_ok=True)
-                cluster.control(1, "mount", image, f"{cluster.directory(1)}/mnt")
-                ours.append(round(time.monotonic() - begin, 3))
-                cluster.control(1, "umount", f"{cluster.directory(1)}/mnt")
-                cluster.control(1, "image", "rm", image)
+                floors.append(self.cold_start("overlayfs", image))
+                ours.append(self.cold_start("chunkd", image))
             cluster.rates("off", "off")
-            ratio = statistics.median(a / b for a, b in zip(ours, floors))
+            ratio = statistics.median(a["output_after_seconds"] / b["output_after_seconds"] for a, b in zip(ours, floors))
             link = "unlimited" if rate == "off" else "at 1 Gbit/s"
-            self.row(f"image without an index, registry {link}: time until all of it is mounted ÷ containerd's pull and unpack", ratio,
-                     "", f"≤ {target}", ratio <= target, chunkd_seconds=ours, overlayfs_seconds=floors)
+            self.row(f"image without an index, registry {link}: pull and start, time to first output ÷ overlayfs", ratio,
+                     "", f"≤ {target}", ratio <= target, chunkd=ours, overlayfs=floors)
 
     # ------------------------------------------------------------------------------------------------- what it costs
 
@@ -172,8 +162,9 @@ class Ordinary:
                  span_bytes=span)
 
     def build(self):
-        """An image of this machine's /usr, beside tar and zstd."""
+        """An image of this machine's /usr, beside tar and zstd. Both read it from the disk."""
         out = os.path.join(rig.WORK, "built")
+        rig.settle()
         floor = cost(["sh", "-c", f"tar -C / -c usr | zstd -3 -T0 -q -o {out}.tar.zst"])[0]
         os.remove(out + ".tar.zst")
         rig.settle()

@@ -198,6 +198,11 @@ extension EndToEnd {
             for reader in try (1...4).map({ try cluster.read($0, megabytes: 0..<8) }) {
                 try reader.expectSuccess(.seconds(30))
             }
+            // With FUSE, the kernel's read-ahead may still wait when its reader has ended.
+            #expect(
+                try Wait.until(.seconds(15)) {
+                    try (1...4).allSatisfy { try cluster.stat($0).reads.blockedReaders == 0 }
+                })
             try cluster.scenario("kill", "all")
             try cluster.scenario("restart", "all")
             let isWhole = try Wait.until(.seconds(15)) { try cluster.seeEachOther([1, 2, 3, 4]) }

@@ -89,7 +89,8 @@ extension EndToEnd {
         }
 
         @Test(
-            "faults names blocked readers, their image and the asked sources; events say what happened"
+            "faults names blocked readers, their image and the asked sources; events say what happened",
+            .engines("fanotify", "fuse", "tree")
         )
         func faultsAndEvents() throws {
             let images = try Images()

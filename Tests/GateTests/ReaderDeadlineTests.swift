@@ -107,6 +107,14 @@ import Testing
         #expect(start(Self.chunk(6, of: 9), pid: 8) == 30_001, "a process that is known")
     }
 
+    @Test mutating func aReadOnALoopDeviceAsksForItsFirstPageAgainWhenItsLastPartHasFailed() {
+        failures.failed(Self.chunk(2, of: 9), pid: 0, since: Self.at(0), now: Self.at(10_000))
+        failures.prune(at: Self.at(30_000)) { $0 == 9 }
+        failures.failed(Self.chunk(5, of: 9), pid: 0, since: Self.at(0), now: Self.at(30_000))
+        #expect(start(Self.chunk(2, of: 9), pid: 0) == 0)
+        #expect(start(Self.chunk(1, of: 9), pid: 0) == 30_001, "before it")
+    }
+
     @Test mutating func onlyOldFailuresAreForgotten() {
         failures.prune(at: Self.at(30_500))
         #expect(start(Self.chunk(3), pid: 7) == 0)

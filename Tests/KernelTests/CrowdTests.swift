@@ -69,7 +69,8 @@ struct CrowdTests {
         #expect(try residentSize(of: worker) < before + 4 << 20)
     }
 
-    @Test func aCrowdInOneBlobIsBoundedAndTheRestIsServed() throws {
+    @Test(.engines("fanotify", "fuse", "tree"))
+    func aCrowdInOneBlobIsBoundedAndTheRestIsServed() throws {
         // A busy machine takes its time to start so many readers: none is to reach its deadline meanwhile.
         let gate = try RunningGate(scratch, arguments: ["--shards", "1", "--deadline", "180s"])
         let client = try gate.connect()

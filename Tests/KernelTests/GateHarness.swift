@@ -365,7 +365,13 @@ final class Readers: Sendable {
     /// Starts `count` readers of `length` bytes at `offset`.
     init(_ count: Int, path: String, offset: UInt64, length: Int) throws {
         self.count = count
-        let file = try File(path: path, flags: O_RDONLY)
+        let file: File
+        do throws(SystemError) { file = try File(path: path, flags: O_RDONLY) } catch {
+            // A disk that fails may take the file's metadata too.
+            guard error.errno == EIO, EngineChoice.isFuse else { throw error }
+            outcomes.update { $0 = Array(repeating: .failed(EIO), count: count) }
+            return
+        }
         for number in 0..<count {
             try Thread.start("reader-\(number)", stackSize: 64 << 10) { [outcomes] in
                 let outcome: Outcome

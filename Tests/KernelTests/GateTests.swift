@@ -90,7 +90,9 @@ struct GateTests {
         }
         // One of the three raises the event; the others wait for its page.
         let list = try blocked()
-        #expect(!list.isEmpty && list.allSatisfy { $0.pid == UInt32(getpid()) && $0.at == wanted })
+        // A loop device does not say for which process it reads.
+        let pid = EngineChoice.current == "loop" ? 0 : UInt32(getpid())
+        #expect(!list.isEmpty && list.allSatisfy { $0.pid == pid && $0.at == wanted })
         #expect(Wait.until(.seconds(5)) { ((try? blocked().first?.milliseconds) ?? 0) > 20 })
         try client.fill(wanted, image.chunk(Int(wanted.chunk)))
         #expect(try readers.wait().allSatisfy { $0 == .bytes(Array("small\n".utf8)) })

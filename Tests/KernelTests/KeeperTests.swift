@@ -155,9 +155,6 @@ struct KeeperTests {
         for chunk in 0..<3 { try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk)) }
         // The next worker knows of durable chunks only.
         #expect(Wait.until(.seconds(10)) { (try? image.durable(gate.state))?.residentCount == 3 })
-        // Without EROFS, names come from the worker too, and none may start on this disk.
-        let opened = try File(path: info.path + "/big", flags: O_RDONLY)
-        defer { withExtendedLifetime(opened) {} }
         try disk.fail()
         let worker = try gate.child()
         kill(worker, SIGKILL)

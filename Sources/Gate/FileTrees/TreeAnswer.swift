@@ -27,6 +27,7 @@ enum TreeAnswer {
         case .start:
             let wanted: FuseFeatures = [
                 .asyncRead, .listWithAttributes, .asyncDirectIO, .parallelLookups, .accessLists, .keepsLinks,
+                .mappedOwners,
             ]
             self = request.start(needed: .maxPages, wanted: wanted).map { .bytes($0) } ?? .error(EPROTO)
         case .lookup: self = .bytes(try Self.lookup(request.name, inode, tree))

@@ -23,8 +23,8 @@ package struct FailedReads {
 
     private struct OfBlob {
         var readers: [Int32: Failure] = [:]
-        /// The last failure of an unknown process, and its chunk.
-        var unknown: (failure: Failure, chunk: UInt32)?
+        /// The last failure of an unknown process, and the chunks for which its read has failed.
+        var unknown: (failure: Failure, chunks: ClosedRange<UInt32>)?
         var chunks: [UInt32: Failure] = [:]
     }
 
@@ -44,7 +44,15 @@ package struct FailedReads {
         if pid != 0 {
             blobs[chunk.blob, default: OfBlob()].readers[pid] = failure
         } else {
-            blobs[chunk.blob, default: OfBlob()].unknown = (failure, chunk.chunk)
+            // A loop device waits for all requests of a read, which then asks for its first page again.
+            var chunks = chunk.chunk...chunk.chunk
+            if let (last, earlier) = blobs[chunk.blob]?.unknown,
+                max(since, last.since).milliseconds(since: min(since, last.since)) < Self.memoryMilliseconds
+            {
+                let both = min(earlier.lowerBound, chunk.chunk)...max(earlier.upperBound, chunk.chunk)
+                if both.count <= Self.reach { chunks = both }
+            }
+            blobs[chunk.blob, default: OfBlob()].unknown = (failure, chunks)
         }
     }
 
@@ -53,8 +61,8 @@ package struct FailedReads {
     package func start(of chunks: [Address], pid: Int32, now: Monotonic) -> Monotonic {
         guard !blobs.isEmpty, let blob = chunks.first.flatMap({ blobs[$0.blob] }) else { return now }
         var failures = chunks.compactMap { blob.chunks[$0.chunk] } + (blob.readers[pid].map { [$0] } ?? [])
-        if pid == 0, let (failure, chunk) = blob.unknown, let first = chunks.first?.chunk,
-            first >= chunk, first - chunk <= Self.reach
+        if pid == 0, let (failure, failed) = blob.unknown, let first = chunks.first?.chunk,
+            (failed.lowerBound...failed.upperBound + Self.reach).contains(first)
         {
             failures.append(failure)
         }
@@ -66,14 +74,14 @@ package struct FailedReads {
         if !blobs.isEmpty { blobs[blob] = nil }
     }
 
-    /// Forgets old failures.
-    package mutating func prune(at now: Monotonic) {
+    /// Forgets old failures. That of an unknown process stays while `hasReaders` says that more of its read may wait.
+    package mutating func prune(at now: Monotonic, hasReaders: (_ blob: UInt32) -> Bool = { _ in false }) {
         guard !blobs.isEmpty else { return }
         for (number, var blob) in blobs {
             blob.readers = blob.readers.filter { isRemembered($0.value, at: now) }
             blob.chunks = blob.chunks.filter { isRemembered($0.value, at: now) }
             // Every failure is remembered by its chunk too.
-            blobs[number] = blob.chunks.isEmpty ? nil : blob
+            blobs[number] = blob.chunks.isEmpty && !hasReaders(number) ? nil : blob
         }
     }
 

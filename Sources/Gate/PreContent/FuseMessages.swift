@@ -85,13 +85,17 @@ package struct FuseRequest {
     package func start(needed: FuseFeatures, wanted: FuseFeatures) -> [UInt8]? {
         let (major, minor): (UInt32, UInt32) = (7, 38)
         guard integer(0, as: UInt32.self) == major, let readAhead = integer(8, as: UInt32.self),
-            let offered = integer(12, as: UInt32.self).map(FuseFeatures.init), offered.isSuperset(of: needed)
+            let first = integer(12, as: UInt32.self)
         else { return nil }
+        // Kernels before Linux 5.17 send one word of features.
+        let offered = FuseFeatures(rawValue: UInt64(integer(16, as: UInt32.self) ?? 0) << 32 | UInt64(first))
+        guard offered.isSuperset(of: needed) else { return nil }
+        let features = offered.intersection([needed, wanted, .secondWord, .sendsAgain]).rawValue
         var out = FuseWriter()
         out.add(major)
         out.add(minor)
         out.add(readAhead)
-        out.add(offered.intersection(needed.union(wanted).union(.secondWord)).rawValue)
+        out.add(UInt32(truncatingIfNeeded: features))
         // Requests that wait must not hold up others, so the kernel may send as many as it wants.
         out.add(UInt16.max)
         out.add(UInt16.max)
@@ -99,9 +103,7 @@ package struct FuseRequest {
         out.add(UInt32(1))
         out.add(UInt16(FuseWriter.maxRead / 4096))
         out.add(UInt16(0))
-        // In the second word: requests can be sent again (Linux 6.9).
-        let resend: UInt32 = 1 << 7
-        out.add(offered.contains(.secondWord) ? resend : 0)
+        out.add(UInt32(features >> 32))
         out.fill(to: 64)
         return out.bytes
     }
@@ -109,8 +111,8 @@ package struct FuseRequest {
 
 /// Features of the kernel that a file system can ask for.
 package struct FuseFeatures: OptionSet, Sendable {
-    package let rawValue: UInt32
-    package init(rawValue: UInt32) { self.rawValue = rawValue }
+    package let rawValue: UInt64
+    package init(rawValue: UInt64) { self.rawValue = rawValue }
 
     package static let asyncRead = FuseFeatures(rawValue: 1 << 0)
     /// A directory's names come with their attributes.
@@ -123,6 +125,10 @@ package struct FuseFeatures: OptionSet, Sendable {
     package static let maxPages = FuseFeatures(rawValue: 1 << 22)
     package static let keepsLinks = FuseFeatures(rawValue: 1 << 23)
     static let secondWord = FuseFeatures(rawValue: 1 << 30)
+    /// Requests can be sent again (Linux 6.9).
+    static let sendsAgain = FuseFeatures(rawValue: 1 << 39)
+    /// A mount may show other owners, as containers in user namespaces need it (Linux 6.12).
+    package static let mappedOwners = FuseFeatures(rawValue: 1 << 40)
 }
 
 /// Everything that stat(2) tells of a file.

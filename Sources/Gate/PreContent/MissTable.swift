@@ -118,7 +118,7 @@ package struct MissTable {
     /// forgotten, so that the next reader asks anew.
     package mutating func overdue(parkedBefore cutoff: Monotonic, now: Monotonic) -> [Waiter] {
         self.cutoff = cutoff
-        failures.prune(at: now)
+        failures.prune(at: now) { [readers] in readers[$0] != nil }
         var denied: [Waiter] = []
         for (chunk, waiters) in waiting {
             for waiter in waiters where waiter.since < cutoff {
