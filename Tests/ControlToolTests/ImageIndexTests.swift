@@ -90,6 +90,19 @@ struct ImageIndexTests {
         #expect(try await index(next, work.signing + reuse).status == 1, "a repository without the layer got its names")
     }
 
+    @Test("a node's certificate, or the key of another one, signs no index")
+    func wrongSigner() async throws {
+        let work = try await Work()
+        let pki = work.files.path + "/pki"
+        #expect(try await ChunkctlRun.run("pki", "issue", pki, "node").status == 0)
+        for name in ["node", "pipeline"] {
+            let made = try await ChunkctlRun.run(
+                "image", "index", work.image, "--plain-http", "--cert", "\(pki)/\(name).crt", "--key", pki + "/node.key"
+            )
+            #expect(made.status == 1 && made.errors.contains("certificate of an indexer"), "\(made.errors)")
+        }
+    }
+
     @Test("an index is carried in an OCI layout, and is the same beside the copy of its image")
     func carried() async throws {
         let work = try await Work()

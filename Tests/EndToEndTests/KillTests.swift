@@ -30,7 +30,9 @@ extension EndToEnd {
             func block(_ count: Int) throws -> Readers {
                 images.registry.pause()
                 let readers = try Readers(mounted, offsets: Readers.spread(count, over: Kills.fileSize))
-                let blocked = try Wait.until(.seconds(30)) { try node.stat().reads.blockedReaders >= UInt64(count) }
+                // A loop device passes on 128 reads at a time. The others wait in the kernel.
+                let seen = EngineChoice.current == "loop" ? min(count, 128) : count
+                let blocked = try Wait.until(.seconds(30)) { try node.stat().reads.blockedReaders >= UInt64(seen) }
                 let found = try node.stat().reads.blockedReaders
                 try #require(blocked, "of \(count) readers \(found) block")
                 return readers

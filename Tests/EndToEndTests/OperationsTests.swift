@@ -122,7 +122,7 @@ extension EndToEnd {
             let node = try Node([images.registry])
             let output = try node.control(["doctor"])
             #expect(output.status == 0, "\(output.text)\(output.errors)")
-            for word in ["kernel", "fanotify", "EROFS"] {
+            for word in ["kernel", "fanotify", "EROFS", EngineChoice.isFuse ? "reads by fuse" : "reads by fanotify"] {
                 #expect(output.text.lowercased().contains(word.lowercased()), "no check of \(word)")
             }
         }

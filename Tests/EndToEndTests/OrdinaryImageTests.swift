@@ -131,6 +131,30 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
+        @Test("layers whose media type names another compression are read, as containerd reads them")
+        func mislabelled() throws {
+            let source = try Source([("file", 3 << 20)])
+            let script = """
+                type=application/vnd.oci.image.manifest.v1+json url=http://$1/v2/test/ordinary/manifests/1
+                curl -sSf -H "Accept: $type" $url | sed 's/tar+gzip/tar+zstd/g' |
+                    curl -sSf -X PUT -H "Content-Type: $type" --data-binary @- $url
+                """
+            try Command("bash", ["-euo", "pipefail", "-c", script, "label", source.registry.host]).require()
+            for isIndexed in [false, true] {
+                if isIndexed { try source.index() }
+                let node = try source.node()
+                let mount = try node.mount(source.reference)
+                #expect(try (node.stat().images.first?.residentChunks == 0) == isIndexed)
+                try source.compare(mount)
+                let copy = node.scratch.appending("copy")
+                try source.control([
+                    "image", "extract", source.reference, copy, "--plain-http", "--indexers",
+                    source.authority + "/ca.crt",
+                ])
+                try source.compare(copy)
+            }
+        }
+
         @Test("a digest that stands for an image and its index mounts lazily, from a registry that lists no index")
         func pinned() throws {
             struct Made: Decodable { var imageIndexDigest: Digest }

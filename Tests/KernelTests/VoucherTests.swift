@@ -163,6 +163,20 @@ struct VoucherTests {
         #expect(try client.counters()[.falseVouchers] == 0)
     }
 
+    @Test func headersThatGiveNoTreeAreNotInTheWayOfTheLayer() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let layer = try Layer("a")
+        let noTar = [0x7F] + layer.headers.dropFirst()
+        #expect(try offer(layer.archive, headers: noTar, device: layer.device, to: client) == UInt32(EINVAL))
+        // These have more data than the device.
+        #expect(try offer(layer.archive, headers: try Layer("a", "b").headers, device: layer.device, to: client) == 0)
+        #expect(errno(try open(layer, in: client)) == EINVAL)
+        #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == 0)
+        #expect(try Directory.names(try image(try open(layer, in: client)).path) == ["a"])
+    }
+
     @Test func anIndexerThatHidesAllDataOfALayerIsFoundAtOnce() throws {
         let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }

@@ -32,7 +32,17 @@ package enum MediaTypes {
     package static func isConfig(_ type: String) -> Bool { type == ociConfig || type == dockerConfig }
 
     /// The compression of an ordinary layer's tar stream.
-    package enum LayerCompression: Sendable { case none, gzip, zstd }
+    package enum LayerCompression: Sendable {
+        case none, gzip, zstd
+
+        /// The compression that a layer's first bytes show, or this one if they show none. Some tools write a wrong media
+        /// type, and containerd takes their images.
+        package func corrected(by start: some Collection<UInt8>) -> Self {
+            if start.starts(with: [0x1F, 0x8B, 0x08]) { return .gzip }
+            if start.starts(with: [0x28, 0xB5, 0x2F, 0xFD]) { return .zstd }
+            return start.dropFirst(257).starts(with: "ustar".utf8) ? .none : self
+        }
+    }
 
     /// The compression of an ordinary layer's media type; nil when it is not a tar layer that chunkd can apply.
     package static func layerCompression(_ type: String) -> LayerCompression? {

@@ -111,10 +111,16 @@ extension Store {
 
     /// Applies a layer's entries to a tree.
     package func apply(_ layer: Digest, to tree: inout LayerTree) throws(StoreError) {
+        try eachEntry(of: layer) { entry throws(LayerError) in try tree.apply(entry) }
+    }
+
+    func eachEntry(
+        of layer: Digest, in directory: String? = nil, _ take: (LayerEntry) throws(LayerError) -> Void
+    ) throws(StoreError) {
         var parser = TarParser()
         do {
-            try eachHeader(of: layer) { piece in
-                try parser.read(headers: piece) { entry throws(LayerError) in try tree.apply(entry) }
+            try eachHeader(of: layer, in: directory) { piece in
+                try parser.read(headers: piece) { entry throws(LayerError) in try take(entry) }
             }
             try parser.checkEnd()
         } catch let error as StoreError { throw error } catch let error as LayerError {

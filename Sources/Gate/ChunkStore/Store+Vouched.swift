@@ -9,7 +9,7 @@ extension Store {
     private func voucherPath(_ layer: Digest) -> String { "\(root)/layers/\(layer.hex)/voucher" }
 
     /// Whether only an indexer's word stands for a layer.
-    func isVouched(_ layer: Digest) -> Bool { Directory.exists(voucherPath(layer)) }
+    package func isVouched(_ layer: Digest) -> Bool { Directory.exists(voucherPath(layer)) }
 
     /// The indexer that vouches for a layer; nil when the layer is proven.
     package func indexer(of layer: Digest) -> String? {
@@ -37,12 +37,15 @@ extension Store {
         }
         try Self.copyChecked(
             headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: voucher.headers)
-        var isFalse = false
-        if voucher.index == nil { isFalse = try !areWholeArchive(headersOf: voucher.archive, in: temporary) }
+        // Once it is in its place there is nothing to remove. What stays otherwise goes at the next start.
+        defer { try? Directory.removeFlat(temporary) }
+        if voucher.index == nil, try !areWholeArchive(headersOf: voucher.archive, in: temporary) { return false }
+        // Headers that cannot be read would be in the way of the archive itself.
+        try eachEntry(of: voucher.archive, in: temporary) { _ in }
         try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
-            if isFalse { try Directory.removeFlat(temporary) } else { try placeLayer(voucher.archive, from: temporary) }
+            try placeLayer(voucher.archive, from: temporary)
         }
-        return !isFalse
+        return true
     }
 
     private func areWholeArchive(headersOf layer: Digest, in directory: String) throws(StoreError) -> Bool {

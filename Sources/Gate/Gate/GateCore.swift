@@ -32,7 +32,7 @@ final class GateCore: Sendable {
     private let syncer: Syncer
 
     private static let fillThreads = 2
-    /// Milliseconds from the start until leftovers are removed: ten minutes. An image that a power cut tore comes again
+    /// Milliseconds before each removal of leftovers: ten minutes. An image that a power cut tore comes again
     /// with its next container, and can then use the chunks that are still here.
     private static let leftoverDelay = 600_000
 
@@ -102,8 +102,10 @@ final class GateCore: Sendable {
         try deadlines.start()
         try Thread.start("leftovers") { [images] in
             let never = Monitor(())
-            _ = never.wait(until: Monotonic.now.adding(milliseconds: Self.leftoverDelay)) { _ -> Bool? in nil }
-            images.removeLeftovers()
+            while true {
+                _ = never.wait(until: Monotonic.now.adding(milliseconds: Self.leftoverDelay)) { _ -> Bool? in nil }
+                images.removeLeftovers()
+            }
         }
         // Device files can be opened now, and no request can come yet.
         images.reviveMounts(isFresh: isFresh)

@@ -31,7 +31,15 @@ extension ImageAdmin {
         var layers: [OrdinaryParts.Layer] = []
         for archive in archives { layers.append(try store.layer(archive)) }
         try blobs.requireRoom(for: [], besides: try store.imageDigests().count)
-        let bootstrap = try bootstrap(of: layers, uuid: digest)
+        let bootstrap: [UInt8]
+        do throws(StoreError) { bootstrap = try self.bootstrap(of: layers, uuid: digest) } catch {
+            let vouched = archives.filter(store.isVouched)
+            guard error.errno == EINVAL, !vouched.isEmpty else { throw error }
+            // These layers would be in the way of a right index.
+            newLayers.withLock { layers in for archive in vouched { layers[archive] = nil } }
+            _ = removeUnneeded()
+            throw StoreError(error.code, "\(error); its lazy index may be false: make that anew", errno: EINVAL)
+        }
         let parts = OrdinaryParts(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
         _ = try store.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)

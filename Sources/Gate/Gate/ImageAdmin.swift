@@ -207,7 +207,7 @@ final class ImageAdmin: Sendable {
 
     /// Removes blobs that no image names, including those that earlier stops have left, and images that a power cut
     /// tore. Returns the bytes freed.
-    private func removeUnneeded() -> UInt64 {
+    func removeUnneeded() -> UInt64 {
         do throws(StoreError) {
             for (digest, reason) in try store.removeTornImages() {
                 log.log(.warning, "torn image removed", ["image": "\(digest)", "reason": reason])
@@ -219,7 +219,7 @@ final class ImageAdmin: Sendable {
         }
     }
 
-    /// Removes the leftovers of earlier stops and power cuts.
+    /// Removes the leftovers of earlier stops, power cuts and failed pulls.
     func removeLeftovers() {
         turn.withLock { isStopping in
             guard !isStopping else { return }

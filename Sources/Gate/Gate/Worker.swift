@@ -93,7 +93,7 @@ enum Worker {
                     try keeper.sayRelease()
                     return 0
                 }
-                core.log.log(.error, "not stopping: its readers would get zeros", ["reason": reason])
+                core.log.log(.error, "not stopping: its readers would get zeros or errors", ["reason": reason])
             }
         }
     }

@@ -18,6 +18,9 @@ package struct IndexMaker: Sendable {
         /// Both in PEM. The first certificate is the indexer's own.
         package init(certificate: [UInt8], key: [UInt8]) throws(LazyIndexError) {
             guard let der = LayerVoucher.certificate(inPEM: certificate) else { throw .cannotSign }
+            // An index that no node believes would take the place of a good one.
+            let probe = LayerVoucher(archive: SHA256.hash([]), headers: SHA256.hash([]), index: nil)
+            guard probe.signed(by: der, key: key)?.claimedSigner != nil else { throw .cannotSign }
             self.certificate = der
             self.key = key
         }

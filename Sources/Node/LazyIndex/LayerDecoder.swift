@@ -12,6 +12,8 @@ package final class LayerDecoder: @unchecked Sendable {
     /// Compressed bytes that are decompressed at once. gzip makes at most 1,032 bytes of one.
     private static let step = 8 << 10
 
+    /// The compression that the media type names, until the layer's first bytes have come.
+    private var declared: MediaTypes.LayerCompression?
     private var gzip: GzipReader?
     private var zstd: StreamDecompressor?
     private var input: [UInt8] = []
@@ -42,15 +44,17 @@ package final class LayerDecoder: @unchecked Sendable {
 
     /// Begins at the beginning of a layer.
     package init(_ compression: MediaTypes.LayerCompression, notingPlaces noting: Noting? = nil) throws {
-        switch compression {
-        case .none: break
-        case .gzip: gzip = try GzipReader(limit: Self.limit)
-        case .zstd: zstd = try StreamDecompressor(limit: Self.limit)
-        }
+        declared = compression
+        try begin(compression)
         guard let noting else { return }
         if case .every(let spacing) = noting { self.spacing = spacing }
         notes = LayerPlaces.Notes()
         gzip?.notePoints(every: spacing ?? Self.pointSpacing)
+    }
+
+    private func begin(_ compression: MediaTypes.LayerCompression) throws {
+        gzip = compression == .gzip ? try GzipReader(limit: Self.limit) : nil
+        zstd = compression == .zstd ? try StreamDecompressor(limit: Self.limit) : nil
     }
 
     /// Begins at a place. The first byte to add is the place's `firstByte`.
@@ -77,6 +81,11 @@ package final class LayerDecoder: @unchecked Sendable {
     /// Passes on the next bytes of the archive: about `size` of them, and at most 8 MiB more. False when all input is
     /// used up.
     package func next(_ size: Int, _ take: (UnsafeRawBufferPointer) throws -> Void) throws -> Bool {
+        if !input.isEmpty, let declared = declared.take(), declared.corrected(by: input) != declared {
+            try self.begin(declared.corrected(by: input))
+            // A reader that begins at a place knows only the media type.
+            notes = nil
+        }
         let begin = archive
         while taken < input.count, archive - begin < size {
             let end = min(input.count, taken + Self.step)
@@ -104,6 +113,7 @@ package final class LayerDecoder: @unchecked Sendable {
 
     /// Notes the last place before an offset in the archive, which has come already. Offsets are ascending.
     package func notePlace(before offset: UInt64) {
+        guard notes != nil else { return }
         if gzip != nil {
             wanted.append(offset)
         } else if zstd == nil {

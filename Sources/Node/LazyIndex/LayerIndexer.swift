@@ -98,7 +98,8 @@ package enum LazyIndexError: Error, CustomStringConvertible {
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
         case .noIndex(let image): "\(image) has no lazy index to reuse: make that first"
-        case .cannotSign: "the key cannot sign, or the certificate is no certificate in PEM"
+        case .cannotSign:
+            "signing needs the certificate of an indexer and its own key, in PEM: see chunkctl pki issue --indexer"
         }
     }
 }

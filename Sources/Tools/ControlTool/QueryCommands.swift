@@ -77,7 +77,9 @@ struct StatCommand: AsyncParsableCommand {
         if reply.integrity.integrityGap {
             throw ToolError(
                 "integrity", "readers of the images marked TAINTED may have seen wrong bytes",
-                hint: "stop their users, unmount and mount them again: docs/operations.md, \"Tainted mounts\"")
+                hint:
+                    "stop their users, unmount them, and remove those that stay marked: docs/operations.md, \"Tainted mounts\""
+            )
         }
     }
 }

@@ -184,8 +184,10 @@ struct SourceImage: Sendable {
             var gzip = try GzipReader(limit: maxLayerSize)
             var zstd = try StreamDecompressor(limit: maxLayerSize)
             var done: UInt64 = 0
+            var compression = layer.compression
             try FileTransfer.each(try File(path: path, flags: O_RDONLY), cancellation) { piece in
-                switch layer.compression {
+                if done == 0 { compression = compression.corrected(by: piece) }
+                switch compression {
                 case .none: try take(piece)
                 case .gzip: try gzip.feed(piece, take)
                 case .zstd: try zstd.feed(piece, take)

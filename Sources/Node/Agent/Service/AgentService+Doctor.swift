@@ -30,9 +30,11 @@ extension AgentService {
                 : DoctorCheck(
                     name: "sources", status: .fail,
                     found: "wrong bytes for \(snapshot.quarantined.map(\.blob.description).joined(separator: ", "))",
-                    advice: "check the registry's storage and every cache before it; see docs/operations.md, Quarantine"
+                    advice: "check the registry's storage and every cache before it; see docs/operations.md, Alerts"
                 ))
-        checks.append(await integrityCheck())
+        let counters = try? await gate.counters()
+        checks.append(integrityCheck(counters))
+        if let counters { checks.append(engineCheck(counters)) }
         return DoctorReply(checks: checks + (await registryChecks()))
     }
 
@@ -74,8 +76,21 @@ extension AgentService {
         }
     }
 
-    private func integrityCheck() async -> DoctorCheck {
-        guard let counters = try? await gate.counters() else {
+    /// The name of the engine that chunkgate runs.
+    static func engine(_ counters: [GateProtocol.Counter: UInt64]) -> String {
+        ["fanotify", "fuse", "fuse, without EROFS"][Int(min(counters[.deviceFiles] ?? 0, 2))]
+    }
+
+    private func engineCheck(_ counters: [GateProtocol.Counter: UInt64]) -> DoctorCheck {
+        let reason =
+            counters[.deviceFiles] ?? 0 == 0
+            ? "the fastest engine"
+            : "gate.engine chose it, unless a check of the kernel or the state directory warns; fanotify is faster"
+        return DoctorCheck(name: "engine", status: .ok, found: "reads by \(Self.engine(counters)): \(reason)")
+    }
+
+    private func integrityCheck(_ counters: [GateProtocol.Counter: UInt64]?) -> DoctorCheck {
+        guard let counters else {
             return DoctorCheck(name: "integrity", status: .warn, found: "unknown without chunkgate")
         }
         let tainted = counters[.taintedImages] ?? counters[.integrityGaps] ?? 0

@@ -206,7 +206,7 @@ package final class AgentService: ControlService {
         func value(_ counter: GateProtocol.Counter) -> UInt64 { counters[counter] ?? 0 }
         reply.gateRestarts = value(.restarts)
         reply.cacheBytes = value(.residentBytes)
-        reply.reads.engine = ["fanotify", "fuse", "fuse, without EROFS"][Int(min(value(.deviceFiles), 2))]
+        reply.reads.engine = Self.engine(counters)
         reply.reads.bytesRead = value(.bytesAsked)
         reply.reads.events = value(.events)
         reply.reads.hits = value(.hits)
