@@ -133,6 +133,11 @@ class Ordinary:
         mount, repository = f"{cluster.directory(1)}/mnt", image.split("/", 1)[1].rsplit(":", 1)[0]
         os.makedirs(mount, exist_ok=True)
         cluster.clear(1)
+        layer = json.loads(rig.run("nsenter", "--net=/run/netns/chunkd-reg", "skopeo", "inspect", "--raw", "--tls-verify=false",
+                                   f"docker://{image}"))["layers"][-1]
+        url = f"http://{REGISTRY}/v2/{repository}/blobs/{layer['digest']}"
+        # Otherwise the registry would read the layer from its disk for the first side, and from memory for the second.
+        rig.run("nsenter", "--net=/run/netns/chunkd-reg", "curl", "-sSf", "-o", "/dev/null", url)
         cluster.control(1, "mount", image, mount)
         # Each once: a library may have many names.
         found = sorted(rig.run("find", mount, "-type", "f", "-size", "+4096k").splitlines())
@@ -148,14 +153,12 @@ class Ordinary:
         span = cluster.sent(log, repository)[0] // len(ours)
         cluster.control(1, "umount", mount)
         cluster.control(1, "image", "rm", image)
-        layer = json.loads(rig.run("nsenter", "--net=/run/netns/chunkd-reg", "skopeo", "inspect", "--raw", "--tls-verify=false",
-                                   f"docker://{image}"))["layers"][-1]
         floors = []
         for _ in ours:
             first = chance.randrange(layer["size"] - span)
             floors.append(1000 * float(rig.run(
                 "nsenter", "--net=/run/netns/chunkd-n1", "curl", "-sSf", "-o", "/dev/null", "-w", "%{time_total}", "-r",
-                f"{first}-{first + span - 1}", f"http://{REGISTRY}/v2/{repository}/blobs/{layer['digest']}")))
+                f"{first}-{first + span - 1}", url)))
         ratio = statistics.median(ours) / statistics.median(floors)
         self.row("cold random 4 KiB read of a gzip layer, p50 ÷ ranged curl of the compressed span", ratio, "", "≤ 1.6", ratio <= 1.6,
                  reads=len(ours), p50_ms=round(statistics.median(ours), 2), curl_p50_ms=round(statistics.median(floors), 2),
