@@ -13,6 +13,7 @@ ROUNDS = 3
 # Of the figures whose floor is a registry's answers, which swing from second to second.
 MANY_ROUNDS = 7
 MEBIBYTE = 1 << 20
+ENGINES = {engine: [f"gate: {{engine: {engine}}}"] for engine in ("fanotify", "fuse", "loop", "tree")}
 
 
 def median(values):
@@ -240,10 +241,12 @@ class Bench:
 
     def engines(self):
         """Each way in which reads wait (docs/architecture.md, "Two engines") ÷ fanotify, whose complete files have no mark."""
-        found = {}
-        for engine in ("fanotify", "fuse", "loop", "tree"):
-            settings = [f"gate: {{engine: {engine}}}"]
-            cold = [self.cold_sequential("raw", settings=settings)[0] for _ in range(MANY_ROUNDS)]
+        found, cold = {}, {engine: [] for engine in ENGINES}
+        # In turns, since the speed of a shared machine changes from minute to minute.
+        for _ in range(MANY_ROUNDS):
+            for engine, settings in ENGINES.items():
+                cold[engine].append(self.cold_sequential("raw", settings=settings)[0])
+        for engine, settings in ENGINES.items():
             with Node([self.registry.host], settings) as node:
                 mount = node.mount(self.reference("raw"))
                 reader("sequential", mount + "/data")
@@ -256,7 +259,7 @@ class Bench:
                     disk.append(reader("sequential", mount + "/data")["mb_per_s"])
                 files = node.mount(self.reference("many-files"))
                 seconds = timed_shell(f"find {files} -type f -size +0 | wc -l")
-            found[engine] = {"cold": cold, "cached": cached, "from disk": disk, "find": seconds}
+            found[engine] = {"cold": cold[engine], "cached": cached, "from disk": disk, "find": seconds}
         self.resident_engines()
         # Loop devices read past the page cache of the blob's file, so that no byte is in memory twice.
         for engine, kind, least in (("fuse", "cold", 0.9), ("loop", "cold", 0.9), ("tree", "cold", 0.7), ("fuse", "cached", 0.5),
@@ -272,11 +275,11 @@ class Bench:
 
     def resident_engines(self):
         """Random reads of data that is here, in an image that is not complete. The engines take turns."""
-        times = {engine: [] for engine in ("fanotify", "fuse", "loop", "tree")}
+        times = {engine: [] for engine in ENGINES}
         with contextlib.ExitStack() as ending:
             files = {}
             for engine in times:
-                node = ending.enter_context(Node([self.registry.host], ["readAhead: {windowMax: 0}", f"gate: {{engine: {engine}}}"]))
+                node = ending.enter_context(Node([self.registry.host], ["readAhead: {windowMax: 0}", *ENGINES[engine]]))
                 files[engine] = node.mount(self.reference("resident")) + "/data"
                 reader("sequential", files[engine])
             os.sync()
