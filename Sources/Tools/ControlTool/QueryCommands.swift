@@ -76,7 +76,7 @@ struct StatCommand: AsyncParsableCommand {
         let reply = try await Console.show(again: watch, as: common.output, client.stat) { StatText.text($0) }
         if reply.integrity.integrityGap {
             throw ToolError(
-                "integrity", "readers of the images marked TAINTED may have seen wrong bytes",
+                "integrity", "readers of the images marked TAINTED may have seen zeros or other wrong bytes",
                 hint:
                     "stop their users, unmount them, and remove those that stay marked: docs/operations.md, \"Tainted mounts\""
             )
