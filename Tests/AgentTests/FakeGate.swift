@@ -135,8 +135,8 @@ final class FakeGate: Sendable {
 
     /// Sends misses and touches for a range; the chunks it covers.
     private func ask(_ digest: Digest, _ range: Range<UInt64>) -> Range<Int>? {
-        let (chunks, events, session) = state.update { state -> (Range<Int>?, [GateProtocol.Event], PacketSocket?) in
-            guard let number = Self.number(digest, state) else { return (nil, [], nil) }
+        state.update { state in
+            guard let number = Self.number(digest, state) else { return nil }
             let chunks = state.blobs[number].index.chunks(covering: range)
             var events: [GateProtocol.Event] = []
             for chunk in chunks {
@@ -148,10 +148,10 @@ final class FakeGate: Sendable {
                     events.append(.miss(address))
                 }
             }
-            return (chunks, events, state.session)
+            // Under the lock: a miss that comes after the chunk's `filled` would tell chunkd that the chunk is lost.
+            for event in events { try? state.session?.send(GateProtocol.encode(event)) }
+            return chunks
         }
-        for event in events { try? session?.send(GateProtocol.encode(event)) }
-        return chunks
     }
 
     private static func bytes(_ blob: Blob, _ chunks: Range<Int>, _ range: Range<UInt64>) -> [UInt8] {
