@@ -114,18 +114,24 @@ package final class Shard: Sendable {
         var token: PendingAccess? = consume access
         let outcome = misses.withLock { table in
             let absent = chunks.filter { !open.blob.resident.contains($0) }
-            return table.park(&token, of: chunks, for: absent.map(open.address), since: since, pid: pid)
+            let outcome = table.park(&token, of: chunks, for: absent.map(open.address), since: since, pid: pid)
+            // A miss that came after the answer to the chunk's fill would make chunkd fetch the chunk again.
+            if case .waits(let asked) = outcome { report(chunks, of: open, missing: asked) }
+            return outcome
         }
-        guard case .waits(let asked) = outcome else {
+        if case .waits = outcome {
+            token?.allow()
+        } else {
             counters.add(.denied)
             if case .late = outcome { counters.add(.deniedDeadline) } else { counters.add(.deniedCrowded) }
             token?.deny(.io)
-            return
         }
-        token?.allow()
+    }
+
+    /// Queues misses for chunkd. First accesses to resident chunks have their place among them, so the order that
+    /// chunkd sees does not depend on which chunks were fetched ahead.
+    private func report(_ chunks: Range<Int>, of open: OpenBlob, missing asked: [GateProtocol.ChunkAddress]) {
         let touched = firstTouches(of: chunks, in: open)
-        // First accesses to resident chunks are reported too, in their place among the misses. So the order that chunkd
-        // sees does not depend on which chunks were fetched ahead.
         let missed = Set(asked.map(\.chunk))
         let accesses = chunks.compactMap { chunk -> (at: GateProtocol.ChunkAddress, isMiss: Bool)? in
             if missed.contains(UInt32(chunk)) { return (open.address(of: chunk), true) }
