@@ -4,10 +4,14 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 SWIFT ?= swift
-RELEASE = $(SWIFT) build -c release --static-swift-stdlib
+RELEASE = $(COMPILE) -c release --static-swift-stdlib
 # A shorter debug build: one compiler process per module, no index of the system's modules, a faster linker, and only as much
 # debug information as backtraces need. For a debugger, or for many processors: make build DEBUG_FLAGS=
 DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-clang-modules -use-ld=lld -gline-tables-only
+# The same for C++, which is the TLS library of SwiftNIO.
+DEBUG_CXX_FLAGS ?= -gline-tables-only -index-ignore-system-symbols -index-ignore-macros
+# Compilers are faster with huge pages, above all in virtual machines.
+COMPILE = GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864 $(SWIFT) build
 PREFIX ?= /usr/local
 DESTDIR ?=
 # Seconds each fuzz target runs in `make test` and by default in `make fuzz`.
@@ -44,7 +48,7 @@ deps-%:
 test test-engines bench bench-cluster bench-containers compare-images chaos power-cuts mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## debug build of everything, tests included
-	$(SWIFT) build --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS))
+	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS))
 
 release: deps-build ## optimised build of the programs, with the Swift runtime linked in
 	@for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done
