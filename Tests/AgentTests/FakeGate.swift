@@ -295,7 +295,8 @@ final class FakeGate: Sendable {
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]
-            case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .openOrdinary:
+            case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .removeLayers,
+                .openOrdinary:
                 return [Self.refusal(ENOENT, "no ordinary images here")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .openLayers,
                 .openChain:

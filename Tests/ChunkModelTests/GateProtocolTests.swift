@@ -21,7 +21,7 @@ import Testing
             .makeSnapshot(id: 3, like: .image(digest)),
             .makeSnapshot(id: 4, like: .image(digest), namespace: namespace), .removeSnapshot(id: .max),
             .snapshotUsage(id: 5),
-            .listSnapshots(after: 6), .listBlocked, .snapshotterHello(revision: 3), .keepPorts,
+            .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,
         ]
     }
 

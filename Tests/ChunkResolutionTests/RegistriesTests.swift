@@ -63,6 +63,38 @@ import Testing
         #expect(miss(slow, 2, &scheduler).count == 1, "the reader waits for bytes that have passed")
     }
 
+    /// A blob that is read as a whole, from one of two repositories.
+    private func streaming() throws -> (FetchScheduler, RangePlan) {
+        var scheduler = scheduler()
+        let index = Blobs.index(chunks: 4) { $0 }
+        let layout = try #require(BlobLayout(index, archive: [.init(chunks: 0..<4, stored: 0..<1000)]))
+        scheduler.register(slow, layout, from: [BlobOrigin(there), BlobOrigin(here)])
+        let plans = miss(slow, 3, &scheduler)
+        return (scheduler, try #require(plans.first))
+    }
+
+    @Test func anArchiveIsNotReadAgainForAChunkThatIsBeingWritten() throws {
+        var (scheduler, plan) = try streaming()
+        _ = send(.rangeEnded(id: plan.id, delivered: 4, failure: nil), to: &scheduler)
+        #expect(miss(slow, 2, &scheduler).isEmpty)
+        _ = send(.filled(ChunkKey(slow, 2), .resident, errno: 0, from: plan.source), to: &scheduler)
+        #expect(!scheduler.isPending(ChunkKey(slow, 2)))
+        #expect(miss(slow, 2, &scheduler).count == 1, "a chunk that is lost later is fetched")
+    }
+
+    @Test func aChunkThatFoundNoRoomDoesNotWaitForTheArchiveThatHasPassedIt() throws {
+        var (scheduler, plan) = try streaming()
+        _ = send(.filled(ChunkKey(slow, 3), .writeFailed, errno: 28, from: plan.source), to: &scheduler)
+        #expect(plans(send(.roomMade(true), to: &scheduler)).count == 1)
+    }
+
+    @Test func aSecondRepositoryIsAskedOnlyWhenTheArchiveStopsComing() throws {
+        var (scheduler, plan) = try streaming()
+        _ = send(.filled(ChunkKey(slow, 0), .resident, errno: 0, from: plan.source), to: &scheduler, at: .seconds(2))
+        #expect(plans(send(.tick, to: &scheduler, at: .seconds(4))).isEmpty)
+        #expect(plans(send(.tick, to: &scheduler, at: .seconds(6))).map(\.source) == [.registry(here)])
+    }
+
     @Test func aReaderFarBehindTheFrontOfAnArchiveEntersItAnew() throws {
         var scheduler = scheduler()
         let groups = (0..<64).map {

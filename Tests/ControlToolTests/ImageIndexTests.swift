@@ -282,6 +282,10 @@ struct ImageIndexTests {
             #expect(made.status == 0, "\(made.errors)")
             digest = try made.json()["imageIndexDigest"] as? String
         }
+        let again = try await ChunkctlRun.run(
+            ["image", "index", image, "--plain-http", "--in-index", "--platform", "linux/amd64", "-o", "json"]
+                + work.signing)
+        #expect(try again.json()["imageIndexDigest"] as? String == digest, "a second run changes the digest to pin")
         let listed = try #require(try Self.entries(image + "-lazy"))
         #expect(listed.count == 4 && Set(listed).count == 4)
         for platform in ["linux/amd64", "linux/arm64"] {

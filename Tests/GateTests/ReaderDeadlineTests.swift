@@ -129,4 +129,17 @@ import Testing
         #expect(Shard.longestRead(readAhead: 16 << 20, pageSize: 4096) == 64 << 20)
         #expect(Shard.longestRead(readAhead: 512 << 10, pageSize: 16 << 10) == 128 << 20)
     }
+
+    @Test func requestsBehindTheFullQueueOfALoopDeviceHaveWaitedToo() {
+        var failures = FailedReads()
+        let began = Monotonic.now
+        let now = began.adding(milliseconds: 30_000)
+        for chunk: UInt32 in 1000..<1128 {
+            #expect(failures.start(of: [.init(blob: 1, chunk: 0)], pid: 0, now: now) == now)
+            failures.failed(.init(blob: 1, chunk: chunk), pid: 0, since: began, now: now)
+        }
+        #expect(failures.start(of: [.init(blob: 1, chunk: 0)], pid: 0, now: now) == began)
+        failures.arrived(blob: 1)
+        #expect(failures.start(of: [.init(blob: 1, chunk: 0)], pid: 0, now: now) == now)
+    }
 }

@@ -71,6 +71,8 @@ struct EngineTests {
         try client.serve(image) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(big)])
         #expect(try client.counters()[.taintedImages] == 0)
+        #expect(try client.counters()[.lostMounts] == (engine == "loop" ? 0 : 1))
+        #expect(try client.counters()[.deviceFiles] == ["fuse": 1, "tree": 2, "loop": 3][engine])
         // A loop device got the new gate's file, so the old mount lives as well.
         if engine == "loop" { #expect(try file.bytes(at: 0, count: big.count) == big) }
     }

@@ -181,7 +181,8 @@ struct HostileClientTests {
         let at = GateProtocol.ChunkAddress(blob: number(), chunk: number())
         let digest = SHA256.hash(random.bytes(32))
         let requests: [GateProtocol.Request] = [
-            .hello(slotSize: number(), slotCount: number()), .stat, .list, .listBlocked, .removeSnapshot(id: 1),
+            .hello(slotSize: number(), slotCount: number()), .stat, .list, .listBlocked, .removeLayers,
+            .removeSnapshot(id: 1),
             .snapshotterHello(revision: number()),
             .openImage(manifest: digest, mount: true, blobCount: number()), .closeImage(manifest: digest),
             .fill(at: at, slot: number(), length: number(), repair: Bool.random(using: &random)),

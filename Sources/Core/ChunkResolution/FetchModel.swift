@@ -198,6 +198,18 @@ package struct BlobLayout: Sendable {
     /// Whether chunks come in groups, since the blob can be entered at some places only.
     var hasGroups: Bool { if case .archive = form { true } else { false } }
 
+    /// Whether the stored blob is read as a whole for any of its chunks.
+    package var isStream: Bool {
+        guard case .archive(let groups) = form else { return false }
+        return groups.count == 1 && groups[0].stops.isEmpty && index.count > 1
+    }
+
+    /// A chunk's share of the stored bytes that come when it is asked for.
+    package func storedShare(of chunk: Int) -> UInt64 {
+        let all = comingAlong(with: chunk..<chunk + 1)
+        return UInt64(Double(storedRange(of: all).count) * Double(index[chunk].size) / Double(rawRange(of: all).count))
+    }
+
     /// The chunks that come along when the registry is asked for these. An archive is decompressed from the beginning of a
     /// group to the next stop.
     package func comingAlong(with chunks: Range<Int>) -> Range<Int> {
@@ -280,4 +292,6 @@ package struct RangePlan: Equatable, Sendable {
     /// The time that a peer which has to fetch the chunks first may take for each further chunk; zero for every other
     /// source.
     package let wait: Duration
+    /// Bytes at the end of a long range that are not charged to the download limits yet: see `FetchScheduler.pay`.
+    package var unpaid = 0
 }

@@ -35,6 +35,16 @@ extension FetchScheduler {
         registryIsNext = false
     }
 
+    /// Charges a part of a long download to the limits, as much as one read-ahead may take. Returns the bytes that are
+    /// left, and the time to wait before the next call.
+    package mutating func pay(_ bytes: Int, isRegistry: Bool, now: Duration) -> (left: Int, wait: Duration) {
+        let kind = DownloadRates.Kind(rank: .readAhead, isRegistry: isRegistry)
+        if let opens = rates.opensAt(kind), opens > now { return (bytes, opens - now) }
+        let part = min(bytes, rates.longestRequestBytes(kind) ?? .max)
+        rates.charge(part, kind, now: now)
+        return (bytes - part, .zero)
+    }
+
     /// The time at which the limits let a range start; nil when it may start now.
     func heldUntil(_ rank: FetchRank, _ lane: SourceLane, _ now: Duration) -> Duration? {
         rates.opensAt(DownloadRates.Kind(rank: rank, isRegistry: lane.registry != nil)).flatMap { $0 > now ? $0 : nil }
@@ -83,7 +93,7 @@ extension FetchScheduler {
     private mutating func startRange(
         _ key: ChunkKey, _ state: State, _ source: FetchSource, _ now: Duration
     ) -> Bool {
-        guard let layout = layouts[key.blob] else {
+        guard let layout = layout(of: key.blob, at: source) else {
             give(up: key, .unknownBlob)
             return true
         }
@@ -113,13 +123,26 @@ extension FetchScheduler {
         return true
     }
 
+    func layout(of blob: BlobID, at source: FetchSource) -> BlobLayout? {
+        source.origin.flatMap { layoutsByOrigin[blob]?[$0] } ?? layouts[blob]
+    }
+
+    /// A range under way that has the chunk.
+    func range(bringing key: ChunkKey, from source: FetchSource) -> (key: UInt64, value: Range)? {
+        ranges.first { _, range in
+            range.blob == key.blob && range.source == source && !range.isCancelled && range.chunks.contains(key.chunk)
+                && !range.judged.contains(key.chunk)
+        }
+    }
+
     /// Lets a chunk wait for a range that brings it along, though it was not wanted when the range began.
     private mutating func joinGroup(_ key: ChunkKey, _ state: State, _ source: FetchSource) -> Bool {
         guard source.peer == nil, !state.bypassCaches, !state.repair else { return false }
-        let known = ranges.first { _, range in
-            range.blob == key.blob && range.source == source && !range.isCancelled && range.chunks.contains(key.chunk)
-                && !range.spoilt.contains(key.chunk)
+        if let id = inGate[key] {
+            states[key]?.phase = .fetching(range: id)
+            return true
         }
+        let known = range(bringing: key, from: source)
         guard let (id, range) = known, state.rank != .demand || !isFar(key, from: id, range) else { return false }
         states[key]?.phase = .fetching(range: id)
         if state.rank < range.rank { out.append(.hasten(range: id)) }
@@ -128,7 +151,7 @@ extension FetchScheduler {
 
     /// Whether a range without readers has many bytes to bring before a chunk, which a range of its own brings earlier.
     private func isFar(_ key: ChunkKey, from id: UInt64, _ range: Range) -> Bool {
-        guard range.rank != .demand, let layout = layouts[key.blob],
+        guard range.rank != .demand, let layout = layout(of: key.blob, at: range.source),
             let front = range.chunks.first(where: { states[ChunkKey(key.blob, $0)]?.phase == .fetching(range: id) })
         else { return false }
         let begin = layout.comingAlong(with: key.chunk..<key.chunk + 1).lowerBound
@@ -172,10 +195,14 @@ extension FetchScheduler {
         nextRange += 1
         let isPeer = source.peer != nil
         let bytes = isPeer ? layout.rawRange(of: chunks) : layout.storedRange(of: chunks)
+        let kind = DownloadRates.Kind(rank: state.rank, isRegistry: !isPeer)
+        // A stream is paid for while it comes. Its whole debt would keep all readers waiting.
+        let charged =
+            !isPeer && layout.isStream ? min(bytes.count, rates.longestRequestBytes(kind) ?? .max) : bytes.count
         ranges[id] = Range(
-            blob: key.blob, chunks: chunks, rank: state.rank, source: source, charged: bytes.count,
+            blob: key.blob, chunks: chunks, rank: state.rank, source: source, charged: charged,
             begun: now)
-        rates.charge(bytes.count, DownloadRates.Kind(rank: state.rank, isRegistry: !isPeer), now: now)
+        rates.charge(charged, kind, now: now)
         if rates.hasTotal { registryIsNext = isPeer }
         if !isPeer { lastLane = SourceLane(source) }
         for chunk in chunks where states[ChunkKey(key.blob, chunk)]?.rank == .demand {
@@ -186,7 +213,7 @@ extension FetchScheduler {
                 RangePlan(
                     id: id, blob: key.blob, source: source, chunks: chunks, stored: bytes, rank: state.rank,
                     bypassCaches: !isPeer && state.bypassCaches, repair: state.repair,
-                    wait: wait(for: source, state, now))))
+                    wait: wait(for: source, state, now), unpaid: bytes.count - charged)))
         return id
     }
 

@@ -15,6 +15,11 @@ extension FetchScheduler {
                 origins.noteFailed(origin, now)
             }
         }
+        if range.source.peer == nil, !range.isCancelled, layouts[range.blob]?.hasGroups == true {
+            for chunk in range.chunks.prefix(delivered) where !range.judged.contains(chunk) {
+                inGate[ChunkKey(range.blob, chunk)] = id
+            }
+        }
         for chunk in range.chunks.dropFirst(delivered) {
             leave(ChunkKey(range.blob, chunk), id, range, delivered, failure ?? .transient(retryAfter: nil), now)
         }
@@ -89,12 +94,8 @@ extension FetchScheduler {
         _ key: ChunkKey, _ status: GateProtocol.FillStatus, _ errno: UInt32, _ from: FetchSource?, _ now: Duration
     ) {
         if status == .mismatch, let from, let peer = from.peer { return distrust(peer, key, from) }
-        guard let state = states[key] else {
-            for (id, range) in ranges where status != .resident && range.blob == key.blob {
-                if range.chunks.contains(key.chunk) { ranges[id]?.spoilt.insert(key.chunk) }
-            }
-            return
-        }
+        noteJudged(key, isGood: status == .resident, from, now)
+        guard let state = states[key] else { return }
         switch state.phase {
         case .copying:
             // A verdict that names a source is not about the copy. The copy's own verdict is still to come.
@@ -116,6 +117,18 @@ extension FetchScheduler {
         case .writeFailed: noteWriteFailed(key, state, errno)
         // For a copy, the chunk to copy from was evicted. For a fill, the blob is gone.
         case .unknown: state.phase == .copying ? nextSource(key, .noSource) : give(up: key, .unknownBlob)
+        }
+    }
+
+    /// Notes how far the ranges of an archive have come, so that no chunk waits for one that has passed it.
+    private mutating func noteJudged(_ key: ChunkKey, isGood: Bool, _ from: FetchSource?, _ now: Duration) {
+        guard layouts[key.blob]?.hasGroups == true else { return }
+        inGate[key] = nil
+        for id in Array(ranges.keys)
+        where ranges[id]?.blob == key.blob && ranges[id]?.chunks.contains(key.chunk) == true {
+            guard from == nil || from == ranges[id]?.source else { continue }
+            ranges[id]?.judged.insert(key.chunk)
+            if isGood { ranges[id]?.advanced = now }
         }
     }
 
@@ -287,6 +300,7 @@ extension FetchScheduler {
         for rank in queues.indices { queues[rank].removeAll() }
         timers.removeAll()
         flights.removeAll()
+        inGate.removeAll()
         waitingForRoom.removeAll()
         copiesInFlight = 0
         slowReaders = 0
@@ -300,7 +314,9 @@ extension FetchScheduler {
             give(up: key, .unknownBlob)
         }
         quarantines[blob] = nil
+        inGate = inGate.filter { $0.key.blob != blob }
         layouts[blob] = nil
+        layoutsByOrigin[blob] = nil
         origins.forget(blob)
     }
 }

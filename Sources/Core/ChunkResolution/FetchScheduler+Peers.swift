@@ -134,13 +134,17 @@ extension FetchScheduler {
     }
 
     mutating func startSecond(_ key: ChunkKey, _ state: State, _ source: FetchSource, _ now: Duration) {
-        guard state.hedge == nil, let layout = layouts[key.blob] else { return }
+        guard state.hedge == nil, let layout = layout(of: key.blob, at: source) else { return }
         if let origin = source.origin, let quarantine = quarantines[key.blob]?[origin],
             !quarantine.allows(key.chunk, .demand, now: now)
         {
             return
         }
-        let id = emitRange(key, state, source, key.chunk..<key.chunk + 1, layout, now)
+        let isStream = source.peer == nil && layout.isStream
+        // A second stream would come to the chunk later than the first.
+        if isStream, range(bringing: key, from: source) != nil { return armRegistryTurn(key, now) }
+        let chunks = isStream ? 0..<layout.index.count : key.chunk..<key.chunk + 1
+        let id = emitRange(key, state, source, chunks, layout, now)
         states[key]?.hedge = Hedge(range: id, source: source)
         states[key]?.lastSecond = now
         if source.origin != nil { armRegistryTurn(key, now) }

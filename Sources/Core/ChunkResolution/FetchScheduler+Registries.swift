@@ -62,7 +62,7 @@ extension FetchScheduler {
         let others = placed([.registry], for: key).filter { !running.contains($0) && !state.silent.contains($0) }
         let next = others.first { !state.asked.contains($0) } ?? others.first
         guard next != nil || state.hasNews else { return }
-        var end = newest.source.origin == nil ? now : newest.begun + limits.registryTurn
+        var end = newest.source.origin == nil ? now : max(newest.begun, newest.advanced) + limits.registryTurn
         // A repository that failed is asked again, once per turn.
         if let next, state.asked.contains(next) { end = max(end, state.lastSecond + limits.registryTurn) }
         if now < end { return timers.add(.registryTurn(key, serial: state.serial), at: end) }

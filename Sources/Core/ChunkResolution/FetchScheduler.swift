@@ -156,12 +156,14 @@ package struct FetchScheduler {
         /// Bytes that were charged to the limits for it.
         var charged: Int
         let begun: Duration
+        /// The time when it last brought a chunk of an archive.
+        var advanced = Duration.zero
         /// Whether it is to end early. Its place is free then.
         var isCancelled = false
         /// Whether one of its readers was told that its time is over.
         var isLate = false
-        /// Chunks that it brought along and that could not be written. It does not bring them again.
-        var spoilt: Set<Int> = []
+        /// Chunks of an archive that it has brought, and the gate has judged. It does not bring them again.
+        var judged: Set<Int> = []
         var lane: SourceLane { SourceLane(source) }
     }
 
@@ -170,6 +172,10 @@ package struct FetchScheduler {
 
     package let limits: FetchLimits
     var layouts: [BlobID: BlobLayout] = [:]
+    /// Chunks of archives whose range has ended, and that the gate has not judged yet, with the number of that range.
+    var inGate: [ChunkKey: UInt64] = [:]
+    /// The layouts of blobs in each repository. A layer may be compressed differently in each.
+    package var layoutsByOrigin: [BlobID: [Origin: BlobLayout]] = [:]
     var states: [ChunkKey: State] = [:]
     /// The queues of each rank. A lane without entries has none.
     var queues = [[SourceLane: Queue]](repeating: [:], count: FetchRank.allCases.count)

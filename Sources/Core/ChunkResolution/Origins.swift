@@ -22,8 +22,13 @@ package struct BlobOrigin: Equatable, Sendable {
     package let isProven: Bool
     /// Whether it is a store, which is asked before registries.
     package let isStore: Bool
+    /// Whether the blob can only be read as a whole there.
+    package let isStream: Bool
 
-    package init(_ origin: Origin, isMounted: Bool = true, isProven: Bool = true, isStore: Bool = false) {
+    package init(
+        _ origin: Origin, isMounted: Bool = true, isProven: Bool = true, isStore: Bool = false, isStream: Bool = false
+    ) {
+        self.isStream = isStream
         self.origin = origin
         self.isMounted = isMounted
         self.isProven = isProven
@@ -35,8 +40,8 @@ package struct BlobOrigin: Equatable, Sendable {
 ///
 /// Names that no registry has ever confirmed come last. So a name from a stranger costs a reader nothing while another
 /// repository answers. The confirmed ones begin with those that have not failed since they last gave something. Among
-/// equals, stores come first, then repositories of mounted images, then the one that gave something last, then the
-/// newest.
+/// equals, stores come first, and repositories that give only the whole blob last. Then the order is: repositories of
+/// mounted images, the one that gave something last, the newest.
 struct OriginBook {
     private struct Record {
         var worked: Duration?
@@ -84,7 +89,8 @@ struct OriginBook {
     private func rank(_ entry: BlobOrigin, _ position: Int) -> (Int, Duration, Int, Int, Duration, Int) {
         let record = records[entry.origin]
         return (
-            entry.isProven || record?.worked != nil ? 0 : 1, record?.failed ?? .seconds(-1), entry.isStore ? 0 : 1,
+            entry.isProven || record?.worked != nil ? 0 : 1, record?.failed ?? .seconds(-1),
+            entry.isStore ? 0 : entry.isStream ? 2 : 1,
             entry.isMounted ? 0 : 1, .zero - (record?.worked ?? .zero), position
         )
     }

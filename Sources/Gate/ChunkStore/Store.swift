@@ -47,9 +47,11 @@ package final class Store: Sendable {
         }
         // An overlay is the inside of a container, which goes with all that is in it.
         guard kind.carriesPreContentMarks || (!needsMarks && kind != .overlayfs) else {
+            let reason =
+                needsMarks ? "fanotify pre-content events need ext4, xfs or btrfs" : "it would go with the container"
             throw StoreError(
                 .unsupportedFileSystem,
-                "\(root) is on \(kind): fanotify pre-content events need ext4, xfs or btrfs; use another --state-dir",
+                "\(root) is on \(kind): \(reason); use another --state-dir",
                 errno: EOPNOTSUPP)
         }
         try Self.checkFormat(root + "/FORMAT")

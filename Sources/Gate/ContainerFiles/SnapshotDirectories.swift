@@ -24,7 +24,7 @@ package final class SnapshotDirectories: Sendable {
 
     /// Asks the mount of an image, whose answer may have to come from this process (docs/kernel.md, law 24).
     package typealias Aside =
-        @Sendable (Digest, @escaping @Sendable () throws(SystemError) -> stat) throws(SystemError) -> stat
+        @Sendable (@escaping @Sendable () throws(SystemError) -> stat) throws(SystemError) -> stat
 
     /// A disk that cannot be written or read is no error here: only the requests that need it fail.
     package init(store: Store, counters: GateCounters, log: GateLog, aside: @escaping Aside) {
@@ -195,7 +195,7 @@ package final class SnapshotDirectories: Sendable {
         case .snapshot(let id): return try Directory.open("\(id)/fs", beneath: opened()).status()
         case .image(let digest):
             let path = store.imageDirectory(digest) + "/mnt"
-            return try aside(digest) { () throws(SystemError) in
+            return try aside { () throws(SystemError) in
                 let root = try Directory.open(path)
                 guard try root.fileSystem().isOfImage else { throw SystemError(ENOENT, "image mount", path) }
                 return try root.status()

@@ -37,7 +37,7 @@ enum BlobGuard {
         guard case .devices(let files) = self else { return }
         for (number, path) in try LoopDevice.all() where path == old {
             if new != blob.path { files.noteLoopDevices() }
-            try Thread.run(without: [files.channel.requests]) { () throws(SystemError) in
+            try Thread.aside { () throws(SystemError) in
                 try LoopDevice.change(number, to: try File(path: new, flags: O_RDONLY))
             }
         }

@@ -42,13 +42,13 @@ package final class BlobTable: Sendable {
 
     var hasNoDeviceFiles: Bool { files == nil }
 
+    var hasLoopDevices: Bool { files?.isUnderLoopDevices == true }
+
     /// Does what may have to wait for reads of device files, as a mount and an unmount do (docs/kernel.md, law 24).
-    /// `others` are descriptors through which further requests come.
-    func aside<Value>(
-        from others: [File] = [], _ body: @escaping @Sendable () throws(SystemError) -> Value
-    ) throws(SystemError) -> Value where Value: Sendable {
-        guard let files else { return try body() }
-        return try Thread.run(without: [files.channel.requests] + others, body)
+    func aside<Value: Sendable>(_ body: @escaping @Sendable () throws(SystemError) -> Value) throws(SystemError)
+        -> Value
+    {
+        hasNoDeviceFiles ? try body() : try Thread.aside(body)
     }
 
     /// The path that a mount is given for a blob. A complete blob needs no process of ours, so its own file may be given.

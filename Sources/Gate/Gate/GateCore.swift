@@ -81,8 +81,8 @@ final class GateCore: Sendable {
             log: log, readAheadKiB: options.readAheadKiB,
             engine: options.engine, trees: trees)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log) {
-            [blobs, trees] digest, body throws(SystemError) in
-            try blobs.aside(from: trees?.requests(of: digest) ?? [], body)
+            [blobs] body throws(SystemError) in
+            try blobs.aside(body)
         }
         layers = LayerAdmin(
             images: images, authorities: options.indexers, syncer: syncer, outbox: outbox, log: log)
@@ -127,7 +127,7 @@ final class GateCore: Sendable {
         out[.blockedReaders] = UInt64(blocked)
         out[.oldestBlockedMilliseconds] = UInt64(oldest.map { Monotonic.now.milliseconds(since: $0) } ?? 0)
         out[.taintedImages] = UInt64(images.taints.count())
-        out[.deviceFiles] = blobs.hasNoDeviceFiles ? 0 : trees?.isEmpty == false ? 2 : 1
+        out[.deviceFiles] = images.way.rawValue
         out[.indexerAuthorities] = UInt64(layers.authorityCount)
         out[.snapshotTrash] = UInt64(snapshots.waitingForDeletion)
         out[.residentBytes] = blobs.all.reduce(0) { $0 + $1.blob.residentBytes }

@@ -8,6 +8,13 @@ import Synchronization
 // How EROFS is given an image's files. Where it takes no files (before Linux 6.12), and for complete images that are not
 // mounted with fanotify, each has a loop device.
 extension ImageAdmin {
+    /// The slowest way that reads take.
+    var way: GateProtocol.ReadWay {
+        if blobs.hasNoDeviceFiles { return .events }
+        if engine == .tree || trees?.isEmpty == false { return .trees }
+        return engine == .loop || blobs.hasLoopDevices ? .loopDevices : .deviceFiles
+    }
+
     func mountFiles(of image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
         if let trees, engine == .tree || !Mount.hasErofs() {
             return try trees.mount(image, bootstrap: bootstrap, readAheadKiB: readAheadKiB)
@@ -22,9 +29,12 @@ extension ImageAdmin {
             }
         }
         do throws(SystemError) { try mountOnLoopDevices(image) } catch {
-            guard isComplete, (try? mountDirectly(image)) != nil else { throw error }
+            if !isComplete || (try? mountDirectly(image)) == nil {
+                guard let trees, engine != .loop, error.subject.hasPrefix("/dev/loop") else { throw error }
+                try trees.mount(image, bootstrap: bootstrap, readAheadKiB: readAheadKiB)
+            }
             log.log(
-                .warning, "a complete image is read through chunkgate: it got no loop devices",
+                .warning, "an image is read through chunkgate: it got no loop devices",
                 ["image": "\(image.digest)", "error": "\(error)"])
         }
     }
@@ -62,7 +72,7 @@ extension ImageAdmin {
     func unmountFiles(of digest: Digest, lazily: Bool = false) throws(SystemError) {
         let target = store.imageDirectory(digest) + "/mnt"
         if !blobs.hasNoDeviceFiles { failReadsAhead(of: digest) }
-        try blobs.aside(from: trees?.requests(of: digest) ?? []) { () throws(SystemError) in
+        try blobs.aside { () throws(SystemError) in
             try Mount.unmount(target, lazily: lazily)
         }
     }
@@ -120,7 +130,7 @@ extension ImageAdmin {
             // A tree that could not be taken over has no requests any more.
             turn.withLock { _ in
                 for entry in (try? entries()) ?? [] where entry.type == MountEntry.treeType {
-                    for digest in mountedImages(in: [entry]) where trees?.requests(of: digest).isEmpty == true {
+                    for digest in mountedImages(in: [entry]) where trees?.serves(digest) == false {
                         revive(digest)
                     }
                 }
@@ -142,6 +152,7 @@ extension ImageAdmin {
     private func revive(_ digest: Digest) {
         do throws(SystemError) {
             try unmountFiles(of: digest, lazily: true)
+            counters.add(.lostMounts)
             log.log(.warning, "image mounted again: restart its containers", ["image": "\(digest)"])
             mountAgain(digest)
         } catch { log.log(.error, "a dead mount stays", ["image": "\(digest)", "error": "\(error)"]) }

@@ -47,6 +47,19 @@ extension ImageAdmin {
         return try openKnown(digest, mount: mount)
     }
 
+    /// Removes the layers of failed pulls, and returns the bytes freed. `list` has a line for each layer that stays.
+    func removeLayers(but list: File?) throws(StoreError) -> UInt64 {
+        guard let bytes = try? list?.contents(limit: Limits.maxManifestSize) else {
+            throw StoreError(.limit, "the list of layers is missing or too long", errno: EINVAL)
+        }
+        let kept = Set(
+            bytes.split(separator: 0x0A, maxSplits: 1 << 16).compactMap {
+                Digest(hex: String(decoding: $0, as: UTF8.self))
+            })
+        newLayers.withLock { layers in layers = layers.filter { kept.contains($0.key) } }
+        return removeUnneeded()
+    }
+
     private static func document(_ file: File, expecting digest: Digest, _ what: String) throws(StoreError) -> [UInt8] {
         let bytes: [UInt8]
         do throws(SystemError) { bytes = try file.contents(limit: Limits.maxManifestSize) } catch {

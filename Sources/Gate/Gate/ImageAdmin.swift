@@ -81,6 +81,8 @@ final class ImageAdmin: Sendable {
                 outbox.send(try verify(handle, first: Int(first), count: Int(count)), number: number)
             case .removeImage(let digest):
                 outbox.send(.reply(errno: 0, value: try remove(digest), message: ""), number: number)
+            case .removeLayers:
+                outbox.send(.reply(errno: 0, value: try removeLayers(but: files.first), message: ""), number: number)
             case .bootstrapFile(let digest):
                 let file = try store.bootstrap(of: digest)
                 outbox.send(.reply(errno: 0, value: 0, message: ""), number: number, file: file)

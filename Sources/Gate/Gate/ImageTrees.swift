@@ -111,10 +111,7 @@ final class ImageTrees: ReaderLoop {
 
     var isEmpty: Bool { table.withLock { $0.served.isEmpty } }
 
-    /// The descriptors through which an image's requests come.
-    func requests(of image: Digest) -> [File] {
-        table.withLock { $0.served.values.filter { $0.tree.image == image }.map(\.tree.channel.requests) }
-    }
+    func serves(_ image: Digest) -> Bool { table.withLock { $0.served.values.contains { $0.tree.image == image } } }
 
     /// Whether the kernel has a file system of the image. The kernel is asked, since its thread notices an end later.
     func isAlive(_ image: Digest) -> Bool {

@@ -75,7 +75,7 @@ package struct Keeper: ~Copyable {
             worker == nil ? starter.milliseconds : worker?.silentMilliseconds,
             worker?.ownsEvents == true ? nil : denial.milliseconds,
             kept.tellManager(),
-            StartedWorker.lookEvery,
+            worker?.lookMilliseconds ?? StartedWorker.lookEvery,
         ]
         do throws(SystemError) {
             let ready = try signals.wait(

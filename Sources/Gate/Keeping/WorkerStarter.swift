@@ -31,11 +31,13 @@ struct StartedWorker {
 
     /// Milliseconds between two checks whether the worker is stuck while it ends.
     static let lookEvery = 5000
+    /// Checks come sooner once the worker's socket is closed, since no thread has its descriptors any more.
+    var lookMilliseconds: Int { socket == nil ? 100 : Self.lookEvery }
     var endBegan: Monotonic?
 
-    /// Whether the worker was killed and cannot end, because one of its threads waits for a disk that does not answer.
-    /// None of its code will run again, and there is no SIGCHLD.
-    var isStuckInItsEnd: Bool { endBegan.map { Monotonic.now.milliseconds(since: $0) >= Self.lookEvery } ?? false }
+    /// Whether the worker was killed and cannot end, because one of its threads waits for a disk that does not answer,
+    /// or for an answer of the next worker. None of its code will run again, and there is no SIGCHLD.
+    var isStuckInItsEnd: Bool { endBegan.map { Monotonic.now.milliseconds(since: $0) >= lookMilliseconds } ?? false }
 
     mutating func look() {
         // The line is `PID (NAME) STATE …`. The process id is free only when all threads are gone.

@@ -102,6 +102,8 @@ package final class AccessJournal: @unchecked Sendable {
     /// Notes that the event with this number is answered.
     package func clear(_ descriptor: Int32) { state(descriptor).pointee.store(0, ordering: .releasing) }
 
+    func isPending(_ descriptor: Int32) -> Bool { state(descriptor).pointee.load(ordering: .acquiring) == 1 }
+
     /// All events that were not answered, by number. An event without a time, from an older working process, counts
     /// from now. The journal is read by system call: reading through the mapping would allocate every page of a mostly
     /// empty file.

@@ -67,7 +67,7 @@ package final class DeviceFiles: ReaderAnswers {
             // The start of the file system, and the attributes.
             for _ in 0..<2 { _ = try? next(into: buffer) }
         }.detach()
-        _ = try Thread.run(without: [requests]) { () throws(SystemError) in
+        _ = try Thread.aside(with: root) { () throws(SystemError) in
             try FileIdentity(descriptor: root.descriptor)
         }
     }
@@ -97,6 +97,8 @@ package final class DeviceFiles: ReaderAnswers {
     /// Notes that files are under loop devices from now on.
     package func noteLoopDevices() { hasLoopDevices.store(true, ordering: .relaxed) }
 
+    package var isUnderLoopDevices: Bool { hasLoopDevices.load(ordering: .relaxed) }
+
     // MARK: Requests
 
     /// Waits for a request. Returns it if it is a read, and answers all others. Nil also when `Thread.interrupt` ended
@@ -107,7 +109,7 @@ package final class DeviceFiles: ReaderAnswers {
             answerAtOnce(request)
             return nil
         }
-        let thread = hasLoopDevices.load(ordering: .relaxed) ? 0 : request.thread
+        let thread = isUnderLoopDevices ? 0 : request.thread
         return FuseRead(
             try channel.hold(request, range, thread: thread), [.init(inode: request.node, range: range)],
             thread: thread)

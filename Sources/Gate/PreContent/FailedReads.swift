@@ -25,6 +25,8 @@ package struct FailedReads {
         var readers: [Int32: Failure] = [:]
         /// The last failure of an unknown process, and the chunks for which its read has failed.
         var unknown: (failure: Failure, chunks: ClosedRange<UInt32>)?
+        /// The number of failed requests of unknown processes.
+        var unknownCount = 0
         var chunks: [UInt32: Failure] = [:]
     }
 
@@ -34,6 +36,9 @@ package struct FailedReads {
 
     /// The next requests of a read may ask for chunks this far behind the failed one: 8 MiB of the smallest chunks.
     package static let reach: UInt32 = 128
+
+    /// A loop device passes on so many requests at once. When all have failed, the next ones have waited behind them.
+    private static let loopQueue = 128
 
     /// Notes that a request of process `pid` failed at `now` for want of `chunk`, after it had waited since `since`.
     /// Process 0 is unknown: it runs in a container that chunkgate does not see. Its read is recognised by what it asks
@@ -53,6 +58,7 @@ package struct FailedReads {
                 if both.count <= Self.reach { chunks = both }
             }
             blobs[chunk.blob, default: OfBlob()].unknown = (failure, chunks)
+            blobs[chunk.blob, default: OfBlob()].unknownCount += 1
         }
     }
 
@@ -62,7 +68,7 @@ package struct FailedReads {
         guard !blobs.isEmpty, let blob = chunks.first.flatMap({ blobs[$0.blob] }) else { return now }
         var failures = chunks.compactMap { blob.chunks[$0.chunk] } + (blob.readers[pid].map { [$0] } ?? [])
         if pid == 0, let (failure, failed) = blob.unknown, let first = chunks.first?.chunk,
-            (failed.lowerBound...failed.upperBound + Self.reach).contains(first)
+            blob.unknownCount >= Self.loopQueue || (failed.lowerBound...failed.upperBound + Self.reach).contains(first)
         {
             failures.append(failure)
         }

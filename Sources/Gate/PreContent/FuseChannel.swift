@@ -185,6 +185,8 @@ package final class FuseChannel: Sendable {
         _ leftovers: JournalLeftovers, asksAgain: Bool = true
     ) -> [AccessJournal.Record] {
         let pending = leftovers.pending.filter { $0.shard == number }
+        // Another channel may have the place now in which the earlier process noted this number.
+        if let last, let highest = leftovers.highest[number] { slots.journal.note(highest, of: number, at: last) }
         let times = pending.map { (FuseRequest.firstUnique($0.device), $0.since) }
         earlier.withLock { $0 = Dictionary(times) { first, _ in first } }
         if asksAgain, Self.askAgain(requests) {
@@ -208,7 +210,7 @@ package final class FuseChannel: Sendable {
 package struct JournalLeftovers {
     package let pending: [AccessJournal.Record]
     /// The highest number of any request that was ever recorded, by its channel. Events have none.
-    private let highest: [Int: UInt64]
+    fileprivate let highest: [Int: UInt64]
 
     package init(_ journal: AccessJournal, hasRequests: Bool) throws(SystemError) {
         pending = try journal.pending()
@@ -239,7 +241,10 @@ package final class RequestSlots: Sendable {
         free = Mutex((0..<Int32(min(journal.capacity, Self.maxRequests))).reversed())
     }
 
-    func take() -> Int32? { free.withLock { $0.popLast() } }
+    /// A free place. Places that an earlier process has filled are skipped, also before `reserve`.
+    func take() -> Int32? {
+        free.withLock { free in free.lastIndex { !journal.isPending($0) }.map { free.remove(at: $0) } }
+    }
 
     func release(_ slot: Int32) {
         journal.clear(slot)

@@ -130,7 +130,8 @@ package final class AgentRuntime: Sendable {
         self.indexRequests = indexRequests
         let exchange = cluster.map { [registry] in
             LayerExchange(
-                cluster: $0, registry: registry, directory: directory, work: layerWork, metrics: metrics, logger: logger
+                cluster: $0, registry: registry, directory: directory, work: layerWork, metrics: metrics,
+                logger: logger, pipeline: pipeline
             )
         }
         images = ImageService(
@@ -141,7 +142,8 @@ package final class AgentRuntime: Sendable {
                     logger: logger, cluster: cluster, indexPlace: try? Reference(settings.indexer.repository),
                     onMissingIndex: { indexRequests?.ask($0) }),
                 puller: LayerPuller(
-                    registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics), disk: disk,
+                    registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics,
+                    pipeline: pipeline), disk: disk,
                 metrics: metrics,
                 logger: logger, cluster: cluster, exchange: exchange, sharing: sharing),
             policy: ImageService.Policy(settings))
@@ -159,7 +161,9 @@ package final class AgentRuntime: Sendable {
                 catalogue: catalogue, registry: registry, disk: disk, stateDirectory: settings.stateDirectory,
                 gateSocket: settings.gateSocket, mirrored: settings.mirror.enabled ? settings.mirror.registries : []),
             mirror: mirror, scrubber: scrubber, spans: spans, cluster: cluster)
-        let unpacked = { (source: any ChunkSource) in LayerSource(source, layers: layers, work: layerWork) }
+        let unpacked = { (source: any ChunkSource) in
+            LayerSource(source, layers: layers, work: layerWork, pipeline: pipeline)
+        }
         try startPipeline(
             arena, catalogue, limits, spans, registries: unpacked(RegistrySource(registry)),
             stores: try Self.stores(settings, configuration.registry).map { ($0.name, unpacked($0.source)) })

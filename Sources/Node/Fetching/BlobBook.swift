@@ -53,9 +53,10 @@ package struct BlobDescription: Sendable {
     /// The best of the repositories. It tells people where the image is from.
     var reference: Reference { origins[0].reference }
 
-    /// Whether both describe the stored blob alike.
+    /// Whether both can be true. A layer may be stored in several compressions, each with its own digest.
     func agrees(with other: BlobDescription) -> Bool {
-        stored.size == other.stored.size && form == other.form && layout.storesAlike(other.layout)
+        stored.digest != other.stored.digest
+            || stored.size == other.stored.size && form == other.form && layout.storesAlike(other.layout)
     }
 }
 
@@ -142,17 +143,20 @@ struct BlobBook {
                 }
             }
             return order.map {
-                BlobOrigin($0, isMounted: found[$0]?.isMounted == true, isProven: found[$0]?.isProven == true)
+                BlobOrigin(
+                    $0, isMounted: found[$0]?.isMounted == true, isProven: found[$0]?.isProven == true,
+                    isStream: description(at: $0)?.layout.isStream == true)
             }
         }
 
         /// The description of the blob in a repository, from an image that names this repository. Images that the
         /// registry has confirmed go before others. So an image with a wrong manifest causes wrong requests only to its
-        /// own repositories.
+        /// own repositories. Among equals, mounted images go first, then those whose blob can be read in parts.
         func description(at origin: Origin) -> BlobDescription? {
             let naming = images.filter { $0.origins.contains { $0.origin == origin } }
-            let proven = naming.last { $0.origins.contains { $0.origin == origin && $0.isProven } }
-            return (proven ?? naming.last)?.description
+            let proven = naming.filter { $0.origins.contains { $0.origin == origin && $0.isProven } }
+            func rank(_ image: Image) -> Int { (image.isMounted ? 0 : 2) + (image.description.layout.isStream ? 1 : 0) }
+            return (proven.isEmpty ? naming : proven).reversed().min { rank($0) < rank($1) }?.description
         }
 
         mutating func setResident(_ chunk: Int) {

@@ -53,6 +53,9 @@ extension FetchEngine {
             stores.keys.sorted { $0.repository < $1.repository }.map { BlobOrigin($0, isStore: true) }
             + book[id].origins
         guard let layout = book[id].description?.layout else { return }
+        scheduler.layoutsByOrigin[id] = origins.reduce(into: [:]) { layouts, entry in
+            layouts[entry.origin] = book[id].description(at: entry.origin)?.layout ?? layout
+        }
         guard !scheduler.isRegistered(id) || origins != book[id].knownOrigins else { return }
         book[id].knownOrigins = origins
         scheduler.register(id, layout, from: origins)

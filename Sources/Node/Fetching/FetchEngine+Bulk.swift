@@ -81,22 +81,28 @@ extension FetchEngine {
     }
 
     func noteBulkSettled(_ key: ChunkKey, _ resident: Bool, _ source: FetchSource?) {
-        guard let layout = book[key.blob].description?.layout else { return }
         for number in jobs.indices where jobs[number].outstanding.remove(key) != nil {
             if resident {
-                jobs[number].outcome.filled += 1
-                jobs[number].outcome.rawBytes += UInt64(layout.index[key.chunk].size)
-                let chunk = key.chunk..<key.chunk + 1
-                switch source {
-                case .registry: jobs[number].outcome.fetchedBytes += UInt64(layout.storedRange(of: chunk).count)
-                case .peer: jobs[number].outcome.fetchedBytes += UInt64(layout.rawRange(of: chunk).count)
-                case .local, nil: break
-                }
+                count(key, from: source, for: number)
             } else {
                 jobs[number].outcome.failed += 1
+                jobs[number].progress?(jobs[number].outcome)
             }
-            jobs[number].progress?(jobs[number].outcome)
         }
+    }
+
+    /// Adds a chunk that has come to the outcome of a job.
+    func count(_ key: ChunkKey, from source: FetchSource?, for job: Int) {
+        guard let layout = book[key.blob].description?.layout else { return }
+        let size = UInt64(layout.index[key.chunk].size)
+        jobs[job].outcome.filled += 1
+        jobs[job].outcome.rawBytes += size
+        switch source {
+        case .registry: jobs[job].outcome.fetchedBytes += layout.storedShare(of: key.chunk)
+        case .peer: jobs[job].outcome.fetchedBytes += size
+        case .local, nil: break
+        }
+        jobs[job].progress?(jobs[job].outcome)
     }
 
     // MARK: - For other nodes

@@ -148,6 +148,7 @@ final class FetchEngine {
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
+        case .pay(let bytes, let isRegistry, let answer): answer(scheduler.pay(bytes, isRegistry: isRegistry, now: now))
         case .hydrationRate(let rate):
             pacer = HydrationPacer(bytesPerSecond: rate, largestChunk: Limits.maxChunkSize)
         case .startBulk(let request): startBulk(request)
@@ -191,11 +192,22 @@ final class FetchEngine {
         case .filled(let at, let slot, let status, let errno):
             let given = gate.flatMap { parts.slots.giveBack(slot, connection: $0.number) }
             guard let id = book.id(ofHandle: at.blob) else { return }
-            if status == .resident { book[id].setResident(Int(at.chunk)) }
+            if status == .resident { noteWritten(ChunkKey(id, Int(at.chunk)), from: given?.source) }
             noteFillSpan(ChunkKey(id, Int(at.chunk)), status, from: given)
             perform(.filled(ChunkKey(id, Int(at.chunk)), status, errno: errno, from: given?.source))
         case .residencyBits(let handle, _, let bits): noteLoss(handle, bits)
         case .helloReply, .reply, .image, .end, .counters, .verified, .snapshotUsage, .snapshots, .blocked: break
+        }
+    }
+
+    private func noteWritten(_ key: ChunkKey, from source: FetchSource?) {
+        guard !book[key.blob].isResident(key.chunk) else { return }
+        book[key.blob].setResident(key.chunk)
+        guard !scheduler.isPending(key) else { return }
+        // The chunk came along with others, so the scheduler will not report it.
+        parts.peers?.noteResident(book[key.blob].key, key.chunk)
+        for number in jobs.indices where jobs[number].kind == .prefetch {
+            if jobs[number].portions.contains(where: { $0.blob == key.blob }) { count(key, from: source, for: number) }
         }
     }
 

@@ -43,6 +43,7 @@ package final class FetchPipeline: Sendable {
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
         case hydrationRate(UInt64?)
+        case pay(Int, isRegistry: Bool, @Sendable ((left: Int, wait: Duration)) -> Void)
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
         /// Records the first accesses to chunks of these blobs. Meanwhile none of their chunks is fetched ahead.
@@ -184,36 +185,37 @@ package final class FetchPipeline: Sendable {
         }
     }
 
-    package func snapshot() async -> Snapshot {
-        await withCheckedContinuation { continuation in
-            let isAccepted = inbox.update { inbox in
-                if !inbox.isStopped { inbox.inputs.append(.query { continuation.resume(returning: $0) }) }
-                return !inbox.isStopped
-            }
-            if !isAccepted { continuation.resume(returning: Snapshot()) }
+    /// Waits until the download limits allow these bytes of a layer.
+    package func pay(_ bytes: Int, isRegistry: Bool = true) async throws {
+        var due = (left: bytes, wait: Duration.zero)
+        while due.left > 0 {
+            if due.wait > .zero { try await Task.sleep(for: due.wait) }
+            due = await ask(otherwise: (0, .zero)) { .pay(due.left, isRegistry: isRegistry, $0) }
         }
     }
 
-    /// The gate's handle of a blob on the present connection.
-    package func handle(of blob: BlobKey) async -> UInt32? {
+    /// Posts a question and waits for its answer. After `stop` the answer is `otherwise`.
+    private func ask<Answer: Sendable>(
+        otherwise: Answer, _ question: (@escaping @Sendable (Answer) -> Void) -> Input
+    ) async -> Answer {
         await withCheckedContinuation { continuation in
+            let input = question { continuation.resume(returning: $0) }
             let isAccepted = inbox.update { inbox in
-                if !inbox.isStopped { inbox.inputs.append(.handle(blob) { continuation.resume(returning: $0) }) }
+                if !inbox.isStopped { inbox.inputs.append(input) }
                 return !inbox.isStopped
             }
-            if !isAccepted { continuation.resume(returning: nil) }
+            if !isAccepted { continuation.resume(returning: otherwise) }
         }
     }
+
+    package func snapshot() async -> Snapshot { await ask(otherwise: Snapshot()) { .query($0) } }
+
+    /// The gate's handle of a blob on the present connection.
+    package func handle(of blob: BlobKey) async -> UInt32? { await ask(otherwise: nil) { .handle(blob, $0) } }
 
     /// The state of chunks that readers wait for, by their addresses on the present connection to the gate.
     package func waits(for addresses: [GateProtocol.ChunkAddress]) async -> [GateProtocol.ChunkAddress: ChunkWait] {
-        await withCheckedContinuation { continuation in
-            let isAccepted = inbox.update { inbox in
-                if !inbox.isStopped { inbox.inputs.append(.waits(addresses) { continuation.resume(returning: $0) }) }
-                return !inbox.isStopped
-            }
-            if !isAccepted { continuation.resume(returning: [:]) }
-        }
+        await ask(otherwise: [:]) { .waits(addresses, $0) }
     }
 
     /// Fetches the absent chunks of the blobs at the hydration rate. Begins after `delay`, and goes on until
@@ -266,25 +268,10 @@ package final class FetchPipeline: Sendable {
     }
 
     /// The accesses that were recorded so far.
-    package func recorded(_ id: UInt64) async -> Recorded {
-        await withCheckedContinuation { continuation in
-            let isAccepted = inbox.update { inbox in
-                if !inbox.isStopped { inbox.inputs.append(.recorded(id) { continuation.resume(returning: $0) }) }
-                return !inbox.isStopped
-            }
-            if !isAccepted { continuation.resume(returning: Recorded()) }
-        }
-    }
+    package func recorded(_ id: UInt64) async -> Recorded { await ask(otherwise: Recorded()) { .recorded(id, $0) } }
 
     /// Fetches chunks again that have wrong bytes on disk. Returns those that are repaired.
     package func repair(_ blob: BlobKey, _ chunks: [Int]) async -> Set<Int> {
-        await withCheckedContinuation { continuation in
-            let isAccepted = inbox.update { inbox in
-                guard !inbox.isStopped else { return false }
-                inbox.inputs.append(.repair(blob, chunks) { continuation.resume(returning: $0) })
-                return true
-            }
-            if !isAccepted { continuation.resume(returning: []) }
-        }
+        await ask(otherwise: []) { .repair(blob, chunks, $0) }
     }
 }

@@ -57,6 +57,16 @@ extension GateClient {
         return true
     }
 
+    /// Removes layers that no image names, except for `kept`. Returns the bytes freed.
+    package func removeLayers(but kept: Set<Digest>) async throws -> UInt64 {
+        let list = try Array(kept.map { $0.hex + "\n" }.joined().utf8).withUnsafeBytes {
+            try File.sealed(name: "layers", $0)
+        }
+        let events = try await call(.removeLayers, descriptors: [list], timeout: Self.slowCall)
+        guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
+        return value
+    }
+
     /// Opens an ordinary image whose layers the gate has.
     package func openOrdinary(
         _ manifest: Digest, mount: Bool, documents: [File]

@@ -53,6 +53,8 @@ struct BlobParts: Sendable {
         key = BlobKey(blob: layer.archive, index: known.digest)
         indexBytes = known.bytes
         let count = known.index.count
+        // zstd is entered at its beginning only. If reading stopped early, each further chunk would cost all before it.
+        let places = layer.compression == .zstd ? nil : places
         let groups = (places?.places ?? []).enumerated().map { number, place in
             let next = places.flatMap { number + 1 < $0.places.count ? $0.places[number + 1].chunk : nil }
             let chunks = place.chunk..<max(place.chunk, next ?? count)

@@ -102,6 +102,7 @@ extension ImageService {
     /// Frees the bytes over the quota, if there are any. A problem is logged once.
     func keepQuota(resident: UInt64) async {
         guard policy.quota.high > 0, resident > policy.quota.high else { return quotaProblem = "" }
+        let resident = resident - min(resident, await removeSpareLayers())
         do {
             _ = try await collect(.quota(resident: resident), dryRun: false)
             quotaProblem = ""

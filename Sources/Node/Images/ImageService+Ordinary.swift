@@ -60,8 +60,36 @@ extension ImageService {
         _ manifest: ImageManifest, progress: @escaping @Sendable (_ done: UInt64, _ total: UInt64) -> Void = { _, _ in }
     ) async throws -> ImageManifest {
         if manifest.missingLayers.isEmpty { return manifest }
-        let indexed = await indexed(manifest)
-        return indexed.missingLayers.isEmpty ? indexed : try await pull(indexed, progress: progress)
+        return try await keepingLayers(of: manifest) {
+            let indexed = await indexed(manifest)
+            return indexed.missingLayers.isEmpty ? indexed : try await pull(indexed, progress: progress)
+        }
+    }
+
+    /// Protects an image's layers from `removeSpareLayers` while `body` runs. After a failure they stay for the next
+    /// try, unless they have filled the disk.
+    func keepingLayers<Value: Sendable>(of manifest: ImageManifest, _ body: () async throws -> Value) async throws
+        -> Value
+    {
+        guard case .ordinary(let image, _, _) = manifest.content else { return try await body() }
+        let layers = image.layers.map(\.archive)
+        do {
+            neededLayers.append(layers)
+            defer { if let at = neededLayers.firstIndex(of: layers) { neededLayers.remove(at: at) } }
+            return try await body()
+        } catch let error as AgentError where [ENOSPC, EDQUOT].contains(error.errno) {
+            _ = await removeSpareLayers()
+            throw error
+        }
+    }
+
+    /// Removes the layers of pulls that have failed or were given up. Returns the bytes freed.
+    package func removeSpareLayers() async -> UInt64 {
+        // An earlier chunkgate does not know the request. Any other trouble shows when images are listed.
+        let freed = (try? await parts.gate.removeLayers(but: Set(neededLayers.joined()))) ?? 0
+        parts.metrics.evictedBytes.increment(by: freed)
+        if freed > 0 { parts.logger.info("layers without an image removed", metadata: ["bytes": "\(freed)"]) }
+        return freed
     }
 
     /// The manifest with the layers that an indexer has vouched for.
@@ -81,6 +109,7 @@ extension ImageService {
         guard case .ordinary(_, let config, _) = manifest.content else {
             throw AgentError(.image, "image \(manifest.digest) is no ordinary image")
         }
+        await parts.loader.findPlaces(for: manifest)
         let blobs = try await prepare(manifest, mount: mount)
         let documents = [try Self.sealed("manifest", manifest.bytes), try Self.sealed("config", config)]
         let opened = try await inGate {

@@ -30,7 +30,7 @@ extension ImageService {
     /// space until chunkgate refuses to write. Hydration pauses when no image can be removed.
     func keepFree() async {
         guard ContinuousClock.now >= nextSpaceCheck, var space = await space() else { return }
-        if policy.reserve.missing(in: space) != nil, parts.exchange?.dropUnused() == true {
+        if policy.reserve.missing(in: space) != nil, await dropLeftovers() {
             guard let now = await self.space() else { return }
             space = now
         }
@@ -39,6 +39,12 @@ extension ImageService {
             if try await !collect(.free(missing), dryRun: false).isEmpty { return setSpaceShort(nil) }
             setSpaceShort("all images here are in use, pinned, or were used in the last two minutes")
         } catch { setSpaceShort("\(error)") }
+    }
+
+    /// Removes pieces and layers that pulls have left. Returns whether there were any.
+    private func dropLeftovers() async -> Bool {
+        let hadPieces = parts.exchange?.dropUnused() == true
+        return await removeSpareLayers() > 0 || hadPieces
     }
 
     private func space() async -> FileSystemSpace? {
@@ -50,7 +56,7 @@ extension ImageService {
     /// Makes room after a write did not fit. Returns whether something was removed.
     package func makeRoom() async -> Bool {
         // It may be too little.
-        let isDropped = parts.exchange?.dropUnused() == true
+        let isDropped = await dropLeftovers()
         do {
             if try await !collect(.bytes(Self.roomStep), dryRun: false).isEmpty || isDropped { return true }
             setSpaceShort("a write did not fit, and all images here are in use or pinned")

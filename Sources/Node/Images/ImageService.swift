@@ -85,6 +85,8 @@ package actor ImageService {
     var nextSpaceCheck = ContinuousClock.now
     /// Images that are being fetched on request, with the number of requests. Collections skip them.
     var held: [Digest: Int] = [:]
+    /// The layers of each image that is being pulled or opened.
+    var neededLayers: [[Digest]] = []
     /// The connection that `states` belongs to; 0 without one.
     var connection: UInt64 = 0
     var isSynced = false
@@ -183,7 +185,16 @@ package actor ImageService {
 
     /// Makes the gate open an image, and mount it if `mount` is true. Fetches the parts that the gate lacks.
     package func open(_ manifest: ImageManifest, name: String?, mount: Bool) async throws -> GateProtocol.ImageInfo {
-        try await exclusively(manifest.digest) { try await openNow(manifest, name: name, mount: mount) }
+        try await keepingLayers(of: manifest) {
+            try await exclusively(manifest.digest) {
+                do { return try await openNow(manifest, name: name, mount: mount) } catch let error as AgentError
+                    where error.errno == ENOENT && !manifest.devices.isEmpty
+                {
+                    // A layer has gone meanwhile, with another image.
+                    return try await openNow(await parts.loader.located(manifest), name: name, mount: mount)
+                }
+            }
+        }
     }
 
     private func openNow(

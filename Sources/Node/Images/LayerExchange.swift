@@ -33,9 +33,10 @@ package final class LayerExchange: PieceSupplier {
 
     package init(
         cluster: ClusterNode, registry: RegistryClient, directory: String, work: WorkQueue, metrics: AgentMetrics,
-        logger: Logger
+        logger: Logger, pipeline: FetchPipeline? = nil
     ) {
-        parts = SharedPull.Dependencies(cluster: cluster, registry: registry, work: work, metrics: metrics)
+        parts = SharedPull.Dependencies(
+            cluster: cluster, registry: registry, work: work, metrics: metrics, pipeline: pipeline)
         self.directory = directory
         self.logger = logger
         cluster.pieceSupplier.withLock { $0 = self }

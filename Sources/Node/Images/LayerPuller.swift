@@ -30,12 +30,16 @@ package struct LayerPuller: Sendable {
     let work: WorkQueue
     let layers: KnownLayers
     let metrics: AgentMetrics
+    /// Keeps the download limits.
+    let pipeline: FetchPipeline?
     private let flights = LayerFlights()
     private let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
 
     package init(
-        registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics
+        registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics,
+        pipeline: FetchPipeline? = nil
     ) {
+        self.pipeline = pipeline
         self.registry = registry
         self.gate = gate
         self.layers = layers
@@ -197,6 +201,7 @@ package struct LayerPuller: Sendable {
     ) async throws -> [UInt8] {
         let digest = layer.descriptor.digest
         if let bytes = try await shared?.bytes(of: digest, at: range.lowerBound, from: reference) { return bytes }
+        try await pipeline?.pay(range.count)
         return try await registry.piece(
             range, of: digest, size: layer.descriptor.size, in: reference, bypassingCaches: isPastCaches,
             metrics: metrics)

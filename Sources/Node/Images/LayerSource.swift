@@ -15,8 +15,11 @@ package struct LayerSource: ChunkSource {
     private let layers: KnownLayers
     /// Threads that decompress.
     private let work: WorkQueue
+    /// Keeps the download limits.
+    private let pipeline: FetchPipeline
 
-    package init(_ source: any ChunkSource, layers: KnownLayers, work: WorkQueue) {
+    package init(_ source: any ChunkSource, layers: KnownLayers, work: WorkQueue, pipeline: FetchPipeline) {
+        self.pipeline = pipeline
         self.source = source
         self.layers = layers
         self.work = work
@@ -46,7 +49,10 @@ package struct LayerSource: ChunkSource {
             return await exchange.run { pieces.add($0) }
         }()
         var damage: (any Error)?
+        var paid = request.plan.stored.count - request.plan.unpaid
         reading: while !reader.isComplete, let bytes = await pieces.next() {
+            paid -= bytes.count
+            if request.plan.unpaid > 0, paid < 0 { try? await pipeline.pay(min(-paid, bytes.count)) }
             reader.decoder.add(bytes)
             while !Task.isCancelled {
                 let generation = resumed.generation

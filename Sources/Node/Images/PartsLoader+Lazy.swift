@@ -19,17 +19,14 @@ extension PartsLoader {
         _ manifest: ImageManifest, join: @Sendable (ImageManifest) async -> Void
     ) async -> ImageManifest {
         var manifest = manifest
-        let origins = manifest.origins.map { origin in
-            manifest.imageIndex?.name == origin.reference.name ? manifest.imageIndex : origin.reference
-        }
-        for place in ([indexPlace] + origins).compactMap(\.self) where !Task.isCancelled {
+        for place in indexPlaces(of: manifest) where !Task.isCancelled {
             let index = try? await registry.lazyIndex(of: manifest.digest, in: place)
             guard let index else { continue }
             if manifest.found == nil, let found = manifest.found(by: index) {
                 manifest.found = found
                 await join(manifest)
             }
-            let (image, missing) = (manifest.digest, manifest.missingLayers)
+            let (image, missing) = (manifest.digest, manifest.missingLayers.filter(Self.mayBeLazy))
             let taken = await withTaskGroup(of: Bool.self) { group in
                 for layer in missing {
                     guard let parts = index.layers[layer.archive] else { continue }
@@ -38,10 +35,49 @@ extension PartsLoader {
                 return await group.reduce(0) { $0 + ($1 ? 1 : 0) }
             }
             if taken > 0 { manifest = await located(manifest) }
-            if manifest.missingLayers.isEmpty { return manifest }
+            if !manifest.missingLayers.contains(where: Self.mayBeLazy) { return manifest }
         }
         onMissingIndex(manifest.reference)
         return manifest
+    }
+
+    /// A zstd layer is read from its beginning, and a read of its end must not pass its deadline: 256 MiB take 30 s at
+    /// 72 Mbit/s.
+    private static func mayBeLazy(_ layer: OrdinaryImage.Layer) -> Bool {
+        layer.compression != .zstd || layer.descriptor.size <= 256 << 20
+    }
+
+    /// The repositories that may have an image's index.
+    private func indexPlaces(of manifest: ImageManifest) -> [Reference] {
+        let origins = manifest.origins.map { origin in
+            manifest.imageIndex?.name == origin.reference.name ? manifest.imageIndex : origin.reference
+        }
+        return ([indexPlace] + origins).compactMap(\.self)
+    }
+
+    /// Fetches the places of layers that came with another image, in another compression. Without them, such a layer
+    /// is read from its beginning.
+    func findPlaces(for manifest: ImageManifest) async {
+        var lacking: [OrdinaryImage.Layer] = []
+        for (layer, _) in manifest.devices where layer.compression != .zstd {
+            if await layers.places(of: layer.descriptor.digest) == nil { lacking.append(layer) }
+        }
+        for place in indexPlaces(of: manifest) where !lacking.isEmpty {
+            guard let index = try? await registry.lazyIndex(of: manifest.digest, in: place) else { continue }
+            for layer in lacking {
+                try? await keepPlaces(index.layers[layer.archive]?.places, of: layer, manifest.digest, in: place)
+            }
+            return
+        }
+    }
+
+    private func keepPlaces(
+        _ places: Descriptor?, of layer: OrdinaryImage.Layer, _ image: Digest, in place: Reference
+    ) async throws {
+        guard let bytes = try await part(places, of: image, in: place, limit: LazyIndex.maxPlacesSize) else { return }
+        try await disk.run { [content] () throws(SystemError) in
+            try content.write(.places, layer.descriptor.digest, bytes)
+        }
     }
 
     /// False when the layer has to be fetched as a whole.
@@ -51,7 +87,7 @@ extension PartsLoader {
         do {
             async let voucher = part(parts.voucher, of: image, in: place, limit: LayerVoucher.maxBytes)
             async let headers = part(parts.headers, of: image, in: place, limit: Limits.maxBootstrapSize)
-            async let places = part(parts.places, of: image, in: place, limit: LazyIndex.maxPlacesSize)
+            async let places: Void = keepPlaces(parts.places, of: layer, image, in: place)
             var files = [
                 try ImageService.sealed("headers", await headers ?? []),
                 try ImageService.sealed("voucher", try await voucher ?? []),
@@ -59,12 +95,7 @@ extension PartsLoader {
             if let chunks = try await part(parts.chunks, of: image, in: place, limit: Limits.maxChunkIndexSize) {
                 files.append(try ImageService.sealed("index", chunks))
             }
-            if let places = try await places {
-                let content = self.content
-                try await disk.run { () throws(SystemError) in
-                    try content.write(.places, layer.descriptor.digest, places)
-                }
-            }
+            try await places
             let isTrusted = try await gate.offerLayer(layer.archive, files)
             layers.forget(layer.archive)
             metrics.layers[isTrusted ? "lazy" : "untrusted"].increment()

@@ -18,6 +18,8 @@ final class SharedPull: Sendable {
         /// Threads that read and write the file.
         let work: WorkQueue
         let metrics: AgentMetrics
+        /// Keeps the download limits.
+        var pipeline: FetchPipeline?
     }
 
     private enum Piece {
@@ -257,7 +259,9 @@ final class SharedPull: Sendable {
         _ number: Int, from reference: Reference, _ suspect: NodeName?, isPastCaches: Bool
     ) async throws -> NodeName? {
         let piece = pieces.all[number]
-        if let peer = try await ask(number, .first) { return peer }
+        let peer = try await ask(number, .first)
+        try await parts.pipeline?.pay(piece.range.count, isRegistry: peer == nil)
+        if let peer { return peer }
         let bytes: [UInt8]
         do {
             bytes = try await parts.registry.piece(

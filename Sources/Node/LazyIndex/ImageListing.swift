@@ -44,6 +44,8 @@ package struct ImageListing: Sendable {
         guard entries.contains(where: { $0["digest"]?.string == image.digest.description }) else {
             throw RegistryError(.notFound, "the reference has changed and does not name \(image.digest) any more")
         }
+        // A second run keeps the order, and so the digest.
+        let position = entries.firstIndex { subject($0) == image.digest.description } ?? entries.count
         entries.removeAll { subject($0) == image.digest.description }
         guard entries.count < OCILimits.maxIndexManifests else {
             throw RegistryError(
@@ -52,11 +54,11 @@ package struct ImageListing: Sendable {
         // No artifact type: skopeo 1.9 copies no index that has one.
         var annotations = artifact.annotations
         annotations[LazyIndex.imageAnnotation] = image.digest.description
-        entries.append(
+        entries.insert(
             try entry(
                 Descriptor(
                     mediaType: artifact.mediaType, digest: artifact.digest, size: artifact.size,
-                    annotations: annotations, platform: Self.noPlatform)))
+                    annotations: annotations, platform: Self.noPlatform)), at: position)
         fields["manifests"] = .array(entries)
         bytes = try OCIJSON.encode(fields)
         digest = SHA256.hash(bytes)

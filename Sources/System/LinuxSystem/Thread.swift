@@ -49,18 +49,20 @@ package struct Thread: Sendable {
         _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, niceness)
     }
 
-    /// Runs `body` on a thread that has its own table of descriptors, without those of `files`, and waits for it. If this
-    /// process is killed meanwhile, `files` are closed, whatever `body` waits for in the kernel. `body` must close what it
-    /// opens, and nothing else.
-    package static func run<Value>(
-        without files: [File], _ body: @escaping @Sendable () throws(SystemError) -> Value
+    /// Runs `body` on a thread that has its own table of descriptors, and waits for it. The table has only the standard
+    /// streams and `file`. If this process is killed meanwhile, all others are closed, whatever `body` waits for in the
+    /// kernel. `body` must close what it opens, and nothing else.
+    package static func aside<Value>(
+        with file: File? = nil, _ body: @escaping @Sendable () throws(SystemError) -> Value
     ) throws(SystemError) -> Value where Value: Sendable {
         let outcome = Monitor<Result<Value, SystemError>?>(nil)
-        let numbers = files.map(\.descriptor)
+        let kept = UInt32(max(2, file?.descriptor ?? 2))
         try start("aside") {
             let found = Result { () throws(SystemError) -> Value in
                 try retrying("unshare", "descriptors") { clinux_unshare_files() }
-                for number in numbers { Glibc.close(number) }
+                for (first, last) in [(3, kept - 1), (kept + 1, UInt32.max)] where first <= last {
+                    try retrying("close_range") { clinux_close_range(first, last) }
+                }
                 return try body()
             }
             outcome.update { $0 = found }

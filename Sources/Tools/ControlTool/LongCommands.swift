@@ -69,7 +69,9 @@ struct VerifyCommand: AsyncParsableCommand {
         if reply.repairedChunks < reply.badChunks {
             throw ToolError(
                 "integrity", "\(reply.badChunks - reply.repairedChunks) chunks of \(reference) are bad on disk",
-                hint: repair ? "see chunkd's log for why they could not be fetched" : "run it again with --repair")
+                hint: repair
+                    ? "see chunkd's log for why they could not be fetched"
+                    : "they are fetched again when they are read, or now by chunkctl prefetch \(reference)")
         }
     }
 }

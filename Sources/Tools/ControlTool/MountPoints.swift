@@ -96,7 +96,8 @@ package struct MountPoints: Sendable {
         }
         defer { free(resolved) }
         var status = stat()
-        guard stat(resolved, &status) == 0, status.st_mode & S_IFMT == S_IFDIR else {
+        // ENOTCONN: an image is mounted there whose chunkgate was killed.
+        guard stat(resolved, &status) == 0 ? status.st_mode & S_IFMT == S_IFDIR : errno == ENOTCONN else {
             throw ToolError("conflict", "\(path) is not a directory", hint: "name a directory to mount on")
         }
         return String(cString: resolved)

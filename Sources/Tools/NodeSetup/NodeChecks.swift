@@ -116,6 +116,11 @@ package enum NodeChecks {
     /// Pre-content marks work on ext4, xfs and btrfs only.
     package static func stateDirectory(_ path: String, kind: FileSystemKind, freeBytes: UInt64) -> DoctorCheck {
         let found = "\(path): \(kind), \(Table.bytes(freeBytes)) free"
+        guard kind != .overlayfs else {
+            return DoctorCheck(
+                name: "state directory", status: .fail, found: found,
+                advice: "chunkgate does not start there: put stateDir on a volume, best with ext4, xfs or btrfs")
+        }
         guard kind.carriesPreContentMarks else {
             return DoctorCheck(
                 name: "state directory", status: .warn, found: found,

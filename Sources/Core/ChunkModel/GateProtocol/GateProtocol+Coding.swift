@@ -7,7 +7,7 @@ extension GateProtocol {
         // 19 and 20 were `keepListener` and `keptListener`, from the time when chunkd served containerd itself.
         case snapshotterHello = 21
         case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOrdinary, layerIndex,
-            layerHeaders, offerLayer, openLayers, openChain
+            layerHeaders, offerLayer, openLayers, openChain, removeLayers
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -69,6 +69,7 @@ extension GateProtocol {
         case .residency(let blob):
             out = header(.residency, number)
             out.integer(blob)
+        case .removeLayers: out = header(.removeLayers, number)
         case .list: out = header(.list, number)
         case .stat: out = header(.stat, number)
         case .verify(let blob, let first, let count):
@@ -136,6 +137,7 @@ extension GateProtocol {
         case .fail: request = .fail(at: try reader.address(), errno: try reader.u32())
         case .copy: request = .copy(to: try reader.address(), from: try reader.address())
         case .residency: request = .residency(blob: try reader.u32())
+        case .removeLayers: request = .removeLayers
         case .list: request = .list
         case .stat: request = .stat
         case .verify:

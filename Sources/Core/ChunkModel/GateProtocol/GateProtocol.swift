@@ -183,10 +183,14 @@ package enum GateProtocol {
         case falseVouchers = 42
         /// Authorities whose indexers are believed about layers of ordinary images.
         case indexerAuthorities = 43
-        /// 0 if reads come as events of fanotify, 1 if they come through device files (FUSE), 2 if images are served
-        /// without EROFS.
+        /// A `ReadWay`.
         case deviceFiles = 44
+        /// Mounts that died with an earlier chunkgate, and were made again. Users of the old ones get errors.
+        case lostMounts = 45
     }
+
+    /// The way by which reads come to the gate.
+    package enum ReadWay: UInt64, Sendable { case events, deviceFiles, trees, loopDevices }
 
     /// Frames from chunkd to chunkgate. The agent chooses the request number, and the reply repeats it.
     package enum Request: Equatable, Sendable {
@@ -256,6 +260,9 @@ package enum GateProtocol {
         /// voucher and, for a layer with data, its chunk index. → `reply`; EEXIST when the gate has the layer, EACCES
         /// when it does not trust the signer
         case offerLayer(Digest)
+        /// Remove layers that no image names. Its descriptor lists those that chunkd counts on. → `reply` with the bytes
+        /// freed
+        case removeLayers
         /// Mount an ordinary image that begins with the layers that a chain ID names, for containerd. → `reply`, value = the
         /// number of its other layers; ENOENT when there is no such image
         case openLayers(manifest: Digest, chain: Digest)

@@ -8,6 +8,7 @@ import Logging
 import NodeBase
 import OCISpec
 import RegistryClient
+import Synchronization
 
 /// The long operations: prefetch and verify.
 extension AgentService {
@@ -18,7 +19,9 @@ extension AgentService {
             let start = Monotonic.now
             try await images.waitUntilSynced()
             let (resolved, name) = try await images.resolve(request.reference)
+            let pulled = Mutex<UInt64>(0)
             let manifest = try await images.withLayers(resolved) { done, total in
+                pulled.withLock { $0 = total }
                 progress(
                     ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: done, totalBytes: total))
             }
@@ -42,9 +45,13 @@ extension AgentService {
                 throw await incomplete(
                     request.reference, manifest, "\(outcome.failed) of \(chunks) chunks are missing", since: start)
             }
+            // Layers that were missing and are complete have come as a whole.
+            let missing = Set(resolved.missingLayers.map(\.archive))
+            let whole = info.blobs.filter { missing.contains($0.digest) && $0.residentCount == $0.chunkCount }
             return PrefetchReply(
                 reference: request.reference, manifestDigest: manifest.digest, chunks: chunks,
-                filledChunks: outcome.filled, fetchedBytes: outcome.fetchedBytes, seconds: Self.seconds(since: start))
+                filledChunks: whole.reduce(outcome.filled) { $0 + UInt64($1.chunkCount) },
+                fetchedBytes: outcome.fetchedBytes + pulled.withLock { $0 }, seconds: Self.seconds(since: start))
         }
     }
 

@@ -78,15 +78,27 @@ extension AgentService {
 
     /// The name of the engine that chunkgate runs.
     static func engine(_ counters: [GateProtocol.Counter: UInt64]) -> String {
-        ["fanotify", "fuse", "fuse, without EROFS"][Int(min(counters[.deviceFiles] ?? 0, 2))]
+        switch GateProtocol.ReadWay(rawValue: counters[.deviceFiles] ?? 0) {
+        case .events: "fanotify"
+        case .deviceFiles, nil: "fuse"
+        case .loopDevices: "fuse, below loop devices"
+        case .trees: "fuse, without EROFS"
+        }
     }
 
     private func engineCheck(_ counters: [GateProtocol.Counter: UInt64]) -> DoctorCheck {
+        let found = "reads by \(Self.engine(counters)): "
+        if let lost = counters[.lostMounts], lost > 0 {
+            return DoctorCheck(
+                name: "engine", status: .warn, found: found + "mounts of \(lost) images died when chunkgate was killed",
+                advice: "restart their containers, and unmount and mount their directories; chunkgate's log names them")
+        }
         let reason =
             counters[.deviceFiles] ?? 0 == 0
             ? "the fastest engine"
-            : "gate.engine chose it, unless a check of the kernel or the state directory warns; fanotify is faster"
-        return DoctorCheck(name: "engine", status: .ok, found: "reads by \(Self.engine(counters)): \(reason)")
+            : "gate.engine chose it at this start or an earlier one, unless a check of the kernel or the state directory "
+                + "warns; fanotify is faster"
+        return DoctorCheck(name: "engine", status: .ok, found: found + reason)
     }
 
     private func integrityCheck(_ counters: [GateProtocol.Counter: UInt64]?) -> DoctorCheck {

@@ -80,7 +80,8 @@ extension AgentService {
                     : "all \(chunks) chunks of \(request.reference) are here already",
                 hint: chunks == 0
                     ? "there is nothing to fetch in any order"
-                    : "no first read can be seen: unmount it, run chunkctl gc, and record again; or record on another node"
+                    : "no first read can be seen: unmount it, run chunkctl gc, and record again; or record on another node. "
+                        + "An ordinary image needs chunkctl image index first"
             )
         }
         let total = info.blobs.reduce(UInt64(0)) { $0 + $1.rawSize }

@@ -161,9 +161,10 @@ package final class AgentService: ControlService {
     package func collectGarbage(_ request: GarbageRequest) async throws -> GarbageReply {
         try await answering {
             try await images.waitUntilSynced()
+            let layers = request.dryRun ? 0 : await images.removeSpareLayers()
             let removed = try await images.collect(.all, dryRun: request.dryRun)
             return GarbageReply(
-                dryRun: request.dryRun, removed: removed, freedBytes: removed.reduce(0) { $0 + $1.freedBytes })
+                dryRun: request.dryRun, removed: removed, freedBytes: removed.reduce(layers) { $0 + $1.freedBytes })
         }
     }
 

@@ -1,11 +1,10 @@
 import ChunkStore
 import Glibc
-import Keeping
 import LinuxSystem
 import PreContent
 
 /// How the kernel makes readers wait for this process.
-enum Engine {
+package enum Engine {
     /// Pre-content events of fanotify (Linux 6.14).
     case events([Group])
     /// Reads of device files on a file system in user space.
@@ -13,7 +12,7 @@ enum Engine {
 
     /// The engine of an earlier process, or a new one. While images are in use the engine does not change, since their
     /// mounts belong to it.
-    static func open(
+    package static func open(
         _ options: GateOptions, kept: [String: File], journal: AccessJournal, log: GateLog
     ) throws -> Engine {
         var groups: [Group] = []
@@ -76,18 +75,18 @@ enum Engine {
     }
 
     /// The name for people.
-    var name: String {
+    package var name: String {
         switch self {
         case .events: "fanotify"
         case .requests: "fuse"
         }
     }
 
-    var deviceFiles: DeviceFiles? { if case .requests(let files) = self { files } else { nil } }
+    package var deviceFiles: DeviceFiles? { if case .requests(let files) = self { files } else { nil } }
 
     /// Hands everything to the keeper. The keeper counts on the engine from the last descriptor on, so it has all of it
     /// or nothing.
-    func keep(_ keeper: KeeperClient) throws(SystemError) {
+    package func keep(_ keeper: KeeperClient) throws(SystemError) {
         switch self {
         case .events(let groups):
             for (number, group) in groups.enumerated().reversed() {
