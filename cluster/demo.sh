@@ -221,7 +221,7 @@ for node in 1 2 3; do
     cat "$(target "$node")/data/weights" >/dev/null
     engine=$(number "$node" .reads.engine | tr -d '"')
     if [ "$engine" != fanotify ]; then
-        say "node $node: reads go on through chunkgate, by $engine"
+        say "node $node: reads go by $engine; only fanotify has marks to take off"
         continue
     fi
     [ "$(number "$node" .reads.events)" = "$events" ] || fail "a graduated blob still raises events on node $node"

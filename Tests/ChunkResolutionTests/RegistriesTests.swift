@@ -88,6 +88,30 @@ import Testing
         #expect(plans(send(.roomMade(true), to: &scheduler)).count == 1)
     }
 
+    @Test func aFullDiskEndsAnArchiveAndReadersDoNotStartItAgainAtOnce() throws {
+        var (scheduler, plan) = try streaming()
+        let full = send(.filled(ChunkKey(slow, 1), .writeFailed, errno: 28, from: plan.source), to: &scheduler)
+        #expect(full == [.cancel(range: plan.id), .makeRoom])
+        #expect(send(.roomMade(false), to: &scheduler).contains(.fail(ChunkKey(slow, 3), .noSpace, .noSpace)))
+        #expect(miss(slow, 2, &scheduler).isEmpty && scheduler.pendingDemand == 0)
+        #expect(miss(slow, 2, &scheduler, at: .seconds(4)).count == 1)
+    }
+
+    @Test func wholeLayersTakeTurnsUnderALimitAndReadersGoFirst() throws {
+        var (scheduler, plan) = try streaming()
+        scheduler.setRates(DownloadLimits(registry: 1 << 20))
+        let pieces = (0..<16).map { _ in scheduler.pay(4 << 20, isRegistry: true, range: nil, now: .zero) }
+        #expect(pieces.count { $0.left < 4 << 20 } == 2, "one part comes now, and one has the next turn")
+        #expect(scheduler.pay(1000, isRegistry: true, range: plan.id, now: .zero) == (0, .zero))
+        #expect(miss(healthy, 1, &scheduler).count == 1)
+    }
+
+    @Test func oneNodeFetchesAnArchiveWithoutPlacesForAll() throws {
+        let index = Blobs.index(chunks: 256) { $0 }
+        #expect(BlobLayout(raw: index).segment(of: 255) > 0)
+        #expect(BlobLayout(index, archive: [.init(chunks: 0..<256, stored: 0..<1000)])?.segment(of: 255) == 0)
+    }
+
     @Test func aSecondRepositoryIsAskedOnlyWhenTheArchiveStopsComing() throws {
         var (scheduler, plan) = try streaming()
         _ = send(.filled(ChunkKey(slow, 0), .resident, errno: 0, from: plan.source), to: &scheduler, at: .seconds(2))

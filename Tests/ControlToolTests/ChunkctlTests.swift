@@ -194,7 +194,9 @@ import Testing
         let agent = try await ScriptedAgent()
         let bad = try await ChunkctlRun.run("verify", "r.example/a:1", "--socket", agent.socket)
         #expect(bad.status == 1)
-        #expect(bad.output.contains("cdcdcdcdcdcd     17  bad") && bad.errors.contains("--repair"), "\(bad.output)")
+        #expect(
+            bad.output.contains("cdcdcdcdcdcd     17  bad") && bad.errors.contains("chunkctl prefetch"), "\(bad.output)"
+        )
         let repaired = try await ChunkctlRun.run("verify", "--repair", "r.example/a:1", "--socket", agent.socket)
         #expect(repaired.status == 0 && repaired.errors.isEmpty)
         await agent.end()

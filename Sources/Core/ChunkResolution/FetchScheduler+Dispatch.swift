@@ -35,14 +35,25 @@ extension FetchScheduler {
         registryIsNext = false
     }
 
-    /// Charges a part of a long download to the limits, as much as one read-ahead may take. Returns the bytes that are
-    /// left, and the time to wait before the next call.
-    package mutating func pay(_ bytes: Int, isRegistry: Bool, now: Duration) -> (left: Int, wait: Duration) {
-        let kind = DownloadRates.Kind(rank: .readAhead, isRegistry: isRegistry)
-        if let opens = rates.opensAt(kind), opens > now { return (bytes, opens - now) }
+    /// Charges a part of a long download to the limits. Returns the bytes that are left, and the time to wait before
+    /// the part may come. Downloads without a reader take turns, so that their debt stays below what readers may have.
+    /// - Parameter range: the range that brings the bytes, if there is one.
+    package mutating func pay(
+        _ bytes: Int, isRegistry: Bool, range id: UInt64?, now: Duration
+    ) -> (left: Int, wait: Duration) {
+        var hasReader = false
+        if let id, let range = ranges[id] {
+            hasReader = range.chunks.contains { isAwaited(ChunkKey(range.blob, $0), id) }
+        }
+        let kind = DownloadRates.Kind(rank: hasReader ? .demand : .readAhead, isRegistry: isRegistry)
+        guard let opens = rates.opensAt(kind) else { return (0, .zero) }
+        if !hasReader {
+            guard now >= nextPayment else { return (bytes, nextPayment - now) }
+            nextPayment = opens
+        }
         let part = min(bytes, rates.longestRequestBytes(kind) ?? .max)
         rates.charge(part, kind, now: now)
-        return (bytes - part, .zero)
+        return (bytes - part, max(.zero, opens - now))
     }
 
     /// The time at which the limits let a range start; nil when it may start now.
@@ -98,6 +109,11 @@ extension FetchScheduler {
             return true
         }
         if layout.hasGroups, joinGroup(key, state, source) { return true }
+        if source.peer == nil, layout.isStream, now < fullUntil {
+            states[key]?.refusal = .noSpace
+            give(up: key, .noSpace)
+            return true
+        }
         let lane = SourceLane(source)
         guard hasRoom(for: state.rank, lane) || state.rank == .demand && makePlace(in: lane) else { return false }
         if let opens = heldUntil(state.rank, lane, now) {

@@ -94,6 +94,7 @@ extension FetchScheduler {
         _ key: ChunkKey, _ status: GateProtocol.FillStatus, _ errno: UInt32, _ from: FetchSource?, _ now: Duration
     ) {
         if status == .mismatch, let from, let peer = from.peer { return distrust(peer, key, from) }
+        if status == .writeFailed { endStream(bringing: key, from, errno) }
         noteJudged(key, isGood: status == .resident, from, now)
         guard let state = states[key] else { return }
         switch state.phase {
@@ -117,6 +118,17 @@ extension FetchScheduler {
         case .writeFailed: noteWriteFailed(key, state, errno)
         // For a copy, the chunk to copy from was evicted. For a fill, the blob is gone.
         case .unknown: state.phase == .copying ? nextSource(key, .noSource) : give(up: key, .unknownBlob)
+        }
+    }
+
+    /// Ends a stream whose chunks cannot be written. All that wait for it share the failure.
+    private mutating func endStream(bringing key: ChunkKey, _ from: FetchSource?, _ errno: UInt32) {
+        guard let from, from.peer == nil, layout(of: key.blob, at: from)?.isStream == true,
+            let (id, range) = range(bringing: key, from: from)
+        else { return }
+        cancel(id)
+        for other in range.chunks.map({ ChunkKey(key.blob, $0) }) where other != key {
+            if let state = states[other], state.phase == .fetching(range: id) { noteWriteFailed(other, state, errno) }
         }
     }
 
@@ -202,6 +214,7 @@ extension FetchScheduler {
     }
 
     mutating func noteRoom(_ made: Bool, _ now: Duration) {
+        fullUntil = made ? .zero : now + limits.registryTurn
         let waiting = waitingForRoom
         waitingForRoom = []
         for key in waiting where states[key]?.phase == .makingRoom {

@@ -132,7 +132,7 @@ extension FetchScheduler {
     }
 
     /// Whether a reader waits for a chunk that comes with this range.
-    private func isAwaited(_ key: ChunkKey, _ id: UInt64) -> Bool {
+    func isAwaited(_ key: ChunkKey, _ id: UInt64) -> Bool {
         guard let state = states[key], state.rank == .demand else { return false }
         return state.phase == .fetching(range: id) || state.hedge?.range == id
     }

@@ -174,6 +174,10 @@ package struct FetchScheduler {
     var layouts: [BlobID: BlobLayout] = [:]
     /// Chunks of archives whose range has ended, and that the gate has not judged yet, with the number of that range.
     var inGate: [ChunkKey: UInt64] = [:]
+    /// The time from which `pay` takes the next part of a download without a reader.
+    var nextPayment = Duration.zero
+    /// No stream starts before this time, since no room could be made on the disk.
+    var fullUntil = Duration.zero
     /// The layouts of blobs in each repository. A layer may be compressed differently in each.
     package var layoutsByOrigin: [BlobID: [Origin: BlobLayout]] = [:]
     var states: [ChunkKey: State] = [:]

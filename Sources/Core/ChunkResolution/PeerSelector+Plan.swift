@@ -185,8 +185,9 @@ extension PeerSelector {
 
 extension BlobLayout {
     /// The rendezvous segment of a chunk.
+    /// A stream is one segment, since the node that fetches any part of it reads all.
     package func segment(of chunk: Int) -> UInt64 {
-        Rendezvous.segment(ofRawOffset: index[chunk].range.lowerBound)
+        isStream ? 0 : Rendezvous.segment(ofRawOffset: index[chunk].range.lowerBound)
     }
 }
 

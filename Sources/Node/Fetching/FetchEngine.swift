@@ -148,7 +148,8 @@ final class FetchEngine {
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
-        case .pay(let bytes, let isRegistry, let answer): answer(scheduler.pay(bytes, isRegistry: isRegistry, now: now))
+        case .pay(let bytes, let isRegistry, let range, let answer):
+            answer(scheduler.pay(bytes, isRegistry: isRegistry, range: range, now: now))
         case .hydrationRate(let rate):
             pacer = HydrationPacer(bytesPerSecond: rate, largestChunk: Limits.maxChunkSize)
         case .startBulk(let request): startBulk(request)

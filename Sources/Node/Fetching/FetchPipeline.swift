@@ -43,7 +43,7 @@ package final class FetchPipeline: Sendable {
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
         case hydrationRate(UInt64?)
-        case pay(Int, isRegistry: Bool, @Sendable ((left: Int, wait: Duration)) -> Void)
+        case pay(Int, isRegistry: Bool, range: UInt64?, @Sendable ((left: Int, wait: Duration)) -> Void)
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
         /// Records the first accesses to chunks of these blobs. Meanwhile none of their chunks is fetched ahead.
@@ -186,11 +186,11 @@ package final class FetchPipeline: Sendable {
     }
 
     /// Waits until the download limits allow these bytes of a layer.
-    package func pay(_ bytes: Int, isRegistry: Bool = true) async throws {
+    package func pay(_ bytes: Int, isRegistry: Bool = true, range: UInt64? = nil) async throws {
         var due = (left: bytes, wait: Duration.zero)
         while due.left > 0 {
+            due = await ask(otherwise: (0, .zero)) { .pay(due.left, isRegistry: isRegistry, range: range, $0) }
             if due.wait > .zero { try await Task.sleep(for: due.wait) }
-            due = await ask(otherwise: (0, .zero)) { .pay(due.left, isRegistry: isRegistry, $0) }
         }
     }
 

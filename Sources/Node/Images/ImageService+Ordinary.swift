@@ -190,7 +190,7 @@ extension ImageService {
                 throw error
             }
         }
-        let ready = await indexed(manifest)
+        let ready = try await keepingLayers(of: manifest) { await indexed(manifest) }
         guard ready.missingLayers.isEmpty else {
             await forgetDocuments(of: manifest.digest)
             return .incomplete
@@ -225,7 +225,7 @@ extension ImageService {
             throw AgentError(.notFound, "image \(manifest.digest) has no layers \(chain)")
         }
         // The index of the whole image has these layers too.
-        _ = await indexed(manifest)
+        _ = try await keepingLayers(of: manifest) { await indexed(manifest) }
         let digest = SHA256.hash(documents.manifest)
         let content = parts.content
         try await parts.disk.run { () throws(SystemError) in

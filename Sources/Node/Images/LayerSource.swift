@@ -52,7 +52,9 @@ package struct LayerSource: ChunkSource {
         var paid = request.plan.stored.count - request.plan.unpaid
         reading: while !reader.isComplete, let bytes = await pieces.next() {
             paid -= bytes.count
-            if request.plan.unpaid > 0, paid < 0 { try? await pipeline.pay(min(-paid, bytes.count)) }
+            if request.plan.unpaid > 0, paid < 0 {
+                try? await pipeline.pay(min(-paid, bytes.count), range: request.plan.id)
+            }
             reader.decoder.add(bytes)
             while !Task.isCancelled {
                 let generation = resumed.generation
