@@ -69,7 +69,12 @@ package struct SampleTree {
 extension SampleTree {
     private mutating func makeSizes() throws {
         let sizes = try directory("sizes")
-        for size in Self.edgeSizes { try Self.write(random.bytes(size), to: sizes.appending("\(size)")) }
+        for size in Self.edgeSizes {
+            var bytes = random.bytes(size)
+            // A last block of one zero would be a hole. Files with holes have a directory of their own.
+            if bytes.last == 0 { bytes[size - 1] = 1 }
+            try Self.write(bytes, to: sizes.appending("\(size)"))
+        }
         try Self.write(random.bytes(options.largeFileSize), to: sizes.appending("large-random"))
         try Self.write(random.compressibleBytes(options.largeFileSize), to: sizes.appending("large-text"))
         // The same content is there twice, at different offsets of the blob, so that chunks occur more than once.
