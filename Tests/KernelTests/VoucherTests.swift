@@ -134,9 +134,46 @@ struct VoucherTests {
         let whole = try image(try open(layer, in: client))
         #expect(try !whole.tainted && File(path: whole.path + "/a", flags: O_RDONLY).bytes(at: 0, count: 1) == [1])
 
+        func doctor() throws -> String {
+            var command = Command(Programs.path("chunkctl"), ["doctor"])
+            command.environment = ["CHUNKD_CONFIG": "/dev/null", "CHUNKD_STATE_DIR": gate.state]
+            return try command.run().text
+        }
+        #expect(try doctor().contains("signed a false index: spiffe://test.local/chunkd/indexer/pipeline"))
         try Directory.removeFlat(gate.state + "/gate/distrusted")
+        #expect(try !doctor().contains("indexer"))
         let other = try Layer("c")
         #expect(try offer(other.archive, headers: other.headers, device: other.device, to: client) == 0)
+    }
+
+    /// Any user who may run an image could otherwise taint the images of others, and end lazy starts on the node.
+    @Test func anImageThatNamesALayersDigestForOtherDataHarmsNeitherLayerNorIndexer() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let layer = try Layer("a", "b")
+        #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == 0)
+        #expect(try !image(try open(layer, mount: false, in: client)).tainted)
+
+        let tree = try scratch.makeDirectory("tree")
+        try Command.run("sh", "-c", "echo other >\(tree)/file")
+        let other = try GateImage(tree: tree, in: scratch)
+        let text = String(decoding: other.manifest, as: UTF8.self)
+        let manifest = Array(text.replacing("\(SHA256.hash(other.blob))", with: "\(SHA256.hash(layer.archive))").utf8)
+        let info = try image(
+            try client.ask(
+                .openImage(manifest: SHA256.hash(manifest), mount: false, blobCount: 1),
+                try [manifest, other.bootstrap, other.indexFile].map(GateImage.sealed)))
+        #expect(try client.fill(.init(blob: info.blobs[0].handle, chunk: 0), other.chunk(0)) == .resident)
+        try #require(
+            try Wait.until(.seconds(20)) {
+                let counters = try client.counters()
+                return counters[.graduations] == 1 || counters[.falseVouchers] == 1
+            })
+        #expect(try client.counters()[.falseVouchers] == 0)
+        #expect(try !image(try open(layer, in: client)).tainted)
+        let next = try Layer("c")
+        #expect(try offer(next.archive, headers: next.headers, device: next.device, to: client) == 0)
     }
 
     @Test func damageOnDiskIsRepairedAndNotBlamedOnTheIndexer() throws {

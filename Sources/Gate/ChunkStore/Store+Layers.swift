@@ -79,19 +79,24 @@ extension Store {
         guard try attempt("layer \(layer)", { () throws(SystemError) in try isWhole(layer) }) else {
             throw StoreError(.notFound, "what is known of layer \(layer) is damaged", errno: ENOENT)
         }
-        let bytes = try attempt("layer \(layer)") { () throws(SystemError) in
-            try File(path: layerDirectory(layer) + "/index", flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64)
-        }
-        let index = Digest(hex: String(decoding: bytes, as: UTF8.self))
-        guard let index else {
-            guard bytes.isEmpty else { throw StoreError(.digestMismatch, "layer \(layer) is damaged", errno: EIO) }
-            return .init(archive: layer, index: nil)
-        }
+        guard let index = try indexDigest(of: layer) else { return .init(archive: layer, index: nil) }
         do throws(StoreError) { _ = try blob(.init(blob: layer, index: index)) } catch {
             guard error.isDamage else { throw error }
             throw StoreError(.notFound, "the data of layer \(layer) is not on this node: \(error)", errno: ENOENT)
         }
         return .init(archive: layer, index: index)
+    }
+
+    /// The digest of a layer's chunk index; nil for a layer without data.
+    func indexDigest(of layer: Digest) throws(StoreError) -> Digest? {
+        let bytes = try attempt("layer \(layer)") { () throws(SystemError) in
+            try File(path: layerDirectory(layer) + "/index", flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64)
+        }
+        let index = Digest(hex: String(decoding: bytes, as: UTF8.self))
+        guard index != nil || bytes.isEmpty else {
+            throw StoreError(.digestMismatch, "layer \(layer) is damaged", errno: EIO)
+        }
+        return index
     }
 
     /// The headers of a layer, as they are on disk.

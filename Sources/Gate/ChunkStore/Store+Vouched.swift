@@ -11,6 +11,12 @@ extension Store {
     /// Whether only an indexer's word stands for a layer.
     package func isVouched(_ layer: Digest) -> Bool { Directory.exists(voucherPath(layer)) }
 
+    /// Whether a blob is the data of such a layer. Any image may name the archive's digest with another chunk index, and
+    /// that blob says nothing about the indexer. If the layer's record cannot be read, the blob may be the layer's.
+    func isVouched(blob key: ResidencyMap.Key) -> Bool {
+        isVouched(key.blob) && ((try? indexDigest(of: key.blob)) ?? key.index) == key.index
+    }
+
     /// The indexer that vouches for a layer; nil when the layer is proven.
     package func indexer(of layer: Digest) -> String? {
         let bytes = try? File(path: voucherPath(layer), flags: O_RDONLY | O_NOFOLLOW).contents(limit: 4096)
@@ -64,7 +70,9 @@ extension Store {
     package func prove(_ blob: Blob) throws(StoreError) -> Bool {
         let layer = blob.key.blob
         // Headers that the disk has damaged say nothing about the indexer.
-        _ = try self.layer(layer)
+        guard try self.layer(layer).index == blob.key.index else {
+            throw StoreError(.manifestMismatch, "layer \(layer) has other data than this blob", errno: EINVAL)
+        }
         var parser = TarParser()
         var archive = SHA256()
         var reader = DeviceReader(blob)

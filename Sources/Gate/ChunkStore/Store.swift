@@ -293,7 +293,7 @@ package final class Store: Sendable {
         let directory = try attempt("open blob \(key.blob)") { () throws(SystemError) in try Directory.open(path) }
         let files = try files(kept.withLock { ($0[names.data], $0[names.reader]) }, of: path)
         let blob = try Blob(
-            directory: directory, path: path, key: key, kept: files, isVouched: isVouched(key.blob))
+            directory: directory, path: path, key: key, kept: files, isVouched: isVouched(blob: key))
         if blob.data !== files.0 || blob.reader !== files.1 {
             try attempt("hand blob \(key.blob) to the keeper") { () throws(SystemError) in
                 try keep(names.data, blob.data)

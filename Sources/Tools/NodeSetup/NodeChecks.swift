@@ -20,6 +20,7 @@ package enum NodeChecks {
             checks.append(
                 socket(of: "chunksnap", settings.snapshotter.socket, advice: "start chunksnap after chunkgate"))
         }
+        if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
         if let containerd = ContainerdCheck.run(settings) { checks.append(containerd) }
         return checks
     }
@@ -130,6 +131,22 @@ package enum NodeChecks {
         return DoctorCheck(
             name: "state directory", status: scarce ? .warn : .ok, found: found,
             advice: scarce ? "less than 1 GiB is free: make room, or set quota.highWater" : "")
+    }
+
+    /// Names the indexers whose indexes chunkgate refuses (docs/formats/store.md). Nil when there are none.
+    package static func distrustedIndexers(in stateDirectory: String) -> DoctorCheck? {
+        let path = stateDirectory + "/gate/distrusted"
+        let marks: [String]
+        do throws(SystemError) { marks = try Directory.names(path) } catch {
+            if error.errno == ENOENT { return nil }
+            return DoctorCheck(
+                name: "indexers", status: .warn, found: "not checked: \(error)", advice: "run chunkctl doctor as root")
+        }
+        guard !marks.isEmpty else { return nil }
+        let names = marks.map { text("\(path)/\($0)").split(separator: " ").first.map(String.init) ?? $0 }
+        return DoctorCheck(
+            name: "indexers", status: .warn, found: "signed a false index: " + names.sorted().joined(separator: ", "),
+            advice: "their images are pulled as a whole; to trust one again, remove the file that names it in \(path)")
     }
 
     /// An event needs a descriptor while it is answered. EMFILE would deny it (docs/kernel.md, law 11).
