@@ -190,6 +190,25 @@ struct ImageFileTests {
         #expect(try Command.run("stat", "-c", "%a", home + "/tree/modes/setuid") == "755\n")
     }
 
+    @Test(arguments: ["555", "444", "111"]) func anyUserOverwritesReadOnlyDirectories(mode: String) throws {
+        let source = try Source()
+        try Command.run(
+            "sh", "-c",
+            "cd \(source.tree) && mkdir bin && echo new >bin/file && touch top && chmod 555 . && chmod \(mode) bin")
+        let image = "oci:" + source.scratch.appending("image")
+        try source.require("image", "build", source.tree, image)
+        let home = try source.scratch.makeDirectory("home")
+        chown(home, 65534, 65534)
+        let user = ["--reuid=65534", "--regid=65534", "--clear-groups", Programs.path("chunkctl")]
+        var command = Command("setpriv", user + ["image", "extract", image, home + "/tree", "--overwrite"])
+        command.environment = ["CHUNKD_CONFIG": "/dev/null"]
+        try command.require()
+        try Command.run("sh", "-c", "echo old >\(home)/tree/bin/file")
+        try command.require()
+        #expect(try Command.run("cat", home + "/tree/bin/file") == "new\n")
+        #expect(try Command.run("stat", "-c", "%a", home + "/tree", home + "/tree/bin") == "555\n\(mode)\n")
+    }
+
     @Test func ordinaryImagesAreReadThroughTheirIndexOrAsAWhole() throws {
         let source = try Source()
         try source.make()

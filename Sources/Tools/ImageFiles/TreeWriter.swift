@@ -40,7 +40,7 @@ final class TreeWriter: @unchecked Sendable {
     /// Further names of files, each with the file's first name. A name of a file that was left out has none.
     private var names: [(item: Item, first: Item)] = []
     private var skipped: Set<UInt64> = []
-    /// Directories of other users that were there before, by their number.
+    /// Directories that were there before, and were read-only or of other users, by their number.
     private var held: [Int: HeldDirectory] = [:]
     /// The file that is being written.
     private var current: (number: Int, file: File)?
@@ -61,6 +61,7 @@ final class TreeWriter: @unchecked Sendable {
         let found = try tree.node(node)
         ownsTarget = isNew && found.type == .directory
         if found.type != .directory { single = Item(node: found, folder: 0, name: Self.entryName(name)) }
+        if options.overwrites { held[0] = try HeldDirectory(unlocking: target) }
     }
 
     /// Refuses a directory in which others could exchange a file before it gets its owner and mode.
@@ -140,10 +141,13 @@ final class TreeWriter: @unchecked Sendable {
         for number in folders.indices.reversed() where single == nil && (number > 0 || ownsTarget) {
             let item = Item(node: try tree.node(folders[number].node), folder: number, name: Array(".".utf8CString))
             try naming(item) { () throws(SystemError) in
-                try held.removeValue(forKey: number)?.giveBack(try folder(number))
+                // The old mode could lock out its owner. The new one follows in any case.
+                let directory = held.removeValue(forKey: number)
+                if geteuid() == 0 { try directory?.giveBack(try folder(number)) }
             }
             try setAttributes(of: item, as: item.name)
         }
+        try held.removeValue(forKey: 0)?.giveBack(try folder(0))
         return counts
     }
 
@@ -272,9 +276,17 @@ final class TreeWriter: @unchecked Sendable {
                 try retrying("mkdirat") { mkdirat(parent.descriptor, name, 0o700) }
             } catch  where error.errno == EEXIST && options.overwrites {
                 // The entry must be a directory: a link to one is refused.
-                let found = try parent.openEntry(name, flags: O_RDONLY | O_DIRECTORY)
+                let found: File
+                do throws(SystemError) {
+                    found = try parent.openEntry(name, flags: O_RDONLY | O_DIRECTORY)
+                } catch  where error.errno == EACCES {
+                    // It is a directory that its owner may not read.
+                    _ = try retrying("fchmodat") { fchmodat(parent.descriptor, name, 0o700, 0) }
+                    return
+                }
                 // Its owner must not exchange files while they are written.
-                if geteuid() == 0, try found.isOpenToOthers() { held[folders.count - 1] = try HeldDirectory(found) }
+                let isForeign = geteuid() == 0 ? try found.isOpenToOthers() : false
+                held[folders.count - 1] = isForeign ? try HeldDirectory(found) : try HeldDirectory(unlocking: found)
             }
         }
         counts.directories += 1
