@@ -12,6 +12,8 @@ from rig import BIN, WORK, DelayProxy, Node, Process, memory, mounts_beneath, pr
 ROUNDS = 3
 # Of the figures whose floor is a registry's answers, which swing from second to second.
 MANY_ROUNDS = 7
+# Of engines that take turns, each for a fraction of a second.
+SHORT_TURNS = 35
 MEBIBYTE = 1 << 20
 ENGINES = {engine: [f"gate: {{engine: {engine}}}"] for engine in ("fanotify", "fuse", "loop", "tree")}
 
@@ -39,6 +41,26 @@ def processor_time(pids):
         with open(f"/proc/{pid}/stat") as file:
             total += sum(map(int, file.read().rpartition(")")[2].split()[11:13]))
     return total / os.sysconf("SC_CLK_TCK")
+
+
+def gate_file(node, name):
+    """A file of the node's only image."""
+    return run("find", f"{node.state}/gate/images", f"{node.state}/gate/blobs", "-maxdepth", 2, "-name", name).split()[0]
+
+
+@contextlib.contextmanager
+def on_loop_devices(node):
+    """Mounts the files of a node's image on loop devices, so that no process is on the way of a read."""
+    target = os.path.join(WORK, "bare-loop")
+    os.makedirs(target)
+    with contextlib.ExitStack() as ending:
+        devices = []
+        for name in ("bootstrap.erofs", "data"):
+            devices.append(run("losetup", "--find", "--show", "--read-only", gate_file(node, name)).strip())
+            ending.callback(run, "losetup", "--detach", devices[-1])
+        run("mount", "-t", "erofs", "-o", f"ro,device={devices[1]}", devices[0], target)
+        ending.callback(run, "umount", target)
+        yield target
 
 
 class Bench:
@@ -190,10 +212,8 @@ class Bench:
             assert not image["blobs"][0]["graduated"], "the image is complete, so its mark is off"
             copies = os.path.join(WORK, "floor")
             os.makedirs(copies + "/mnt")
-            boot = run("find", node.state + "/gate/images", "-name", "bootstrap.erofs").split()[0]
-            data = run("find", node.state + "/gate/blobs", "-name", "data").split()[0]
-            run("cp", "--sparse=always", boot, copies + "/boot")
-            run("cp", "--sparse=always", data, copies + "/data")
+            run("cp", "--sparse=always", gate_file(node, "bootstrap.erofs"), copies + "/boot")
+            run("cp", "--sparse=always", gate_file(node, "data"), copies + "/data")
             floor = Process([os.path.join(BIN, "floor_gate"), copies + "/boot", copies + "/data", copies + "/mnt"],
                             copies + "/log")
             until(10, "the floor mounts", lambda: mounts_beneath(copies + "/mnt"))
@@ -275,21 +295,23 @@ class Bench:
 
     def resident_engines(self):
         """Random reads of data that is here, in an image that is not complete. The engines take turns."""
-        times = {engine: [] for engine in ENGINES}
+        times = {engine: [] for engine in [*ENGINES, "bare loop"]}
         with contextlib.ExitStack() as ending:
             files = {}
-            for engine in times:
+            for engine in ENGINES:
                 node = ending.enter_context(Node([self.registry.host], ["readAhead: {windowMax: 0}", *ENGINES[engine]]))
                 files[engine] = node.mount(self.reference("resident")) + "/data"
                 reader("sequential", files[engine])
+            files["bare loop"] = ending.enter_context(on_loop_devices(node)) + "/data"
             os.sync()
-            for number in range(MANY_ROUNDS):
+            for number in range(SHORT_TURNS):
                 for engine, file in files.items():
-                    times[engine].append(reader("random", file, 20000, number)["mean_us"])
+                    times[engine].append(reader("random", file, 4000, number)["mean_us"])
         for engine in ("fuse", "loop", "tree"):
-            ratio = median(times[engine]) / median(times["fanotify"])
+            ratio = median(ours / floor for ours, floor in zip(times[engine], times["fanotify"]))
             self.row(f"resident random 4 KiB read, engine {engine} ÷ fanotify", ratio, "", "≤ 1.1", ratio <= 1.1,
-                     ours_us=times[engine], floor_us=times["fanotify"])
+                     ours_us=times[engine], floor_us=times["fanotify"],
+                     **({"loop_without_chunkgate_us": times["bare loop"]} if engine == "loop" else {}))
 
     def one_file(self):
         with Node([self.registry.host]) as node:

@@ -16,6 +16,8 @@ ROUNDS = 3
 LINK = "200mbit"
 TOGETHER = 8
 READS = 64
+# A round of random reads is over in a second, and the speed of a shared machine changes from second to second.
+READ_ROUNDS = 15
 # Bytes between two reads of one file, so that no two need the same chunk.
 APART = 8 << 20
 
@@ -128,8 +130,14 @@ class Ordinary:
         return document(document(manifest.replace(":", "-"))["manifests"][0]["digest"])["layers"]
 
     def random_reads(self, image):
+        rounds = [self.random_round(image, random.Random(seed)) for seed in range(READ_ROUNDS)]
+        ratio = statistics.median(found["p50_ms"] / found["curl_p50_ms"] for found in rounds)
+        self.row("cold random 4 KiB read of a gzip layer, p50 ÷ ranged curl of the compressed span", ratio, "", "≤ 1.6", ratio <= 1.6,
+                 reads=READS, **{name: [found[name] for found in rounds] for name in rounds[0]})
+
+    def random_round(self, image, chance):
         """One page of files chosen by chance, far from each other, beside curl for as many bytes as chunkd fetched for each."""
-        cluster, chance = self.cluster, random.Random(3)
+        cluster = self.cluster
         mount, repository = f"{cluster.directory(1)}/mnt", image.split("/", 1)[1].rsplit(":", 1)[0]
         os.makedirs(mount, exist_ok=True)
         cluster.clear(1)
@@ -159,10 +167,7 @@ class Ordinary:
             floors.append(1000 * float(rig.run(
                 "nsenter", "--net=/run/netns/chunkd-n1", "curl", "-sSf", "-o", "/dev/null", "-w", "%{time_total}", "-r",
                 f"{first}-{first + span - 1}", url)))
-        ratio = statistics.median(ours) / statistics.median(floors)
-        self.row("cold random 4 KiB read of a gzip layer, p50 ÷ ranged curl of the compressed span", ratio, "", "≤ 1.6", ratio <= 1.6,
-                 reads=len(ours), p50_ms=round(statistics.median(ours), 2), curl_p50_ms=round(statistics.median(floors), 2),
-                 span_bytes=span)
+        return {"p50_ms": round(statistics.median(ours), 2), "curl_p50_ms": round(statistics.median(floors), 2), "span_bytes": span}
 
     def build(self):
         """An image of this machine's /usr, beside tar and zstd. Both read it from the disk."""
