@@ -30,7 +30,7 @@ let folders = [
     "Tools": [
         "ControlTool", "NodeSetup", "Terminal", "ImageBuild", "ImageFiles", "DevelopmentPKI", "ClusterSimulator",
     ],
-    "C": ["CLinux", "CCurl", "CCurlSystem", "CTLS", "COpenSSL", "CZlib", "CZstd", "CNoLocales"],
+    "C": ["CLinux", "CCurl", "CCurlSystem", "CTLS", "COpenSSL", "CIsal", "CZlib", "CZstd", "CNoLocales"],
 ]
 /// Where a module is. What only tests use is in Tests/Support.
 func path(_ name: String) -> String {
@@ -104,6 +104,8 @@ let package = Package(
             name: "COpenSSL", path: path("COpenSSL"), pkgConfig: "libcrypto", providers: [.apt(["libssl-dev"])]),
         .target(name: "CNoLocales", path: path("CNoLocales")),
         .systemLibrary(
+            name: "CIsal", path: path("CIsal"), pkgConfig: "libisal", providers: [.apt(["libisal-dev"])]),
+        .systemLibrary(
             name: "CZlib", path: path("CZlib"), pkgConfig: "zlib", providers: [.apt(["zlib1g-dev"])]),
         .systemLibrary(
             name: "CZstd", path: path("CZstd"), pkgConfig: "libzstd", providers: [.apt(["libzstd-dev"])]),
@@ -123,7 +125,7 @@ let package = Package(
         ours("PreContent", ["CLinux", "ChunkModel", "LinuxSystem"]),
         ours("FileTrees", ["ChunkModel", "ErofsFormat", "LinuxSystem", "PreContent"]),
         ours("Integrity", ["COpenSSL", "ChunkModel"]),
-        ours("Deflate", ["CZlib"]),
+        ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd", "ChunkModel"]),
         ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),
         ours("HTTPServing", nio),

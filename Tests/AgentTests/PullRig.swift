@@ -25,6 +25,9 @@ final class LayerGate: Sendable {
     let path: String
     private let listener: PacketSocket
     private let drafts = Mutex<[Digest: [UInt8]]>([:])
+    /// Bytes that were given in all, and bytes that the disk has for a layer.
+    let taken = Mutex(0)
+    let room = Mutex(Int.max)
     private let complete = Mutex<Set<Digest>>([])
 
     init(path: String) throws {
@@ -63,7 +66,12 @@ final class LayerGate: Sendable {
         case .beginLayer(let layer): drafts.withLock { $0[layer] = [] }
         case .appendLayer(let layer, let count):
             guard let bytes = try? files.first?.bytes(at: 0, count: Int(count)) else { return EINVAL }
-            drafts.withLock { $0[layer]?.append(contentsOf: bytes) }
+            taken.withLock { $0 += bytes.count }
+            let size = drafts.withLock { drafts in
+                drafts[layer]?.append(contentsOf: bytes)
+                return drafts[layer]?.count ?? 0
+            }
+            if size > room.withLock({ $0 }) { return ENOSPC }
         case .endLayer(let layer):
             guard let bytes = drafts.withLock({ $0.removeValue(forKey: layer) }), SHA256.hash(bytes) == layer else {
                 return EIO

@@ -237,6 +237,31 @@ import Testing
         }
     }
 
+    @Test("a peer's piece that inflates without end neither fills the disk nor fails the pull", arguments: [8, 400])
+    func bomb(megabytesOfRoom: Int) async throws {
+        let directory = try TemporaryDirectory(prefix: "chunkd-bomb")
+        func packed(_ bytes: [UInt8]) throws -> [UInt8] {
+            let raw = try directory.write("raw", bytes)
+            try ProcessFixture.run(["gzip", "-f", raw])
+            return try File(path: raw + ".gz", flags: O_RDONLY).contents(limit: 1 << 30)
+        }
+        var random = SeededGenerator(seed: 9)
+        let bytes = random.bytes(4_300_000)
+        let registry = try RegistryFixture.start()
+        let image = try await OrdinaryImage.push(to: registry, "app", layers: [try packed(bytes)])
+        let member = try packed([UInt8](repeating: 65, count: 8 << 20))
+        try await with(2, registry) { nodes in
+            try await nodes[0].pull(image, archive: SHA256.hash(bytes))
+            let wrong = try File.memory(name: "wrong")
+            try wrong.writeAll(Array(repeatElement(member, count: 600).joined()), at: 0)
+            nodes[0].cluster.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            try #require(await Self.isKnown(nodes[0], to: nodes[1]))
+            nodes[1].gate.room.withLock { $0 = megabytesOfRoom << 20 }
+            try await nodes[1].pull(image, archive: SHA256.hash(bytes))
+            #expect(nodes[1].bytes(from: "peer") > 0 && nodes[1].gate.taken.withLock { $0 } < 100 << 20)
+        }
+    }
+
     @Test(
         "a peer that does not answer, and one that is gone, hold up a pull for some seconds", arguments: [true, false])
     func silence(isThere: Bool) async throws {

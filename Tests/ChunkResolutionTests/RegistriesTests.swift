@@ -143,6 +143,54 @@ import Testing
         #expect(again.map(\.bypassCaches) == [true], "the reader waits until its deadline")
     }
 
+    @Test func oneWrongAnswerForAnArchiveCountsOnceHoweverManyChunksItSpoils() throws {
+        var scheduler = scheduler()
+        let layout = try #require(
+            BlobLayout(Blobs.index(chunks: 4) { $0 }, archive: [.init(chunks: 0..<4, stored: 0..<1000)]))
+        scheduler.register(slow, layout, from: [BlobOrigin(there)])
+        let source = FetchSource.registry(there)
+        func isBlamed(_ out: [FetchScheduler.Directive]) -> Bool {
+            out.contains { if case .quarantined = $0 { true } else { false } }
+        }
+        #expect(miss(slow, 1, &scheduler).count == 1 && miss(slow, 3, &scheduler).isEmpty)
+        var out: [FetchScheduler.Directive] = []
+        for chunk in 0..<4 {
+            out += send(.filled(ChunkKey(slow, chunk), .mismatch, errno: 0, from: source), to: &scheduler)
+        }
+        out += send(.undecodable(ChunkKey(slow, 3), from: source), to: &scheduler)
+        #expect(!isBlamed(out))
+        #expect(plans(out).map(\.bypassCaches) == [true], "both readers wait for one more request")
+        #expect(isBlamed(send(.undecodable(ChunkKey(slow, 1), from: source, isPastCaches: true), to: &scheduler)))
+    }
+
+    @Test func aChunkThatWasWrongOnceIsNotTakenAlongThroughCaches() throws {
+        var limits = FetchLimits()
+        limits.demandRanges = 1
+        var scheduler = scheduler(limits)
+        let layout = try #require(
+            BlobLayout(Blobs.index(chunks: 4) { $0 }, archive: [.init(chunks: 0..<4, stored: 0..<1000)]))
+        scheduler.register(slow, layout, from: [BlobOrigin(there)])
+        let source = FetchSource.registry(there)
+        let first = try #require(miss(slow, 1, &scheduler).first)
+        _ = send(.undecodable(ChunkKey(slow, 1), from: source), to: &scheduler)
+        let failure = FetchFailure.transient(retryAfter: nil)
+        let second = try #require(
+            plans(send(.rangeEnded(id: first.id, delivered: 0, failure: failure), to: &scheduler)).first)
+        // Another blob takes the only place, and both chunks wait for it.
+        _ = miss(healthy, 5, &scheduler)
+        let other = try #require(
+            plans(send(.rangeEnded(id: second.id, delivered: 0, failure: failure), to: &scheduler)).first)
+        _ = miss(slow, 3, &scheduler)
+        let now = Duration.seconds(1)
+        _ = send(.tick, to: &scheduler, at: now)
+        let third = try #require(
+            plans(send(.rangeEnded(id: other.id, delivered: 1, failure: nil), to: &scheduler, at: now)).first)
+        try #require(third.blob == slow && !third.bypassCaches)
+        var out = send(.filled(ChunkKey(slow, 1), .mismatch, errno: 0, from: source), to: &scheduler, at: now)
+        out += send(.rangeEnded(id: third.id, delivered: 4, failure: nil), to: &scheduler, at: now)
+        #expect(plans(out).map(\.bypassCaches) == [true], "the chunk is never asked for again")
+    }
+
     // MARK: - Two registries
 
     @Test func aRegistryThatHangsTakesNoPlaceOfAnother() {

@@ -51,7 +51,7 @@ struct Transcript {
             }.joined(separator: "; ")
         case .rangeEnded(let id, let delivered, let failure):
             "range \(id) ended after \(delivered)" + (failure.map { ": \($0)" } ?? "")
-        case .undecodable(let key, _): "undecodable \(key)"
+        case .undecodable(let key, _, _): "undecodable \(key)"
         case .filled(let key, let status, let errno, let from):
             "filled \(key): \(status)" + (errno == 0 ? "" : " errno \(errno)") + (from.map { " from \($0)" } ?? "")
         case .gateLost: "gate lost"

@@ -1,4 +1,6 @@
 import ControlAPI
+import Glibc
+import LinuxSystem
 import TestSupport
 import Testing
 
@@ -60,11 +62,13 @@ extension EndToEnd {
             try Command.run("find", registry.dataDirectory, "-path", "*/\(digest)/data", "-delete")
         }
 
-        private func node(_ settings: [String] = [], on disk: LoopFileSystem? = nil) throws -> Node {
+        private func node(_ settings: [String] = [], on disk: LoopFileSystem? = nil, through host: String? = nil) throws
+            -> Node
+        {
             var options = Node.Options()
             options.settings = settings
             if let disk { options.stateParent = disk.path }
-            options.plainRegistries = [registry.host]
+            options.plainRegistries = [host ?? registry.host]
             options.gateArguments = ["--indexers", authority + "/ca.crt"]
             return try Node([], options)
         }
@@ -112,6 +116,65 @@ extension EndToEnd {
             #expect(try node.control(["image", "rm", first]).status == 0)
             #expect(isRight("a/022", in: mount))
             #expect(try fetched(node) < 8 << 20)
+        }
+
+        @Test("places that lead to other bytes cost one read of the layer, and the registry is not blamed")
+        func shiftedPlaces() throws {
+            let node = try node()
+            let mount = try node.mount(try push("app:1", megabytes: 24, by: "gzip -1"))
+            try node.killAgent()
+            let path = try Command.run("find", node.stateDirectory + "/agent/content", "-name", "*.places").dropLast()
+            let file = try File(path: String(path), flags: O_RDWR)
+            // The lowest bit of each place's offset in the archive (docs/formats/lazy.md).
+            for place in 1..<UInt64(try file.bytes(at: 8, count: 1)[0]) {
+                let at = 16 + 40 * place + 4
+                try file.writeAll([try file.bytes(at: at, count: 1)[0] ^ 1], at: at)
+            }
+            try node.startAgent()
+            for file in ["a/020", "a/005", "a/023", "a/011", "a/017"] { #expect(isRight(file, in: mount)) }
+            #expect(try node.stat().integrity.quarantined.isEmpty)
+            #expect(try Wait.until(.seconds(20)) { try fetched(node) > 24 << 20 }, "the places were not used")
+            #expect(try fetched(node) < 36 << 20)
+        }
+
+        @Test("lasting damage in the registry's gzip layer fails no read of the files behind it")
+        func damaged() throws {
+            let node = try node()
+            let mount = try node.mount(try push("app:1", megabytes: 24, by: "gzip -1"))
+            let layer = try File(path: try #require(try registry.largestBlob()), flags: O_WRONLY)
+            try layer.writeAll([UInt8](repeating: 0, count: 100_000), at: 6_500_000)
+            #expect(!isRight("a/006", in: mount))
+            for file in ["a/020", "a/012"] { #expect(isRight(file, in: mount)) }
+        }
+
+        @Test("after one wrong answer of the registry a layer is still read in parts")
+        func oneWrongAnswer() throws {
+            let script = """
+                import http.server, sys, urllib.request
+                class Proxy(http.server.BaseHTTPRequestHandler):
+                    lies = 1
+                    def do_GET(self):
+                        request = urllib.request.Request(f"http://{sys.argv[2]}{self.path}", headers=dict(self.headers))
+                        try: answer = urllib.request.urlopen(request)
+                        except urllib.error.HTTPError as error: answer = error
+                        body = answer.read()
+                        if answer.status == 206 and len(body) > 100_000 and Proxy.lies:
+                            Proxy.lies, body = 0, body[:-70_000] + bytes(70_000)
+                            print("lied")
+                        self.send_response(answer.status)
+                        for name, value in answer.headers.items(): self.send_header(name, value)
+                        self.end_headers()
+                        self.wfile.write(body)
+                http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Proxy).serve_forever()
+                """
+            let proxy = try PythonServer.start(script, arguments: [registry.host])
+            defer { proxy.stop() }
+            _ = try push("app:1", megabytes: 24, by: "gzip -1")
+            let node = try node(through: proxy.host)
+            let mount = try node.mount(proxy.host + "/app:1")
+            for file in ["a/020", "a/023", "a/017"] { #expect(isRight(file, in: mount)) }
+            #expect(proxy.log.contains("lied"))
+            #expect(try fetched(node) < 10 << 20)
         }
 
         @Test("a mounted image does not depend on the blob of an unused one in its repository")

@@ -131,6 +131,18 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
+        @Test("an image that was built from it fetches no chunk that the node has")
+        func built() throws {
+            let source = try Source([("large", 6 << 20), ("small", 1000)])
+            let built = source.reference + "-built"
+            try source.control(["image", "build", source.reference, built, "--plain-http"])
+            let node = try source.node()
+            try source.compare(try node.mount(source.reference))
+            try source.compare(try node.mount(built))
+            #expect(try node.registryChunks() == 0)
+            try node.expectHealthy()
+        }
+
         @Test("layers whose media type names another compression are read, as containerd reads them")
         func mislabelled() throws {
             let source = try Source([("file", 3 << 20)])
@@ -216,15 +228,18 @@ extension EndToEnd {
             case tooEarly
             /// There are no such chunks.
             case beyondTheEnd
+            /// A window cannot be decompressed.
+            case badWindow
 
             var bytes: [UInt8] {
                 let second: [[UInt64]] = self == .beyondTheEnd ? [[4_000_000_000, 1 << 40, 900, 1000]] : []
                 let places = [[0, 0, 0, 500]] + second
                 var out = Array("CHKDPLC2".utf8) + Self.little(UInt64(places.count), 4) + Self.little(1, 4)
                 for place in places {
-                    out += Self.little(place[0], 4) + place[1...].flatMap { Self.little($0, 8) } + Self.little(0, 12)
+                    out += Self.little(place[0], 4) + place[1...].flatMap { Self.little($0, 8) } + Self.little(0, 4)
+                    out += self == .badWindow ? Self.little(8, 8) : Self.little(0, 8)
                 }
-                return out + Self.little(1, 4) + Self.little(400, 8)
+                return out + Self.little(1, 4) + Self.little(400, 8) + (self == .badWindow ? Self.little(0, 8) : [])
             }
 
             private static func little(_ value: UInt64, _ size: Int) -> [UInt8] {

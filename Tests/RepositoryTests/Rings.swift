@@ -44,7 +44,7 @@ enum Rings {
     static let table: [Module] = [
         // C shims.
         pure("CLinux", []), pure("CCurlSystem", []), pure("CCurl", ["CCurlSystem"]), pure("CTLS", []),
-        pure("COpenSSL", []), pure("CZlib", []), pure("CZstd", []), pure("CNoLocales", []),
+        pure("COpenSSL", []), pure("CIsal", []), pure("CZlib", []), pure("CZstd", []), pure("CNoLocales", []),
         // Pure.
         pure("ChunkModel", []),
         pure("ErofsFormat", ["ChunkModel"]),
@@ -59,7 +59,7 @@ enum Rings {
         module("PreContent", ["CLinux", "ChunkModel", "LinuxSystem"]),
         module("FileTrees", ["ChunkModel", "ErofsFormat", "LinuxSystem", "PreContent"]),
         module("Integrity", ["COpenSSL", "ChunkModel"]),
-        module("Deflate", ["CZlib"]),
+        module("Deflate", ["CIsal", "CZlib"]),
         module("Zstandard", ["CZstd", "ChunkModel"]),
         module("HTTPTransfer", ["CCurl", "LinuxSystem"], foundation, containers),
         module("HTTPServing", [], nio),

@@ -285,7 +285,8 @@ package struct RangePlan: Equatable, Sendable {
     /// Byte range in the stored blob. For a peer, which sends raw bytes, it is the range in the raw blob.
     package let stored: Range<UInt64>
     package let rank: FetchRank
-    /// Ask past caches, since bytes from a cache did not match their digest.
+    /// Ask past caches, since bytes from a cache did not match their digest. Chunks of an archive are checked
+    /// before the gate gets them, and a wrong one is `undecodable`.
     package let bypassCaches: Bool
     /// The chunk is on disk with wrong bytes: overwrite it.
     package let repair: Bool

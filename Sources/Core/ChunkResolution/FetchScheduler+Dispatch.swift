@@ -128,6 +128,8 @@ extension FetchScheduler {
             let member = ChunkKey(key.blob, chunk)
             // Chunks that only come along are not waited for, unless they are in a queue.
             guard run.contains(chunk) || states[member]?.phase == .queued else { continue }
+            // A chunk that was wrong once waits only for a range past caches, which tells whether it is wrong again.
+            if source.peer == nil, states[member]?.bypassCaches == true, !state.bypassCaches { continue }
             states[member]?.phase = .fetching(range: id)
             if source.peer == nil {
                 states[member]?.attempts += 1
@@ -144,21 +146,23 @@ extension FetchScheduler {
     }
 
     /// A range under way that has the chunk.
-    func range(bringing key: ChunkKey, from source: FetchSource) -> (key: UInt64, value: Range)? {
+    func range(bringing key: ChunkKey, from source: FetchSource, onlyPastCaches: Bool = false) -> (
+        key: UInt64, value: Range
+    )? {
         ranges.first { _, range in
             range.blob == key.blob && range.source == source && !range.isCancelled && range.chunks.contains(key.chunk)
-                && !range.judged.contains(key.chunk)
+                && !range.judged.contains(key.chunk) && (range.isPastCaches || !onlyPastCaches)
         }
     }
 
     /// Lets a chunk wait for a range that brings it along, though it was not wanted when the range began.
     private mutating func joinGroup(_ key: ChunkKey, _ state: State, _ source: FetchSource) -> Bool {
-        guard source.peer == nil, !state.bypassCaches, !state.repair else { return false }
-        if let id = inGate[key] {
+        guard source.peer == nil, !state.repair else { return false }
+        if !state.bypassCaches, let id = inGate[key] {
             states[key]?.phase = .fetching(range: id)
             return true
         }
-        let known = range(bringing: key, from: source)
+        let known = range(bringing: key, from: source, onlyPastCaches: state.bypassCaches)
         guard let (id, range) = known, state.rank != .demand || !isFar(key, from: id, range) else { return false }
         states[key]?.phase = .fetching(range: id)
         if state.rank < range.rank { out.append(.hasten(range: id)) }
@@ -217,7 +221,7 @@ extension FetchScheduler {
             !isPeer && layout.isStream ? min(bytes.count, rates.longestRequestBytes(kind) ?? .max) : bytes.count
         ranges[id] = Range(
             blob: key.blob, chunks: chunks, rank: state.rank, source: source, charged: charged,
-            begun: now)
+            begun: now, isPastCaches: !isPeer && state.bypassCaches)
         rates.charge(charged, kind, now: now)
         if rates.hasTotal { registryIsNext = isPeer }
         if !isPeer { lastLane = SourceLane(source) }

@@ -95,7 +95,7 @@ extension FetchScheduler {
     ) {
         if status == .mismatch, let from, let peer = from.peer { return distrust(peer, key, from) }
         if status == .writeFailed { endStream(bringing: key, from, errno) }
-        noteJudged(key, isGood: status == .resident, from, now)
+        noteJudged(key, status, from, now)
         guard let state = states[key] else { return }
         switch state.phase {
         case .copying:
@@ -114,7 +114,7 @@ extension FetchScheduler {
             let source = from ?? state.sources.first
             endOthers(key, state, cameFrom: source)
             settle(key, resident: true, from: source)
-        case .mismatch: judgeMismatch(key, state, from, now)
+        case .mismatch: judgeMismatch(key, state, from, isPastCaches: false, now)
         case .writeFailed: noteWriteFailed(key, state, errno)
         // For a copy, the chunk to copy from was evicted. For a fill, the blob is gone.
         case .unknown: state.phase == .copying ? nextSource(key, .noSource) : give(up: key, .unknownBlob)
@@ -133,14 +133,18 @@ extension FetchScheduler {
     }
 
     /// Notes how far the ranges of an archive have come, so that no chunk waits for one that has passed it.
-    private mutating func noteJudged(_ key: ChunkKey, isGood: Bool, _ from: FetchSource?, _ now: Duration) {
+    private mutating func noteJudged(
+        _ key: ChunkKey, _ status: GateProtocol.FillStatus, _ from: FetchSource?, _ now: Duration
+    ) {
         guard layouts[key.blob]?.hasGroups == true else { return }
         inGate[key] = nil
         for id in Array(ranges.keys)
         where ranges[id]?.blob == key.blob && ranges[id]?.chunks.contains(key.chunk) == true {
             guard from == nil || from == ranges[id]?.source else { continue }
+            // A range past caches gives the gate no wrong chunk, so that came with another one.
+            if status == .mismatch, ranges[id]?.isPastCaches == true { continue }
             ranges[id]?.judged.insert(key.chunk)
-            if isGood { ranges[id]?.advanced = now }
+            if status == .resident { ranges[id]?.advanced = now }
         }
     }
 
@@ -152,11 +156,11 @@ extension FetchScheduler {
         if sources.isEmpty { out.append(.released(key.blob)) }
     }
 
-    mutating func noteMismatch(_ key: ChunkKey, _ from: FetchSource?, _ now: Duration) {
+    mutating func noteMismatch(_ key: ChunkKey, _ from: FetchSource?, _ isPastCaches: Bool, _ now: Duration) {
         guard let key = waiting(from: key), let state = states[key] else { return }
         // A registry sent the bytes, since only registries send compressed ones.
         let registry = ([state.hedge?.source] + state.sources).first { $0?.origin != nil }
-        judgeMismatch(key, state, from ?? registry ?? .registry, now)
+        judgeMismatch(key, state, from ?? registry ?? .registry, isPastCaches: isPastCaches, now)
     }
 
     /// The chunk if a source is asked for it. Of an archive, one that only came along stands for the next in its range that
@@ -173,7 +177,9 @@ extension FetchScheduler {
         return nil
     }
 
-    private mutating func judgeMismatch(_ key: ChunkKey, _ state: State, _ from: FetchSource?, _ now: Duration) {
+    private mutating func judgeMismatch(
+        _ key: ChunkKey, _ state: State, _ from: FetchSource?, isPastCaches: Bool, _ now: Duration
+    ) {
         guard let source = state.sources.first else { return give(up: key, .mismatch) }
         if let peer = source.peer, from == nil { return distrust(peer, key, source) }
         let from = from ?? source
@@ -193,6 +199,9 @@ extension FetchScheduler {
             states[key]?.bypassCaches = true
             return enqueue(key, atFront: true)
         }
+        // One wrong byte of an archive spoils many chunks, so this may still be about the first request. The second one
+        // checks its chunks itself, and gives the gate no wrong ones.
+        if source.origin != nil, layout(of: key.blob, at: source)?.hasGroups == true, !isPastCaches { return }
         if let origin = source.origin {
             quarantines[key.blob, default: [:]][origin, default: Quarantine(limits: limits.quarantine)]
                 .note(chunk: key.chunk, now: now)

@@ -22,8 +22,8 @@ package struct FetchScheduler {
         /// A range is over. Its first `delivered` chunks were handed to the gate (or reported `undecodable`).
         case rangeEnded(id: UInt64, delivered: Int, failure: FetchFailure?)
         /// The stored bytes of this chunk, which was being fetched, are damaged. `from` nil is the chunk's current
-        /// registry.
-        case undecodable(ChunkKey, from: FetchSource? = nil)
+        /// registry. `isPastCaches`: the range had `bypassCaches`.
+        case undecodable(ChunkKey, from: FetchSource? = nil, isPastCaches: Bool = false)
         /// The gate's verdict on a fill or a copy, and the source of those bytes; nil is the chunk's current source.
         case filled(ChunkKey, GateProtocol.FillStatus, errno: UInt32, from: FetchSource? = nil)
         /// The gate went away, and every request to it is void. It will send its misses again.
@@ -156,6 +156,7 @@ package struct FetchScheduler {
         /// Bytes that were charged to the limits for it.
         var charged: Int
         let begun: Duration
+        var isPastCaches = false
         /// The time when it last brought a chunk of an archive.
         var advanced = Duration.zero
         /// Whether it is to end early. Its place is free then.
@@ -293,7 +294,7 @@ package struct FetchScheduler {
             for key in keys { noteWanted(key, max(rank, .relayed), repair: repair, now) }
         case .located(let list): for located in list { noteLocated(located, now) }
         case .rangeEnded(let id, let delivered, let failure): noteRangeEnded(id, delivered, failure, now)
-        case .undecodable(let key, let from): noteMismatch(key, from, now)
+        case .undecodable(let key, let from, let isPastCaches): noteMismatch(key, from, isPastCaches, now)
         case .filled(let key, let status, let errno, let from): noteFilled(key, status, errno, from, now)
         case .gateLost: dropEverything()
         case .forget(let blob): forget(blob)

@@ -38,7 +38,7 @@ package struct BlobDescription: Sendable {
     let stored: Descriptor
     package let form: StoredForm
     /// The manifest of the image.
-    let manifest: Digest
+    package let manifest: Digest
 
     package init(
         layout: BlobLayout, origins: [ImageOrigin], stored: Descriptor, form: StoredForm, manifest: Digest
@@ -52,6 +52,13 @@ package struct BlobDescription: Sendable {
 
     /// The best of the repositories. It tells people where the image is from.
     var reference: Reference { origins[0].reference }
+
+    /// The description of an archive that is entered at its beginning only.
+    var withoutPlaces: BlobDescription {
+        let all = BlobLayout.Group(chunks: 0..<layout.index.count, stored: 0..<stored.size)
+        guard case .archive = form, let whole = BlobLayout(layout.index, archive: [all]) else { return self }
+        return BlobDescription(layout: whole, origins: origins, stored: stored, form: form, manifest: manifest)
+    }
 
     /// Whether both can be true. A layer may be stored in several compressions, each with its own digest.
     func agrees(with other: BlobDescription) -> Bool {
@@ -87,8 +94,11 @@ struct BlobBook {
         var isMounted: Bool
         var origins: [(origin: Origin, isProven: Bool)]
         /// The description of the blob from the image's manifest.
-        let description: BlobDescription
-        var manifest: Digest { description.manifest }
+        let given: BlobDescription
+        /// False while the places of a layer are suspected of leading to wrong bytes.
+        var usesPlaces = true
+        var description: BlobDescription { usesPlaces ? given : given.withoutPlaces }
+        var manifest: Digest { given.manifest }
     }
 
     struct Entry {

@@ -28,23 +28,6 @@ package struct SourceRequest: Sendable {
     package var priority: TransferPriority { plan.rank == .demand ? .onDemand : .prefetch }
 }
 
-extension SourceRequest {
-    /// The request for the whole stored blob, whose reader stops when it has the chunks. No offset in it is believed.
-    package var fromBeginning: SourceRequest {
-        let layout = description.layout
-        guard
-            let whole = BlobLayout(
-                layout.index, archive: [.init(chunks: 0..<layout.index.count, stored: 0..<stored.size)])
-        else { return self }
-        return SourceRequest(
-            plan: plan, blob: blob,
-            description: BlobDescription(
-                layout: whole, origins: description.origins, stored: description.stored, form: description.form,
-                manifest: description.manifest),
-            reference: reference, trace: trace)
-    }
-}
-
 /// Lets a source go on whose sink was paused.
 package struct SourceControl: Sendable {
     package let resume: @Sendable () -> Void

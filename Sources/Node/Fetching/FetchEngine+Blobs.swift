@@ -25,7 +25,7 @@ extension FetchEngine {
     func describe(_ key: BlobKey, _ description: BlobDescription, isMounted: Bool) {
         let id = book.id(of: key)
         let others = book[id].images.filter { $0.manifest != description.manifest }
-        if let other = others.first(where: { !$0.description.agrees(with: description) }),
+        if let other = others.first(where: { !$0.given.agrees(with: description) }),
             book[id].images.count == others.count
         {
             // One of the two manifests is wrong, and its repositories will be of no use.
@@ -38,7 +38,7 @@ extension FetchEngine {
                 ])
         }
         let origins = description.origins.map { (repositories.origin(of: $0.reference), $0.isProven) }
-        book[id].images = others + [.init(isMounted: isMounted, origins: origins, description: description)]
+        book[id].images = others + [.init(isMounted: isMounted, origins: origins, given: description)]
         tellOrigins(of: id)
         book[id].isRefused = false
         let waiting = book[id].waiting
@@ -76,6 +76,14 @@ extension FetchEngine {
 
     func noteRemoved(_ manifest: Digest, _ keys: [BlobKey]) {
         change(keys) { images in images.removeAll { $0.manifest == manifest } }
+    }
+
+    func usePlaces(_ isUsed: Bool, of key: BlobKey, in manifest: Digest) {
+        change([key]) { images in
+            for number in images.indices where images[number].manifest == manifest {
+                images[number].usesPlaces = isUsed
+            }
+        }
     }
 
     private func change(_ keys: [BlobKey], _ body: (inout [BlobBook.Image]) -> Void) {

@@ -206,7 +206,7 @@ extension FetchEngine {
             RangeFetch.Dependencies(
                 arena: parts.arena, slots: parts.slots, gate: gate, handle: handle, layout: description.layout,
                 decoders: description.layout.hasFrames && plan.source.peer == nil ? parts.decoders : nil,
-                control: exchange.control, onUndecodable: { post(.undecodable($0, from: plan.source)) }))
+                control: exchange.control, onUndecodable: { post(.undecodable($0, of: plan)) }))
         ranges[plan.id] = (range, Self.run(exchange, range, request, parts, post))
     }
 
@@ -233,7 +233,7 @@ extension FetchEngine {
                     elapsed: .nanoseconds(Int64(Monotonic.now.nanoseconds - begin.nanoseconds)))
                 let plan = request.plan
                 if end.isDamaged, delivered < plan.chunks.count {
-                    post(.undecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), from: plan.source))
+                    post(.undecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), of: plan))
                 }
                 post(.rangeEnded(id: plan.id, delivered: delivered, end))
             }

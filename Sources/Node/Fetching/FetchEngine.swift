@@ -122,6 +122,7 @@ final class FetchEngine {
         case .gateDown: noteGateDown()
         case .gate(let number, let event): if number == gate?.number { noteGate(event) }
         case .attach(let number, let attachments): if let gate, number == gate.number { attach(attachments, gate) }
+        case .usePlaces(let isUsed, let key, let manifest): usePlaces(isUsed, of: key, in: manifest)
         case .describe(let key, let description, let isMounted): describe(key, description, isMounted: isMounted)
         case .files(let key, let files):
             let id = book.id(of: key)
@@ -138,9 +139,9 @@ final class FetchEngine {
             spans.ended(
                 range: id, delivered: delivered, result: end.word, isError: end.isError, now: SpanRecorder.now)
             perform(.rangeEnded(id: id, delivered: delivered, failure: end.failure))
-        case .undecodable(let key, let source):
+        case .undecodable(let key, let plan):
             spans.spoiled(key, now: SpanRecorder.now)
-            perform(.undecodable(key, from: source))
+            perform(.undecodable(key, from: plan.source, isPastCaches: plan.bypassCaches))
         case .roomMade(let made):
             isMakingRoom = false
             perform(.roomMade(made))

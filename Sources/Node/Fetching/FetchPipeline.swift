@@ -21,6 +21,8 @@ package final class FetchPipeline: Sendable {
         /// for one.
         case attach(connection: UInt64, [BlobAttachment])
         case describe(BlobKey, BlobDescription, isMounted: Bool)
+        /// Whether the layer of the image with this manifest is entered at its places, or read from its beginning.
+        case usePlaces(Bool, BlobKey, manifest: Digest)
         /// The chunks of each file of a blob that has several, in order.
         case files(BlobKey, [Range<Int>])
         /// An image with these blobs was unmounted, or was removed. Repositories that only this image names are then
@@ -34,7 +36,7 @@ package final class FetchPipeline: Sendable {
         case detach([BlobKey])
         case located([(ChunkKey, [ChunkPlace])])
         case rangeEnded(id: UInt64, delivered: Int, RangeEnd)
-        case undecodable(ChunkKey, from: FetchSource)
+        case undecodable(ChunkKey, of: RangePlan)
         case roomMade(Bool)
         /// Whether hydration has to pause, since the disk is nearly full. Chunks that a reader or an operator asks for
         /// are still fetched.

@@ -4,6 +4,7 @@ import ChunkResolution
 import Fetching
 import HTTPTransfer
 import LayerFormat
+import LazyIndex
 import LinuxSystem
 import NodeBase
 import OCISpec
@@ -55,14 +56,15 @@ struct BlobParts: Sendable {
         let count = known.index.count
         // zstd is entered at its beginning only. If reading stopped early, each further chunk would cost all before it.
         let places = layer.compression == .zstd ? nil : places
+        func end(_ stop: UInt64) -> UInt64 { min(stop + LayerDecoder.lookahead, layer.descriptor.size) }
         let groups = (places?.places ?? []).enumerated().map { number, place in
             let next = places.flatMap { number + 1 < $0.places.count ? $0.places[number + 1].chunk : nil }
             let chunks = place.chunk..<max(place.chunk, next ?? count)
-            let stored = place.firstByte..<max(place.firstByte, min(place.end, layer.descriptor.size))
+            let stored = place.firstByte..<max(place.firstByte, end(place.end))
             return BlobLayout.Group(
                 chunks: chunks, stored: stored,
-                stops: places?.stops(in: chunks).filter { stored.contains($0.stored) }.map {
-                    .init(chunk: $0.chunk, stored: $0.stored)
+                stops: places?.stops(in: chunks).filter { stored.contains(end($0.stored)) }.map {
+                    .init(chunk: $0.chunk, stored: end($0.stored))
                 } ?? [])
         }
         let whole = BlobLayout.Group(chunks: 0..<count, stored: 0..<layer.descriptor.size)

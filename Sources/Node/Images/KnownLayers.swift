@@ -119,7 +119,7 @@ package final class KnownLayers: Sendable {
         }
     }
 
-    /// Forgets places that have led to wrong bytes. The layer is then read from its beginning.
+    /// Forgets places that have led to wrong bytes.
     func forgetPlaces(of layer: Digest) async {
         state.withLock { $0.places[layer] = nil }
         await disk.run { [content] in content.remove(.places, layer) }

@@ -24,6 +24,11 @@ package struct LayerPuller: Sendable {
     /// Bytes in one file, about. The gate takes at most 16 MiB.
     private static let fileSize = 4 << 20
 
+    /// Limit of bytes that a compressed layer may give while peers have a part in it. Their pieces are checked only at
+    /// the layer's end, and a few false ones could fill the disk before. Real layers give two to five times their size.
+    private static func limitForPeers(_ size: UInt64) -> UInt64 { 10 * min(size, 1 << 50) + 32 << 20 }
+    private struct TooLong: Error {}
+
     let registry: RegistryClient
     let gate: GateClient
     /// Threads that decompress.
@@ -101,7 +106,11 @@ package struct LayerPuller: Sendable {
                         first = first ?? error
                         break
                     }
-                    guard Self.isOfBytes(error) else { throw error }
+                    // Wrong bytes of a peer may also be what has filled the disk.
+                    let isFull = (error as? AgentError)?.refusal?.isFull == true
+                    guard Self.isOfBytes(error) || isFull && shared?.isFromPeers(layer.descriptor.digest) == true else {
+                        throw error
+                    }
                     // If peers have given wrong bytes, the registry gives the right ones.
                     if shared?.doubt(layer.descriptor.digest) == true { continue }
                     // If a cache on the way has given them, the registry itself is asked, once.
@@ -152,7 +161,7 @@ package struct LayerPuller: Sendable {
         var fetches: [Task<[UInt8], any Error>] = []
         var asked: UInt64 = 0
         let files = try (0..<Self.files).map { _ in try File.memory(name: "layer") }
-        var turn = 0
+        var (turn, written) = (0, UInt64(0))
         defer { for fetch in fetches { fetch.cancel() } }
         while asked < size || !fetches.isEmpty {
             while asked < size, fetches.count < Self.rangesAhead {
@@ -182,6 +191,10 @@ package struct LayerPuller: Sendable {
                 }
                 if count == 0 { break }
                 turn += 1
+                written += UInt64(count)
+                if written > Self.limitForPeers(size), shared?.isFromPeers(layer.descriptor.digest) == true {
+                    throw TooLong()
+                }
                 let previous = sending.last
                 sending.append(
                     Task { [gate] in

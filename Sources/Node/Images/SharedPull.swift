@@ -137,6 +137,13 @@ final class SharedPull: Sendable {
         }
     }
 
+    /// Whether peers gave a part of a layer.
+    func isFromPeers(_ layer: Digest) -> Bool {
+        state.withLock { state in
+            zip(pieces.all, state.pieces).contains { if case .here(_?) = $1 { $0.layer == layer } else { false } }
+        }
+    }
+
     /// Notes that a layer is not what its digest says. True when peers gave a part, which comes from the registry next.
     /// Otherwise all of it is fetched again, past the caches on the way.
     func doubt(_ layer: Digest) -> Bool {

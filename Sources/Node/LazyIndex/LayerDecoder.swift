@@ -7,6 +7,8 @@ internal import Zstandard
 ///
 /// Unchecked: one task uses it, for one call after the other.
 package final class LayerDecoder: @unchecked Sendable {
+    /// Bytes that a decoder which began at a place may need behind a stop, or behind the end of that place.
+    package static let lookahead = SpanReader.lookahead
     /// Limit of bytes of an archive.
     private static let limit: UInt64 = 1 << 40
     /// Compressed bytes that are decompressed at once. gzip makes at most 1,032 bytes of one.
@@ -15,6 +17,7 @@ package final class LayerDecoder: @unchecked Sendable {
     /// The compression that the media type names, until the layer's first bytes have come.
     private var declared: MediaTypes.LayerCompression?
     private var gzip: GzipReader?
+    private var span: SpanReader?
     private var zstd: StreamDecompressor?
     private var input: [UInt8] = []
     private var taken = 0
@@ -67,7 +70,7 @@ package final class LayerDecoder: @unchecked Sendable {
             let point = InflatePoint(
                 output: place.archive, input: place.stored, bits: place.bits, header: headerSize > 0 ? header : nil,
                 window: Array(window.dropFirst(headerSize)))
-            gzip = try GzipReader(from: point, limit: Self.limit)
+            span = try SpanReader(from: point, limit: Self.limit)
         case .zstd: zstd = try StreamDecompressor(limit: Self.limit)
         }
     }
@@ -104,6 +107,8 @@ package final class LayerDecoder: @unchecked Sendable {
     private func feed(_ bytes: UnsafeRawBufferPointer, _ take: (UnsafeRawBufferPointer) throws -> Void) throws {
         if gzip != nil {
             try gzip?.feed(bytes, take)
+        } else if span != nil {
+            try span?.feed(bytes, take)
         } else if zstd != nil {
             try zstd?.feed(bytes, take)
         } else {

@@ -8,7 +8,7 @@ package struct DeflateError: Error, Equatable, Sendable, CustomStringConvertible
         case badPoint = "bad_point"
         /// Output would pass the limit given.
         case limitExceeded = "limit_exceeded"
-        /// zlib refused for a reason of its own, such as exhausted memory.
+        /// The library refused for a reason of its own, such as exhausted memory.
         case library
     }
 
@@ -19,6 +19,10 @@ package struct DeflateError: Error, Equatable, Sendable, CustomStringConvertible
     init(_ code: Code, _ message: String) {
         self.code = code
         self.message = message
+    }
+
+    static func tooLong(_ limit: UInt64) -> DeflateError {
+        DeflateError(.limitExceeded, "more than \(limit) bytes of output")
     }
 
     /// A bounded label for metrics.

@@ -53,11 +53,7 @@ package struct GzipReader: ~Copyable {
     /// Begins at the stream's start or at `point`. Refuses output beyond the offset `limit`.
     package init(from point: InflatePoint? = nil, limit: UInt64) throws(DeflateError) {
         let point = point ?? InflatePoint(output: 0, input: 0, bits: 0, window: [])
-        guard point.isPossible else {
-            let place = "input \(point.input), \(point.bits) bits, window of \(point.window.count) bytes"
-            throw DeflateError(.badPoint, "no stream has the point at \(place)")
-        }
-        guard point.output <= limit else { throw Self.tooLong(limit) }
+        try point.check(limit: limit)
         stream = try Self.open(at: point)
         self.limit = limit
         part = point.bits > 0 ? .sharedByte(bits: Int32(point.bits)) : .inflated
@@ -139,7 +135,7 @@ package struct GzipReader: ~Copyable {
             let reason = stream.pointee.msg.map { String(cString: $0) } ?? "error \(status)"
             throw DeflateError(.badStream, "\(reason) before byte \(consumed)")
         }
-        guard UInt64(written) <= limit - produced else { throw Self.tooLong(limit) }
+        guard UInt64(written) <= limit - produced else { throw .tooLong(limit) }
         produced += UInt64(written)
         distance -= min(distance, UInt64(written))
         if spacing != nil {
@@ -249,9 +245,5 @@ package struct GzipReader: ~Copyable {
     private static func close(_ stream: UnsafeMutablePointer<z_stream>) {
         inflateEnd(stream)
         stream.deallocate()
-    }
-
-    private static func tooLong(_ limit: UInt64) -> DeflateError {
-        DeflateError(.limitExceeded, "more than \(limit) bytes of output")
     }
 }

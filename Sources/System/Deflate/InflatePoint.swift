@@ -27,8 +27,17 @@ package struct InflatePoint: Equatable, Sendable {
     /// Offset of the first input byte to feed to a reader that begins here.
     package var firstByte: UInt64 { bits > 0 ? input - min(1, input) : input }
 
+    /// Throws unless a reader can begin here, whose output ends at `limit` or before.
+    func check(limit: UInt64) throws(DeflateError) {
+        guard isPossible else {
+            let place = "input \(input), \(bits) bits, window of \(window.count) bytes"
+            throw DeflateError(.badPoint, "no stream has the point at \(place)")
+        }
+        guard output <= limit else { throw .tooLong(limit) }
+    }
+
     /// Whether a stream in a file could have this point.
-    var isPossible: Bool {
+    private var isPossible: Bool {
         let hasSharedByte = bits > 0
         return bits < 8 && window.count <= Self.maxWindow && input <= UInt64(Int64.max)
             && !(hasSharedByte && (input == 0 || window.isEmpty))

@@ -73,8 +73,8 @@ private actor LayerChunks: ChunkReader {
         let cursor = try cursor(at: numbers.lowerBound)
         self.cursor = nil
         let end = places.map { places in
-            places.stops(in: numbers.upperBound - 1..<Int.max).first { _ in true }?.stored
-                ?? places.place(of: numbers.upperBound - 1).end
+            let stop = places.stops(in: numbers.upperBound - 1..<Int.max).first { _ in true }?.stored
+            return (stop ?? places.place(of: numbers.upperBound - 1).end) + LayerDecoder.lookahead
         }
         var found: [[UInt8]] = []
         while cursor.chunk < numbers.upperBound {
