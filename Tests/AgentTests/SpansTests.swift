@@ -56,7 +56,10 @@ import Testing
             let failed = try #require(try await traces(agent, 3).last)
             let end = try #require(failed.spans.last)
             #expect(end.name == .miss && end.isError && end.result == "deadline")
-            #expect(failed.spans.dropLast().allSatisfy { $0.name == .ask && $0.isError } && failed.spans.count > 1)
+            var asks = failed.spans.dropLast()
+            // The last request may still be under way at the deadline.
+            if asks.last?.name == .ask, asks.last?.result == "unfinished" { asks.removeLast() }
+            #expect(asks.allSatisfy { $0.name == .ask && $0.isError } && !asks.isEmpty, "\(failed.spans.map(\.result))")
 
             let one = try await agent.service.spans(SpansRequest(trace: failed.traceId)).traces
             #expect(one == [failed] || one.first?.traceId == failed.traceId)
