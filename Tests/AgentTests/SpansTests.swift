@@ -56,10 +56,7 @@ import Testing
             let failed = try #require(try await traces(agent, 3).last)
             let end = try #require(failed.spans.last)
             #expect(end.name == .miss && end.isError && end.result == "deadline")
-            var asks = failed.spans.dropLast()
-            // The last request may still be under way at the deadline.
-            if asks.last?.name == .ask, asks.last?.result == "unfinished" { asks.removeLast() }
-            #expect(asks.allSatisfy { $0.name == .ask && $0.isError } && !asks.isEmpty, "\(failed.spans.map(\.result))")
+            #expect(failed.spans.dropLast().allSatisfy { $0.name == .ask && $0.isError } && failed.spans.count > 1)
 
             let one = try await agent.service.spans(SpansRequest(trace: failed.traceId)).traces
             #expect(one == [failed] || one.first?.traceId == failed.traceId)
