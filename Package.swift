@@ -346,7 +346,7 @@ let package = Package(
             "EndToEndTests",
             [
                 "chunkgate", "chunkd", "chunksnap", "chunkctl", "ChunkModel", "ContainerTestSupport", "ControlAPI",
-                "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "OCISpec", "TestSupport",
+                "DevelopmentPKI", "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "OCISpec", "TestSupport",
             ]),
     ],
     swiftLanguageModes: [.v6]

@@ -57,14 +57,15 @@ def stage(name, hint, logs=()):
 
 
 def keep_logs(name, patterns):
-    """Copies logs out of folders that are removed at the end; their last lines are shown."""
+    """Copies logs out of folders that are removed at the end; the last lines of text logs are shown."""
     kept = f"{rig.TOP}/Benchmarks/.work/{name}-failed"
     shutil.rmtree(kept, ignore_errors=True)
     os.makedirs(kept)
     for log in sorted(path for pattern in [*logs_of_work(), *patterns] for path in glob.glob(pattern)):
         shutil.copy(log, f"{kept}/{'-'.join(log.split('/')[-2:])}")
-        with open(log, encoding="utf-8", errors="replace") as file:
-            rig.say(f"--- the end of {log}\n" + "".join(line[:400] + "\n" for line in file.read().splitlines()[-6:]))
+        if log.endswith(".log") and os.path.getsize(log):
+            with open(log, encoding="utf-8", errors="replace") as file:
+                rig.say(f"--- the end of {log}\n" + "".join(line[:400] + "\n" for line in file.read().splitlines()[-6:]))
     return kept
 
 

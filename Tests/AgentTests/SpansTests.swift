@@ -56,7 +56,9 @@ import Testing
             let failed = try #require(try await traces(agent, 3).last)
             let end = try #require(failed.spans.last)
             #expect(end.name == .miss && end.isError && end.result == "deadline")
-            #expect(failed.spans.dropLast().allSatisfy { $0.name == .ask && $0.isError } && failed.spans.count > 1)
+            #expect(
+                failed.spans.dropLast().allSatisfy { $0.name == .ask && $0.isError } && failed.spans.count > 1,
+                "\(failed.spans.map(\.result))")
 
             let one = try await agent.service.spans(SpansRequest(trace: failed.traceId)).traces
             #expect(one == [failed] || one.first?.traceId == failed.traceId)

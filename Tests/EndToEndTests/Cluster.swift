@@ -1,4 +1,6 @@
+import ChunkModel
 import ControlAPI
+import DevelopmentPKI
 import FoundationEssentials
 import Glibc
 import LinuxSystem
@@ -214,6 +216,20 @@ final class Cluster {
         let made = try scratch.makeDirectory("issued-\(node)-\(days)")
         try Command.run(
             Programs.path("chunkctl"), "pki", "issue", authority, "node-\(node)", "--out", made, "--days", "\(days)")
+        try install(node, from: made)
+    }
+
+    /// The same with a certificate that is valid in these seconds from now, which may be over or far ahead.
+    func issue(_ node: Int, validIn seconds: ClosedRange<Int64>) throws {
+        let made = try scratch.makeDirectory("issued-\(node)-at\(seconds.lowerBound)")
+        var validity = DevelopmentAuthority.Validity.days(0)
+        (validity.from, validity.to) = (validity.to + seconds.lowerBound, validity.to + seconds.upperBound)
+        _ = try DevelopmentAuthority(directory: authority)
+            .issue(try #require(NodeName("node-\(node)")), validity: validity, output: made)
+        try install(node, from: made)
+    }
+
+    private func install(_ node: Int, from made: String) throws {
         try Command.run("sh", "-c", "chown chunkd \(made)/*")
         for name in ["node-\(node).key", "node-\(node).crt"] {
             try Command.run("mv", "\(made)/\(name)", path(node, "tls/" + name))

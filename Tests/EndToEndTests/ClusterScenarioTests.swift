@@ -155,6 +155,29 @@ extension EndToEnd {
             #expect(isKnown, "the newcomer does not see all")
         }
 
+        @Test("chunkd starts with a certificate that is over, or early: readers are served, and it joins when renewed")
+        func restartWithoutValidCertificate() throws {
+            let cluster = try Cluster(nodes: 3)
+            let image = try cluster.build(megabytes: 8)
+            for node in 2...3 { try cluster.mount(node, image) }
+            try cluster.issue(2, validIn: -9000 ... -3600)
+            try cluster.issue(3, validIn: 3600...9000)
+            try cluster.scenario("restart", "2,3")
+            try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
+            for (node, reason) in [(2, "expired"), (3, "not_yet_valid")] {
+                try cluster.read(node).expectSuccess(.seconds(20))
+                #expect(try cluster.stat(node).bytes(from: "peer") == 0)
+                #expect(try cluster.exec(node, "events").contains(reason))
+            }
+            // The alert for expired certificates looks at this.
+            let end = try cluster.metric(2, "chunkd_certificate_expiry_seconds")
+            #expect(end > 0 && end < Double(time(nil)))
+
+            for node in 2...3 { try cluster.issue(node, by: cluster.authority, days: 30) }
+            let isWhole = try Wait.until(.seconds(40)) { try cluster.seeEachOther([1, 2, 3]) }
+            #expect(isWhole, "the nodes do not join with their new certificates")
+        }
+
         @Test("a peer whose disk is damaged: right bytes, it is quarantined with the reason, told, and heals itself")
         func lyingPeer() throws {
             // Damage that was found is not given away: node 1 must not look before node 2 does.

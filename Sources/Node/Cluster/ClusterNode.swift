@@ -100,8 +100,9 @@ package final class ClusterNode: Sendable {
         var hasDeparted = false
     }
 
-    /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the certificates are not
-    /// usable, since a node that silently stays alone is hard to explain.
+    /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
+    /// not fit together, since that is an error of the installation. A wrong clock or a late renewal is not, and readers
+    /// must be served in spite of it.
     package init(_ parts: Dependencies, advertise: PeerAddress) throws {
         self.parts = parts
         let settings = parts.settings
@@ -110,7 +111,7 @@ package final class ClusterNode: Sendable {
         }
         let observer = Self.observer(parts)
         store = IdentityStore(
-            files: IdentityFiles(settings), trustDomain: domain, observer: observer)
+            files: IdentityFiles(settings), trustDomain: domain, startsOutOfTime: true, observer: observer)
         do throws(IdentityError) { own = try store.require().name } catch {
             throw AgentError(.cluster, "\(error.message): see chunkctl pki inspect")
         }
@@ -173,6 +174,13 @@ package final class ClusterNode: Sendable {
                 clusterMetrics.refusals[error.reason.rawValue].increment()
                 metrics.events.note(.certificateRejected, error.reason.rawValue, error.message)
                 logger.error("new certificate files not taken over", metadata: ["error": "\(error.message)"])
+            case .identityOutOfTime(let identity, let error):
+                clusterMetrics.certificateExpiry.set(UInt64(max(0, identity.notAfter)))
+                clusterMetrics.refusals[error.reason.rawValue].increment()
+                metrics.events.note(.certificateRejected, error.reason.rawValue, error.message)
+                logger.error(
+                    "the certificate is not valid now, so only the registry serves: check the clock, or renew it",
+                    metadata: ["error": "\(error.message)"])
             case .displaced: metrics.serving.losses(at: .peers)(.displaced)
             case .connected, .disconnected: break
             }

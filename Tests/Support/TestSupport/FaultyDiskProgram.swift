@@ -28,8 +28,11 @@ let faultyDiskProgram = #"""
         if commands <= int(limit) or int(limit) > 0 and not cache: return
         is_off = True
         kept, share = 0, chance.random()
+        is_kept = {offset: chance.random() < share for offset in cache}
+        # The superblock of ext4 is two sectors with one checksum. When it is torn, nothing is mounted to be tested.
+        if 1024 in cache and 1536 in cache: is_kept[1536] = is_kept[1024]
         for offset, sector in cache.items():
-            if chance.random() < share:
+            if is_kept[offset]:
                 os.pwrite(disk, sector, offset)
                 kept += 1
         with open(control + "/off.new", "w") as file: file.write("%d %d %d" % (commands - 1, len(cache), kept))

@@ -22,6 +22,7 @@ package final class IdentityStore: Sendable {
 
     private let files: IdentityFiles
     private let trustDomain: TrustDomain
+    private let startsOutOfTime: Bool
     private let clock: @Sendable () -> Int64
     private let observer: PeerTransportObserver
     private let state = Mutex(State())
@@ -30,14 +31,18 @@ package final class IdentityStore: Sendable {
 
     /// Loads the files. When they cannot be used, there is no `current` until a `tick` finds good ones. Reads files:
     /// not on an event loop or the cooperative pool.
-    /// - Parameter clock: wall clock in seconds since 1970. Only the validity of certificates depends on it.
+    /// - Parameters:
+    ///   - startsOutOfTime: the first files are used even if they have expired or are not valid yet. The store is then
+    ///     like one whose certificate expired while it was in use.
+    ///   - clock: wall clock in seconds since 1970. Only the validity of certificates depends on it.
     package init(
-        files: IdentityFiles, trustDomain: TrustDomain,
+        files: IdentityFiles, trustDomain: TrustDomain, startsOutOfTime: Bool = false,
         clock: @escaping @Sendable () -> Int64 = { Int64(time(nil)) },
         observer: @escaping PeerTransportObserver = { _ in }
     ) {
         self.files = files
         self.trustDomain = trustDomain
+        self.startsOutOfTime = startsOutOfTime
         self.clock = clock
         self.observer = observer
         tick()
@@ -70,6 +75,8 @@ package final class IdentityStore: Sendable {
             let generation = state.withLock { $0.generation } + 1
             do throws(IdentityError) {
                 let identity = try files.load(trustDomain: trustDomain, generation: generation, clock: clock)
+                let timeError = identity.timeError
+                if let timeError, !startsOutOfTime || generation > 1 { throw timeError }
                 // The files were written while we read them, so the bytes may be of two versions that happen to fit.
                 // The next tick reads them again.
                 guard files.signature() == before else { return }
@@ -81,7 +88,7 @@ package final class IdentityStore: Sendable {
                     state.generation = generation
                     return state.listeners
                 }
-                observer(.identityLoaded(identity))
+                observer(timeError.map { .identityOutOfTime(identity, $0) } ?? .identityLoaded(identity))
                 for listener in listeners { listener(identity) }
             } catch {
                 let isNews = state.withLock { state in

@@ -17,19 +17,26 @@ package final class PeerIdentity: Sendable {
     package let denied: Set<NodeName>
     let chain: [Certificate]
     let key: PrivateKey
+    private let verified: VerifiedPeer
     /// The TLS server's settings; its session tickets are sealed with a key of its own, so no ticket outlives the
     /// identity.
     let serverContext: NIOSSLContext
 
     package var trustDomain: TrustDomain { verifier.trustDomain }
 
-    /// Our own chain must pass the checks that other nodes make. Only the deny list is not applied to our own name: the
-    /// other nodes apply it to us, and we must still apply it to all other names.
+    /// Nil while our chain is valid; otherwise it has expired or is not valid yet.
+    var timeError: IdentityError? {
+        do throws(IdentityError) { try verifier.checkTime(verified) } catch { return error }
+        return nil
+    }
+
+    /// Our own chain must pass the checks that other nodes make. The deny list is not applied to our own name: the
+    /// other nodes apply it to us, and we must still apply it to all other names. The time is left to `timeError`.
     init(
         generation: UInt64, bundle: [Certificate], chain: [Certificate], key: PrivateKey, verifier: PeerVerifier,
         denied: Set<NodeName>
     ) throws(IdentityError) {
-        let verified = try verifier.verifyOwn(chain)
+        verified = try verifier.peer(chain)
         self.generation = generation
         self.verifier = verifier
         self.denied = denied

@@ -94,6 +94,8 @@ package enum PeerTransportEvent: Sendable {
     case identityLoaded(PeerIdentity)
     /// New files cannot be used, and the last good ones stay in use. Reported once per change of the files.
     case identityRejected(IdentityError)
+    /// The first files are in use although they have expired or are not valid yet. Peers refuse them.
+    case identityOutOfTime(PeerIdentity, IdentityError)
 }
 
 package typealias PeerTransportObserver = @Sendable (PeerTransportEvent) -> Void

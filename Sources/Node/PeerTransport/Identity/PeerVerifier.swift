@@ -57,13 +57,6 @@ package final class PeerVerifier: Sendable {
         return try check(peer)
     }
 
-    /// Verifies our own chain, without the deny list.
-    func verifyOwn(_ chain: [Certificate]) throws(IdentityError) -> VerifiedPeer {
-        let own = try peer(chain)
-        try checkTime(own)
-        return own
-    }
-
     /// Checks the two conditions that can change while the chain does not: the time and the deny list.
     package func check(_ peer: VerifiedPeer) throws(IdentityError) -> VerifiedPeer {
         try checkTime(peer)
@@ -71,7 +64,7 @@ package final class PeerVerifier: Sendable {
         return peer
     }
 
-    private func checkTime(_ peer: VerifiedPeer) throws(IdentityError) {
+    func checkTime(_ peer: VerifiedPeer) throws(IdentityError) {
         let now = clock()
         guard now >= peer.notBefore - Self.skewSeconds else {
             throw IdentityError(
@@ -97,7 +90,8 @@ package final class PeerVerifier: Sendable {
                 leaf: leaf))
     }
 
-    private func peer(_ chain: [Certificate]) throws(IdentityError) -> VerifiedPeer {
+    /// Verifies a chain, without the time and the deny list.
+    func peer(_ chain: [Certificate]) throws(IdentityError) -> VerifiedPeer {
         let leaf = chain[0]
         let times = try store.verify(chain)
         guard !leaf.isAuthority else { throw IdentityError(.notALeaf, "the certificate is an authority's") }
