@@ -19,7 +19,7 @@ import Testing
         // The same bytes in another image: a copy.
         let other = try await TestImage.push(
             raw, to: "\(workshop.host)/test/other:1", compressed: false, host: workshop.host)
-        try await workshop.run(workshop.settings { $0.fetch.deadline = .seconds(5) }) { agent in
+        try await workshop.run(workshop.settings { $0.fetch.deadline = .seconds(5) }, attempts: 1) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let read = { (image: TestImage, chunk: Int) in
                 let (blob, range) = (image.blob, image.range(chunk..<chunk + 1))
@@ -51,7 +51,11 @@ import Testing
             #expect(copied.spans.map(\.name) == [.ask, .miss])
             #expect(copied.spans[0].attributes["chunkd.source"] == .text("disk"))
 
+            // A registry that asks for a pause is asked after each quarter of the deadline. So no request is under way at
+            // its end, as one could be with random pauses.
             workshop.registry.stop()
+            let overloaded = try PythonServer.start(Self.overloaded, port: workshop.registry.port)
+            defer { overloaded.stop() }
             #expect(await read(image, 6) == .failed(errno: UInt32(EIO)))
             let failed = try #require(try await traces(agent, 3).last)
             let end = try #require(failed.spans.last)
@@ -65,6 +69,15 @@ import Testing
             #expect(try await agent.service.spans(SpansRequest(slowest: 2)).traces.count == 2)
         }
     }
+
+    private static let overloaded = """
+        import http.server, sys
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                self.send_response(503); self.send_header("Retry-After", "30")
+                self.send_header("Content-Length", "0"); self.end_headers()
+        http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+        """
 
     /// All traces, once there are `count`.
     private func traces(_ agent: AgentRuntime, _ count: Int) async throws -> [TraceRecord] {

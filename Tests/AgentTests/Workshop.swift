@@ -125,13 +125,14 @@ final class Workshop: Sendable {
 
     /// Runs an agent while `body` does, and ends it. It knows the workshop's registry and those of `others`.
     func run<Value>(
-        _ settings: AgentSettings? = nil, others: [String] = [], _ body: (AgentRuntime) async throws -> Value
+        _ settings: AgentSettings? = nil, others: [String] = [], attempts: Int = 2,
+        _ body: (AgentRuntime) async throws -> Value
     ) async throws -> Value {
         let used = settings ?? self.settings()
         let hosts = ([host] + others).map { ($0, HostConfiguration(usesPlainHTTP: true)) }
         var configuration = RegistryConfiguration(hosts: Dictionary(uniqueKeysWithValues: hosts))
         // A test must not wait for a registry that is meant to be gone.
-        configuration.retry = RetryPolicy(maxAttempts: 2, baseDelay: .milliseconds(20), circuitThreshold: 1000)
+        configuration.retry = RetryPolicy(maxAttempts: attempts, baseDelay: .milliseconds(20), circuitThreshold: 1000)
         var logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         logger.logLevel = .critical
         let runtime = try AgentRuntime(

@@ -22,6 +22,7 @@ import Testing
             .makeSnapshot(id: 4, like: .image(digest), namespace: namespace), .removeSnapshot(id: .max),
             .snapshotUsage(id: 5),
             .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,
+            .openNamed(manifest: digest, mount: true, names: [digest, digest]),
         ]
     }
 

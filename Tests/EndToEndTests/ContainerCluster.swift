@@ -139,13 +139,13 @@ extension Cluster {
     }
 
     /// Makes a lazy index of an ordinary image, signed by an indexer that the nodes trust, and stores it beside the image.
-    func index(_ image: String) throws {
+    func index(_ image: String, on node: Int = 1) throws {
         let authority = directory + "/pki"
         if !Directory.exists(authority + "/pipeline.crt") {
             try Command(Programs.path("chunkctl"), ["pki", "issue", authority, "pipeline", "--indexer"]).require()
         }
         try exec(
-            1, "image", "index", image, "--cert", authority + "/pipeline.crt", "--key", authority + "/pipeline.key")
+            node, "image", "index", image, "--cert", authority + "/pipeline.crt", "--key", authority + "/pipeline.key")
     }
 }
 

@@ -193,6 +193,12 @@ final class Node {
         try stat().sources.filter { $0.source.hasPrefix("registry") }.reduce(0) { $0 + $1.chunks }
     }
 
+    /// Bytes that chunkgate's own files take on disk.
+    func gateBytes() throws -> Int {
+        let text = try Command.run("du", "--summarize", "--one-file-system", "--block-size=1", stateDirectory + "/gate")
+        return try #require(Int(text.prefix(while: \.isNumber)))
+    }
+
     /// Chunks recorded as resident in the maps on disk, over all blobs (docs/formats/map.md): what a restart finds.
     func durableChunks() throws -> Int {
         let blobs = BytePath(stateDirectory + "/gate/blobs")

@@ -33,6 +33,25 @@ extension EndToEnd.Containers {
             }
         }
 
+        @Test("nodes give each other the chunks of a layer, whether its image came as it is or was built")
+        func bothForms() throws {
+            let cluster = try Cluster(nodes: 3)
+            let image = try cluster.makeContainerImage("app", megabytes: 16)
+            try cluster.exec(1, "prefetch", image.ordinary)
+            func fetch(_ reference: String, on node: Int, from holder: Int) throws {
+                let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count
+                let knows = try Wait.until(.seconds(30)) { try cluster.peer(holder, of: node)?.completeBlobs == blobs }
+                #expect(knows, "node \(node) does not hear what node \(holder) has")
+                try cluster.exec(node, "prefetch", reference)
+                #expect(try cluster.stat(node).bytes(from: "peer") >= 16 << 20)
+                #expect(try cluster.stat(node).bytes(from: "registry") == 0)
+            }
+            try fetch(image.converted, on: 2, from: 1)
+            try cluster.scenario("kill", "1")
+            try cluster.index(image.ordinary, on: 2)
+            try fetch(image.ordinary, on: 3, from: 2)
+        }
+
         @Test("a pull that takes longer than one request of chunksnap may is waited for")
         func slowly() async throws {
             let cluster = try Cluster(nodes: 1, settings: ["snapshotter: {enabled: true}"])
@@ -107,6 +126,18 @@ extension EndToEnd.Containers {
             try await runtime.removeImage(image.ordinary)
             try EndToEnd.Containers().expectOnly(before, cluster, "chunkd")
             try expectImages(0)
+            try await runtime.remove(pod)
+        }
+
+        @Test("containers of an image and of one that was built from it run side by side, and after the other has gone")
+        func builtBeside() async throws {
+            for reference in [image.converted, image.ordinary] { try await runtime.pull(reference) }
+            let built = try await start("built", of: image.converted)
+            let ordinary = try await start("ordinary", of: image.ordinary)
+            try await runtime.remove(container: ordinary)
+            try await runtime.removeImage(image.ordinary)
+            try expectImages(1)
+            try await expectFiles(image.sums, in: built)
             try await runtime.remove(pod)
         }
 

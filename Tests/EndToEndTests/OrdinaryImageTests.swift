@@ -53,6 +53,12 @@ extension EndToEnd {
                 ])
             }
 
+            /// Builds an image of chunkd's own from it; its reference.
+            func build() throws -> String {
+                try control(["image", "build", reference, reference + "-built", "--plain-http"])
+                return reference + "-built"
+            }
+
             /// umoci rounds times, so only names, types and contents are compared.
             func compare(_ mount: String) throws {
                 try GoldenReader(original: tree, seed: images.seed, metadata: false).compare(with: mount + "/data")
@@ -131,15 +137,55 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
-        @Test("an image that was built from it fetches no chunk that the node has")
-        func built() throws {
+        enum Order: CaseIterable { case wholeFirst, lazyFirst, builtThenWhole, builtThenLazy }
+
+        @Test(
+            "an image that was built from it shares its data on disk, and each outlives the other",
+            arguments: Order.allCases)
+        func built(_ order: Order) throws {
             let source = try Source([("large", 6 << 20), ("small", 1000)])
-            let built = source.reference + "-built"
-            try source.control(["image", "build", source.reference, built, "--plain-http"])
+            let built = try source.build()
+            if [.lazyFirst, .builtThenLazy].contains(order) { try source.index() }
+            var references = [source.reference, built]
+            if [.builtThenWhole, .builtThenLazy].contains(order) { references.reverse() }
             let node = try source.node()
-            try source.compare(try node.mount(source.reference))
-            try source.compare(try node.mount(built))
+            let first = try node.mount(references[0])
+            try source.compare(first)
+            let fetched = try node.registryChunks()
+            let second = try node.mount(references[1])
+            try source.compare(second)
+            #expect(try node.registryChunks() == fetched)
+            #expect(try node.gateBytes() < 8 << 20, "6 MiB are there twice")
+
+            try node.unmount(first)
+            #expect(try node.control(["image", "rm", references[0]]).status == 0)
+            try node.killAgent()
+            try node.startAgent()
+            try Files.dropCaches()
+            try source.compare(second)
             #expect(try node.registryChunks() == 0)
+            try node.unmount(second)
+            #expect(try node.control(["image", "rm", references[1]]).status == 0)
+            for directory in ["gate/blobs", "gate/layers", "agent/content"] {
+                #expect(try Directory.names(node.stateDirectory + "/" + directory) == [], "left in \(directory)")
+            }
+            try node.expectHealthy()
+        }
+
+        @Test("either form fetches the rest alone when the other has gone", arguments: [true, false])
+        func restOfSharedData(keepsBuilt: Bool) throws {
+            let source = try Source([("large", 12 << 20)])
+            try source.index()
+            let built = try source.build()
+            let (kept, gone) = keepsBuilt ? (built, source.reference) : (source.reference, built)
+            let node = try source.node()
+            let (mount, other) = (try node.mount(kept), try node.mount(gone))
+            try Command.run("cmp", "-n", "100000", other + "/data/large", source.tree + "/large")
+            try node.unmount(other)
+            #expect(try node.control(["image", "rm", gone]).status == 0)
+            try source.compare(mount)
+            #expect(
+                try Wait.until(.seconds(20)) { try node.stat().graduatedBlobs == 1 }, "\(node.gateLog.suffix(2000))")
             try node.expectHealthy()
         }
 

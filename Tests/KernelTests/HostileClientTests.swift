@@ -183,6 +183,7 @@ struct HostileClientTests {
         let requests: [GateProtocol.Request] = [
             .hello(slotSize: number(), slotCount: number()), .stat, .list, .listBlocked, .removeLayers,
             .removeSnapshot(id: 1),
+            .openNamed(manifest: digest, mount: true, names: Array(repeating: digest, count: Int(number() % 200))),
             .snapshotterHello(revision: number()),
             .openImage(manifest: digest, mount: true, blobCount: number()), .closeImage(manifest: digest),
             .fill(at: at, slot: number(), length: number(), repair: Bool.random(using: &random)),

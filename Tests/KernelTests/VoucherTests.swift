@@ -176,6 +176,40 @@ struct VoucherTests {
         #expect(try offer(next.archive, headers: next.headers, device: next.device, to: client) == 0)
     }
 
+    @Test func aBuiltImageThatSharesTheDataOfAFalseLayerIsNotHarmed() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let (layer, lie) = (try Layer("a", "b"), try Layer("b", "a").headers)
+        let archive = SHA256.hash(layer.archive)
+        let index = try ChunkIndex(chunks: [(UInt64(layer.device.count), SHA256.hash(layer.device))])
+            .caibx(sizes: (4096, 4096, 4096))
+        let tree = try scratch.makeDirectory("tree")
+        try Command.run("sh", "-c", "head -c 100 /dev/urandom >\(tree)/file")
+        let made = try GateImage(tree: tree, in: scratch)
+        let text = String(decoding: made.manifest, as: UTF8.self)
+        let manifest = Array(text.replacing("\(SHA256.hash(made.indexFile))", with: "\(SHA256.hash(index))").utf8)
+        func openBuilt(names: [Digest]) throws -> GateProtocol.Event {
+            try client.ask(
+                .openNamed(manifest: SHA256.hash(manifest), mount: true, names: names),
+                try [manifest, made.bootstrap, index].map(GateImage.sealed))
+        }
+        for names in [[], [archive, archive]] { #expect(errno(try openBuilt(names: names)) == EINVAL) }
+        let built = try image(try openBuilt(names: [archive]))
+        #expect(try offer(layer.archive, headers: lie, device: layer.device, to: client) == 0)
+        let ordinary = try image(try open(layer, mount: false, in: client))
+        #expect(ordinary.blobs.map(\.handle) == built.blobs.map(\.handle))
+        #expect(try client.fill(.init(blob: built.blobs[0].handle, chunk: 0), layer.device) == .resident)
+        try #require(try Wait.until(.seconds(20)) { try client.counters()[.falseVouchers] == 1 })
+        #expect(try image(try open(layer, mount: false, in: client)).tainted)
+        #expect(try !image(try openBuilt(names: [archive])).tainted)
+
+        #expect(errno(try client.ask(.removeImage(manifest: ordinary.manifest))) == 0)
+        #expect(try image(try openBuilt(names: [archive])).blobs[0].graduated)
+        #expect(try File(path: built.path + "/file", flags: O_RDONLY).bytes(at: 0, count: 1) == [1])
+        #expect(errno(try client.ask(.beginLayer(archive))) == 0, "the false layer is in the way of the right one")
+    }
+
     @Test func damageOnDiskIsRepairedAndNotBlamedOnTheIndexer() throws {
         let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }

@@ -169,6 +169,8 @@ private func decode<T: Decodable>(_: T.Type, _ json: String) throws -> T {
             ("index size", { $0.layers[2].size = UInt64(Limits.maxChunkIndexSize) + 1 }),
             ("index too small", { $0.layers[2].size = 103 }),
             ("same blob twice", { $0.layers[3].digest = $0.layers[1].digest }),
+            ("layer as a word", { $0.layers[1].annotations[ChunkdImage.layerAnnotation] = "base" }),
+            ("same name twice", { $0.layers[1].annotations[ChunkdImage.layerAnnotation] = $0.layers[3].digest.hex }),
             ("a digest elsewhere", { $0.annotations["note"] = "\(try digest(9))" }),
             ("a pair of digests elsewhere", { $0.annotations["note"] = "\(try digest(8)) \(try digest(9))" }),
             ("half a digest elsewhere", { $0.layers[1].annotations["note"] = "sha256:0123" }),

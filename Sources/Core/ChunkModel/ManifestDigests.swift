@@ -32,6 +32,13 @@ package struct ManifestDigests: Equatable, Sendable {
         self.blobs = blobs
     }
 
+    /// The same with other names for the blobs; nil unless each blob gets one of its own.
+    package func named(_ names: [Digest]) -> ManifestDigests? {
+        guard names.count == blobs.count, Set(names).count == names.count else { return nil }
+        return ManifestDigests(
+            config: config, bootstrap: bootstrap, blobs: zip(names, blobs).map { .init(blob: $0, index: $1.index) })
+    }
+
     /// Scans manifest bytes. Never traps, whatever the bytes.
     package init(manifest: [UInt8]) throws(Invalid) {
         let prefix = Array("sha256:".utf8)

@@ -25,6 +25,19 @@ package struct OrdinaryParts: Equatable, Sendable {
         self.layers = layers
     }
 
+    /// The record of a built image whose blobs are named after layers.
+    ///
+    /// It has this form so that earlier releases find the blobs after a rollback. Its first layer is the manifest's own
+    /// digest, which no ordinary image can list. So they never take it for the layers that containerd asks for.
+    package init(built manifest: Digest, _ digests: ManifestDigests) {
+        self.init(
+            manifest: manifest, config: digests.config, bootstrap: digests.bootstrap,
+            layers: [Layer(archive: manifest, index: nil)]
+                + digests.blobs.map { .init(archive: $0.blob, index: $0.index) })
+    }
+
+    package var isOfBuiltImage: Bool { layers.first?.archive == manifest }
+
     /// The image's blobs, one per EROFS device: each layer with data, once.
     package static func blobs(of layers: [Layer]) -> [ResidencyMap.Key] {
         var blobs: [ResidencyMap.Key] = []

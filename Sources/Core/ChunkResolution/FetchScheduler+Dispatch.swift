@@ -221,7 +221,7 @@ extension FetchScheduler {
             !isPeer && layout.isStream ? min(bytes.count, rates.longestRequestBytes(kind) ?? .max) : bytes.count
         ranges[id] = Range(
             blob: key.blob, chunks: chunks, rank: state.rank, source: source, charged: charged,
-            begun: now, isPastCaches: !isPeer && state.bypassCaches)
+            begun: now, isPastCaches: !isPeer && state.bypassCaches, isOfArchive: !isPeer && layout.hasGroups)
         rates.charge(charged, kind, now: now)
         if rates.hasTotal { registryIsNext = isPeer }
         if !isPeer { lastLane = SourceLane(source) }

@@ -15,7 +15,7 @@ extension FetchScheduler {
                 origins.noteFailed(origin, now)
             }
         }
-        if range.source.peer == nil, !range.isCancelled, layouts[range.blob]?.hasGroups == true {
+        if range.isOfArchive, !range.isCancelled {
             for chunk in range.chunks.prefix(delivered) where !range.judged.contains(chunk) {
                 inGate[ChunkKey(range.blob, chunk)] = id
             }
@@ -136,10 +136,11 @@ extension FetchScheduler {
     private mutating func noteJudged(
         _ key: ChunkKey, _ status: GateProtocol.FillStatus, _ from: FetchSource?, _ now: Duration
     ) {
-        guard layouts[key.blob]?.hasGroups == true else { return }
         inGate[key] = nil
-        for id in Array(ranges.keys)
-        where ranges[id]?.blob == key.blob && ranges[id]?.chunks.contains(key.chunk) == true {
+        let bringing = ranges.compactMap { id, range in
+            range.isOfArchive && range.blob == key.blob && range.chunks.contains(key.chunk) ? id : nil
+        }
+        for id in bringing {
             guard from == nil || from == ranges[id]?.source else { continue }
             // A range past caches gives the gate no wrong chunk, so that came with another one.
             if status == .mismatch, ranges[id]?.isPastCaches == true { continue }
@@ -167,8 +168,8 @@ extension FetchScheduler {
     /// was asked for: that one lacks its bytes too.
     private func waiting(from key: ChunkKey) -> ChunkKey? {
         if case .fetching? = states[key]?.phase { return key }
-        guard layouts[key.blob]?.hasGroups == true else { return nil }
-        for (id, range) in ranges where range.blob == key.blob && range.chunks.contains(key.chunk) {
+        for (id, range) in ranges where range.isOfArchive && range.blob == key.blob && range.chunks.contains(key.chunk)
+        {
             for chunk in key.chunk..<range.chunks.upperBound {
                 let other = ChunkKey(key.blob, chunk)
                 if case .fetching(range: id)? = states[other]?.phase { return other }

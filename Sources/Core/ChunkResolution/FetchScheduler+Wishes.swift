@@ -77,7 +77,9 @@ extension FetchScheduler {
     private mutating func join(_ key: ChunkKey, _ id: UInt64, _ now: Duration) {
         armHedge(key, now)
         armRegistryTurn(key, now)
-        guard let range = ranges[id], range.rank != .demand, let layout = layouts[key.blob] else { return }
+        guard let range = ranges[id], range.rank != .demand, let layout = layout(of: key.blob, at: range.source) else {
+            return
+        }
         let front = range.chunks.first {
             states[ChunkKey(key.blob, $0)]?.phase == .fetching(range: id)
         }

@@ -157,6 +157,8 @@ package struct FetchScheduler {
         var charged: Int
         let begun: Duration
         var isPastCaches = false
+        /// Whether it reads an archive. Other sources may have the same blob in chunks.
+        var isOfArchive = false
         /// The time when it last brought a chunk of an archive.
         var advanced = Duration.zero
         /// Whether it is to end early. Its place is free then.

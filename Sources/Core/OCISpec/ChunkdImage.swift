@@ -32,15 +32,22 @@ package struct ChunkdImage: Hashable, Sendable {
         /// Digest of the seek table at the end of a zstd blob. With it, a part of the blob can be checked before the
         /// whole blob is there. Nil for a raw blob.
         package let seekTable: Digest?
+        /// The diff ID of the ordinary layer whose file data this is; nil for other data.
+        package var layer: Digest?
+
+        /// The blob's name on nodes and among peers. An ordinary image has the same name for the same layer.
+        package var name: Digest { layer ?? descriptor.digest }
 
         package init(
-            descriptor: Descriptor, compression: Compression, rawSize: UInt64, index: Descriptor, seekTable: Digest?
+            descriptor: Descriptor, compression: Compression, rawSize: UInt64, index: Descriptor, seekTable: Digest?,
+            layer: Digest? = nil
         ) {
             self.descriptor = descriptor
             self.compression = compression
             self.rawSize = rawSize
             self.index = index
             self.seekTable = seekTable
+            self.layer = layer
         }
     }
 
@@ -49,6 +56,8 @@ package struct ChunkdImage: Hashable, Sendable {
     /// Annotation on a zstd blob's descriptor: SHA-256 of its seek table, 64 hexadecimal digits. It has no `sha256:`
     /// prefix, since the token rule would take it for a layer.
     package static let seekTableAnnotation = "dev.chunkd.blob.seek-table"
+    /// Annotation that names an ordinary layer by its diff ID, 64 hexadecimal digits.
+    package static let layerAnnotation = "dev.chunkd.layer"
     /// Limit of bytes of a raw device, as large as a chunk index can describe.
     package static let maxRawSize = UInt64(Limits.maxChunksPerBlob) * UInt64(Limits.maxChunkSize)
     /// Limit of bytes of a stored zstd blob. zstd grows incompressible data by less than 1/128, plus about 32 bytes of
@@ -101,6 +110,9 @@ package struct ChunkdImage: Hashable, Sendable {
             guard !blobs.contains(where: { $0.descriptor.digest == blob.descriptor.digest }) else {
                 throw Self.refuse("blob \(number) repeats \(blob.descriptor.digest)")
             }
+            guard !blobs.contains(where: { $0.name == blob.name }) else {
+                throw Self.refuse("blob \(number) repeats layer \(blob.name)")
+            }
             blobs.append(blob)
         }
         config = manifest.config
@@ -143,7 +155,13 @@ package struct ChunkdImage: Hashable, Sendable {
         try check("stored blob \(number)", blob.size, 1...maxStoredSize(rawSize: rawSize))
         // 104 bytes of framing around an empty table, see ChunkIndex.
         try check("chunk index \(number)", index.size, 104...UInt64(Limits.maxChunkIndexSize))
-        return Blob(descriptor: blob, compression: compression, rawSize: rawSize, index: index, seekTable: seekTable)
+        let layer = blob.annotations[layerAnnotation].flatMap { Digest(hex: $0) }
+        guard layer != nil || blob.annotations[layerAnnotation] == nil else {
+            throw refuse("the annotation \(layerAnnotation) of blob \(number) is not 64 hexadecimal digits")
+        }
+        return Blob(
+            descriptor: blob, compression: compression, rawSize: rawSize, index: index, seekTable: seekTable,
+            layer: layer)
     }
 
     /// Strictly decimal: no sign, no leading zero, at most 19 digits.
@@ -177,6 +195,7 @@ package struct ChunkdImage: Hashable, Sendable {
             blob.mediaType = part.compression.mediaType
             blob.annotations[rawSizeAnnotation] = part.compression == .zstd ? String(part.rawSize) : nil
             blob.annotations[seekTableAnnotation] = part.seekTable?.hex
+            blob.annotations[layerAnnotation] = part.layer?.hex
             var index = part.index
             index.mediaType = MediaTypes.chunkIndex
             out += [blob, index]

@@ -35,7 +35,8 @@ extension Store {
         var blob: Blob?
         if let key { blob = try addComplete(key, index, from: temporary) }
         try attempt("add layer \(draft.layer)") { () throws(SystemError) in
-            if key == nil { unlink(temporary + "/data") }
+            // These are left when the layer has no data, or another image has brought its blob.
+            for name in ["data", "index.caibx"] { unlink("\(temporary)/\(name)") }
             try Self.writeNew(temporary + "/index", Array((key?.index.hex ?? "").utf8))
             try placeLayer(draft.layer, from: temporary)
         }
@@ -164,13 +165,24 @@ extension Store {
         try addImage(parts.manifest, manifest: manifest) { directory throws(StoreError) in
             try attempt("add image \(parts.manifest)") { () throws(SystemError) in
                 try Self.writeNew(directory + "/bootstrap.erofs", bootstrap)
-                try Self.writeNew(directory + "/parts", parts.encoded())
             }
+            try Self.write(parts, in: directory)
+        }
+    }
+
+    static func write(_ parts: OrdinaryParts, in directory: String) throws(StoreError) {
+        try attempt("add image \(parts.manifest)") { () throws(SystemError) in
+            try writeNew(directory + "/parts", parts.encoded())
         }
     }
 
     /// The record of an ordinary image; nil for an image of chunkd's own.
     package func ordinaryParts(of digest: Digest) throws(StoreError) -> OrdinaryParts? {
+        try parts(of: digest).flatMap { $0.isOfBuiltImage ? nil : $0 }
+    }
+
+    /// The record of an image whose manifest does not name its blobs; nil for any other.
+    func parts(of digest: Digest) throws(StoreError) -> OrdinaryParts? {
         let path = imageDirectory(digest) + "/parts"
         guard Directory.exists(path) else { return nil }
         let bytes = try attempt("read the layers of image \(digest)") { () throws(SystemError) in

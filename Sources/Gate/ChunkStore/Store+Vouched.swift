@@ -13,7 +13,7 @@ extension Store {
 
     /// Whether a blob is the data of such a layer. Any image may name the archive's digest with another chunk index, and
     /// that blob says nothing about the indexer. If the layer's record cannot be read, the blob may be the layer's.
-    func isVouched(blob key: ResidencyMap.Key) -> Bool {
+    package func isVouched(blob key: ResidencyMap.Key) -> Bool {
         isVouched(key.blob) && ((try? indexDigest(of: key.blob)) ?? key.index) == key.index
     }
 

@@ -123,12 +123,13 @@ package final class Store: Sendable {
         var opened: [Blob] = []
         for key in digests.blobs { opened.append(try blob(key)) }
         return StoredImage(
-            digest: digest, digests: digests, directory: path, bootstrapSize: bootstrapSize, blobs: opened)
+            digest: digest, digests: digests, directory: path, bootstrapSize: bootstrapSize, blobs: opened,
+            isOrdinary: try ordinaryParts(of: digest) != nil)
     }
 
-    /// The digests that an image's manifest names, or its record if it is an ordinary image. Opens no blob.
+    /// The digests that an image's manifest names, or its record if it has one. Opens no blob.
     func manifestDigests(of digest: Digest) throws(StoreError) -> ManifestDigests {
-        if let parts = try ordinaryParts(of: digest) { return parts.digests }
+        if let parts = try parts(of: digest) { return parts.digests }
         let bytes = try attempt("read manifest of image \(digest)") { () throws(SystemError) in
             try File(path: imageDirectory(digest) + "/manifest", flags: O_RDONLY | O_NOFOLLOW)
                 .contents(limit: Limits.maxManifestSize)
@@ -167,20 +168,27 @@ package final class Store: Sendable {
 
     /// Adds an image from files that an unprivileged process handed over. Everything is copied, hashed from the copy
     /// and checked against the manifest, which must hash to `digest`. `validate` gets the bootstrap's bytes and the raw
-    /// size of each device.
+    /// size of each device. `names` replace the digests of the blobs. They need no trust, since a blob's chunk index
+    /// decides on its bytes, and is a part of its key.
     package func add(
-        _ digest: Digest, manifest: File, bootstrap: File, indexes: [File],
+        _ digest: Digest, manifest: File, bootstrap: File, indexes: [File], names: [Digest]? = nil,
         validate: (UnsafeRawBufferPointer, [UInt64]) throws(StoreError) -> Void
     ) throws(StoreError) -> StoredImage {
         let bytes = try attempt("read manifest of \(digest)") { () throws(SystemError) in
             try manifest.contents(limit: Limits.maxManifestSize)
         }
-        let digests = try Self.digests(of: bytes, expecting: digest)
+        var digests = try Self.digests(of: bytes, expecting: digest)
         guard digests.blobs.count == indexes.count else {
             throw StoreError(
                 .manifestMismatch,
                 "image \(digest) has \(digests.blobs.count) blobs, \(indexes.count) chunk indexes were given",
                 errno: EINVAL)
+        }
+        if let names {
+            guard let named = digests.named(names) else {
+                throw StoreError(.manifestMismatch, "image \(digest) needs another name for each blob", errno: EINVAL)
+            }
+            digests = named
         }
         var sizes: [UInt64] = []
         for (key, file) in zip(digests.blobs, indexes) { sizes.append(try addBlob(key, index: file)) }
@@ -191,6 +199,7 @@ package final class Store: Sendable {
                 try File(path: path, flags: O_RDONLY | O_NOFOLLOW)
             }
             try Self.withMapped(copy) { map throws(StoreError) in try validate(map, sizes) }
+            if names != nil { try Self.write(OrdinaryParts(built: digest, digests), in: directory) }
         }
     }
 

@@ -78,7 +78,7 @@ final class GateCore: Sendable {
             store: store, blobs: blobs, counters: counters, outbox: outbox, keeper: keeper,
             verification: Verification(
                 blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log),
-            log: log, readAheadKiB: options.readAheadKiB,
+            syncer: syncer, log: log, readAheadKiB: options.readAheadKiB,
             engine: options.engine, trees: trees)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log) {
             [blobs] body throws(SystemError) in

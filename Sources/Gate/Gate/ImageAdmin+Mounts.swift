@@ -34,7 +34,7 @@ extension ImageAdmin {
     }
 
     func mount(_ image: StoredImage) throws(StoreError) {
-        try store.refuseFalseLayers(among: image.blobs)
+        try store.refuseFalseLayers(among: image.layers)
         if isMounted(image.digest, in: try entries()) { return }
         let open = image.blobs.map { blobs.open($0) }
         try store.withBootstrap(of: image) { bootstrap throws(StoreError) in
@@ -103,11 +103,11 @@ extension ImageAdmin {
         } catch { log.log(.error, "mounts of a damaged blob not tried", ["error": "\(error)"]) }
     }
 
-    /// Taints the mounted images that have a blob.
+    /// Taints the mounted images that rely on the layer of a blob.
     func taintImages(of open: OpenBlob, _ reason: String) {
         do throws(StoreError) {
             for digest in mountedImages(in: try entries())
-            where try load(digest).blobs.contains(where: { $0.key == open.blob.key }) {
+            where try load(digest).layers.contains(where: { $0.key == open.blob.key }) {
                 taint(digest, reason)
             }
         } catch { log.log(.error, "images not tainted", ["error": "\(error)"]) }

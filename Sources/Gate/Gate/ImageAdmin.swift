@@ -37,10 +37,12 @@ final class ImageAdmin: Sendable {
     private let outbox: Outbox
     private let keeper: KeeperClient
     private let verification: Verification
+    private let syncer: Syncer
 
     init(
         store: Store, blobs: BlobTable, counters: GateCounters, outbox: Outbox, keeper: KeeperClient,
-        verification: Verification, log: GateLog, readAheadKiB: Int, engine: GateOptions.Engine, trees: ImageTrees?
+        verification: Verification, syncer: Syncer, log: GateLog, readAheadKiB: Int, engine: GateOptions.Engine,
+        trees: ImageTrees?
     ) {
         taints = Taints(store: store)
         self.store = store
@@ -49,6 +51,7 @@ final class ImageAdmin: Sendable {
         self.outbox = outbox
         self.keeper = keeper
         self.verification = verification
+        self.syncer = syncer
         self.log = log
         self.readAheadKiB = readAheadKiB
         (self.engine, self.trees) = (engine, trees)
@@ -67,6 +70,9 @@ final class ImageAdmin: Sendable {
             switch request {
             case .openImage(let digest, let mount, let blobCount):
                 let image = try open(digest, files, blobCount: Int(blobCount), mount: mount)
+                outbox.send(.image(try info(image)), number: number)
+            case .openNamed(let digest, let mount, let names):
+                let image = try open(digest, files, blobCount: names.count, names: names, mount: mount)
                 outbox.send(.image(try info(image)), number: number)
             case .openOrdinary(let digest, let mount):
                 outbox.send(.image(try info(try openOrdinary(digest, files, mount: mount))), number: number)
@@ -89,9 +95,10 @@ final class ImageAdmin: Sendable {
             default: break
             }
         } catch {
-            // A garbage collection asks to remove many images that are in use. This refusal is normal, so it is not
-            // logged.
-            if error.code != .busy {
+            // A garbage collection asks to remove many images that are in use, and chunkd asks whether an image is here.
+            // These refusals are normal, so they are not logged.
+            let isQuestion = if case .openNamed = request { files.isEmpty && error.code == .notFound } else { false }
+            if error.code != .busy, !isQuestion {
                 log.log(.warning, "request refused", ["error": "\(error)", "code": error.code.rawValue])
             }
             outbox.send(.reply(errno: UInt32(error.errno), value: 0, message: error.message), number: number)
@@ -126,7 +133,7 @@ final class ImageAdmin: Sendable {
     /// Opens an image, and mounts it if `mount` is true. A missing image, or a damaged one that is not in use, is added
     /// from `files`. Without files the error is `.notFound`, and chunkd brings them.
     private func open(
-        _ digest: Digest, _ files: [File], blobCount: Int, mount: Bool
+        _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool
     ) throws(StoreError) -> StoredImage {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
             if error.code != .notFound {
@@ -136,7 +143,7 @@ final class ImageAdmin: Sendable {
             }
             guard !files.isEmpty else { throw StoreError(.notFound, error.message, errno: ENOENT) }
         }
-        try add(digest, files, blobCount: blobCount)
+        try add(digest, files, blobCount: blobCount, names: names)
         return try openKnown(digest, mount: mount)
     }
 
@@ -153,7 +160,7 @@ final class ImageAdmin: Sendable {
         return image
     }
 
-    private func add(_ digest: Digest, _ files: [File], blobCount: Int) throws(StoreError) {
+    private func add(_ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]?) throws(StoreError) {
         guard files.count == 2 + blobCount, blobCount <= Limits.maxBlobsPerImage else {
             throw StoreError(.manifestMismatch, "\(files.count) files for \(blobCount) blobs", errno: EINVAL)
         }
@@ -162,7 +169,7 @@ final class ImageAdmin: Sendable {
                 .manifestMismatch, "a file that is not a sealed memory file was handed over", errno: EINVAL)
         }
         try blobs.requireRoom(for: files[2...], besides: try store.imageDigests().count)
-        _ = try store.add(digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...])) {
+        _ = try store.add(digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names) {
             map, sizes throws(StoreError) in
             try Self.validate(map, sizes)
         }
@@ -183,7 +190,7 @@ final class ImageAdmin: Sendable {
     private func info(_ image: StoredImage, in entries: [MountEntry]) -> GateProtocol.ImageInfo {
         .init(
             manifest: image.digest, mounted: isMounted(image.digest, in: entries),
-            tainted: taints.contains(image.digest) || store.falseLayer(among: image.blobs) != nil,
+            tainted: taints.contains(image.digest) || store.falseLayer(among: image.layers) != nil,
             bootstrapSize: image.bootstrapSize, path: image.mountPath,
             blobs: image.blobs.map { blob in
                 .init(
@@ -237,6 +244,11 @@ final class ImageAdmin: Sendable {
                 return Set(layers.keys)
             })
         for blob in removed { try release(blob) }
+        // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
+        for open in blobs.all where open.blob.isVouched && !store.isVouched(blob: open.blob.key) {
+            open.blob.noteProven()
+            if open.blob.isGraduated { syncer.graduate(open) }
+        }
         return bytes
     }
 

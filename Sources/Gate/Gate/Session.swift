@@ -207,7 +207,8 @@ final class AgentServer: Sendable {
             outbox.send(.blocked(gate.blockedReaders()), number: number)
             return true
         case .hello: return false
-        case .openImage, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers, .bootstrapFile:
+        case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
+            .bootstrapFile:
             let isQueued = gate.admin.add { [gate] in
                 if let refusal = gate.containerImages.refusal(of: request) {
                     gate.outbox.send(refusal, number: number)

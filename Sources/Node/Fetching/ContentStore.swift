@@ -75,18 +75,26 @@ package struct ContentStore: Sendable {
         return document
     }
 
-    /// Removes what is only known of one image's documents. `others` are the manifests of the images that stay, and
-    /// `archives` those of its layers that none of them has.
-    package func removeDocuments(of manifest: Digest, others: [Digest], archives: Set<Digest>) {
-        if let document = ordinaryManifest(manifest) {
-            let config = verified(.config, document.config.digest, limit: OCILimits.maxConfigSize)
-            let image = config.flatMap { try? OrdinaryImage(manifest: document, config: $0) }
-            for layer in image?.layers ?? [] where archives.contains(layer.archive) {
-                remove(.places, layer.descriptor.digest)
-            }
-            if !others.contains(where: { ordinaryManifest($0)?.config.digest == document.config.digest }) {
-                remove(.config, document.config.digest)
-            }
+    /// Removes the seek tables and places that only one image has. `others` are the manifests of the images that stay.
+    /// They may have the same blobs in other forms.
+    package func removeTables(of manifest: Digest, others: [Digest]) {
+        let isOrdinary = ordinaryManifest(manifest) != nil
+        func tables(_ manifest: Digest) -> [Digest] {
+            (isOrdinary
+                ? ordinaryManifest(manifest)?.layers.map(\.digest) : image(manifest)?.blobs.compactMap(\.seekTable))
+                ?? []
+        }
+        var alone = Set(tables(manifest))
+        for other in others where !alone.isEmpty { alone.subtract(tables(other)) }
+        for table in alone { remove(isOrdinary ? .places : .seek, table) }
+    }
+
+    /// Removes what is only known of one image's documents. `others` are the manifests of the images that stay.
+    package func removeDocuments(of manifest: Digest, others: [Digest]) {
+        if let config = ordinaryManifest(manifest)?.config.digest,
+            !others.contains(where: { ordinaryManifest($0)?.config.digest == config })
+        {
+            remove(.config, config)
         }
         remove(.manifest, manifest)
     }

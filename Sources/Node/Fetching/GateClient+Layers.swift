@@ -71,12 +71,17 @@ extension GateClient {
     package func openOrdinary(
         _ manifest: Digest, mount: Bool, documents: [File]
     ) async throws(AgentError) -> Opened {
-        guard let connection = current else { throw GateConnection.away }
-        let events = try await call(
-            .openOrdinary(manifest: manifest, mount: mount), descriptors: documents, timeout: Self.slowCall,
-            over: connection
-        ).events
-        guard case .image(let info) = events.last else { throw Self.unexpected(events) }
-        return Opened(info: info, connection: connection)
+        try await open(.openOrdinary(manifest: manifest, mount: mount), documents)
+    }
+
+    /// The names that the gate has for the blobs of a built image, or that it will give them when `wished` are asked for.
+    /// Nil when it names blobs by their digests only.
+    package func names(of manifest: Digest, wished: [Digest]) async -> [Digest]? {
+        do throws(AgentError) {
+            return try await openImage(manifest, mount: false, names: wished, descriptors: []).info.blobs.map(\.digest)
+        } catch {
+            // Any trouble shows when the image is opened.
+            return error.errno == ENOSYS ? nil : wished
+        }
     }
 }

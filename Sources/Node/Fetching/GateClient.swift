@@ -189,7 +189,17 @@ package final class GateClient: Sendable {
     package func openImage(
         _ manifest: Digest, mount: Bool, blobCount: Int, descriptors: [File]
     ) async throws(AgentError) -> Opened {
-        let request = GateProtocol.Request.openImage(manifest: manifest, mount: mount, blobCount: UInt32(blobCount))
+        try await open(.openImage(manifest: manifest, mount: mount, blobCount: UInt32(blobCount)), descriptors)
+    }
+
+    /// Like `openImage`, with names for the blobs of a new image. An earlier chunkgate fails with ENOSYS.
+    package func openImage(
+        _ manifest: Digest, mount: Bool, names: [Digest], descriptors: [File]
+    ) async throws(AgentError) -> Opened {
+        try await open(.openNamed(manifest: manifest, mount: mount, names: names), descriptors)
+    }
+
+    func open(_ request: GateProtocol.Request, _ descriptors: [File]) async throws(AgentError) -> Opened {
         guard let connection = current else { throw GateConnection.away }
         let events = try await call(request, descriptors: descriptors, timeout: Self.slowCall, over: connection).events
         guard case .image(let info) = events.last else { throw Self.unexpected(events) }

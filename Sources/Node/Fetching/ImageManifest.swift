@@ -45,6 +45,9 @@ package struct ImageManifest: Sendable {
     /// Repositories that name it, by digest references, the best first; never empty.
     package private(set) var origins: [ImageOrigin]
 
+    /// The names of a built image's blobs in the gate; nil when they are the blobs' digests.
+    package private(set) var names: [Digest]?
+
     /// The image index by which the image was asked for, if it was. It may name a lazy index.
     package private(set) var imageIndex: Reference?
 
@@ -112,6 +115,20 @@ package struct ImageManifest: Sendable {
         return copy
     }
 
+    /// The names that a built image wishes for its blobs; nil unless it was built of an ordinary image.
+    package var wishedNames: [Digest]? {
+        guard case .chunkd(let image) = content, image.blobs.contains(where: { $0.layer != nil }) else { return nil }
+        return image.blobs.map(\.name)
+    }
+
+    /// The manifest with the names that the gate has for its blobs.
+    package func with(names: [Digest]?) -> ImageManifest {
+        guard case .chunkd(let image) = content else { return self }
+        var copy = self
+        copy.names = names?.count == image.blobs.count && names != image.blobs.map(\.descriptor.digest) ? names : nil
+        return copy
+    }
+
     /// Layers whose file data is not known yet, each once. Only ordinary images have any.
     package var missingLayers: [OrdinaryImage.Layer] {
         guard case .ordinary(let image, _, let indexes) = content else { return [] }
@@ -132,7 +149,10 @@ package struct ImageManifest: Sendable {
     /// The blobs in the order of the devices. Those of an ordinary image with missing layers are not complete.
     package var keys: [BlobKey] {
         switch content {
-        case .chunkd(let image): image.blobs.map { BlobKey(blob: $0.descriptor.digest, index: $0.index.digest) }
+        case .chunkd(let image):
+            zip(names ?? image.blobs.map(\.descriptor.digest), image.blobs).map {
+                BlobKey(blob: $0, index: $1.index.digest)
+            }
         case .ordinary: devices.map { BlobKey(blob: $0.layer.archive, index: $0.index.digest) }
         }
     }

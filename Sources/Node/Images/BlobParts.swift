@@ -18,7 +18,7 @@ struct BlobParts: Sendable {
 
     /// Checks that index, seek table and manifest belong together.
     init(
-        _ blob: ChunkdImage.Blob, of manifest: ImageManifest, index bytes: [UInt8], seek: [UInt8]?
+        _ blob: ChunkdImage.Blob, key: BlobKey, of manifest: ImageManifest, index bytes: [UInt8], seek: [UInt8]?
     ) throws(AgentError) {
         let digest = blob.descriptor.digest
         do {
@@ -36,7 +36,7 @@ struct BlobParts: Sendable {
                 layout = BlobLayout(raw: index)
             }
             guard let layout else { throw AgentError(.image, "seek table of blob \(digest) does not fit its index") }
-            key = BlobKey(blob: digest, index: blob.index.digest)
+            self.key = key
             indexBytes = bytes
             description = BlobDescription(
                 layout: layout, origins: manifest.origins, stored: blob.descriptor, form: .chunks(blob.compression),

@@ -156,14 +156,13 @@ extension ImageService {
             parts.logger.info("image removed", metadata: ["manifest": "\(digest)", "bytes": "\(freed)"])
             do throws(CatalogueError) { try await parts.catalogue.remove(digest) } catch { noteCatalogueError(error) }
             let (content, others) = (parts.content, Array(states.keys))
+            // Layers with equal data have one chunk index.
+            let indexes = Set(alone.map(\.index)).subtracting(states.values.flatMap(\.keys).map(\.index))
             await parts.disk.run {
-                for blob in content.image(digest)?.blobs ?? []
-                where alone.contains(where: { $0.blob == blob.descriptor.digest }) {
-                    if let table = blob.seekTable { content.remove(.seek, table) }
-                }
-                content.removeDocuments(of: digest, others: others, archives: Set(alone.map(\.blob)))
+                content.removeTables(of: digest, others: others)
+                content.removeDocuments(of: digest, others: others)
                 content.remove(.image, digest)
-                for key in alone { content.remove(.index, key.index) }
+                for index in indexes { content.remove(.index, index) }
             }
             return freed
         }

@@ -59,11 +59,18 @@ extension ImageService {
     package func withLayers(
         _ manifest: ImageManifest, progress: @escaping @Sendable (_ done: UInt64, _ total: UInt64) -> Void = { _, _ in }
     ) async throws -> ImageManifest {
-        if manifest.missingLayers.isEmpty { return manifest }
+        if manifest.missingLayers.isEmpty { return await named(manifest) }
         return try await keepingLayers(of: manifest) {
             let indexed = await indexed(manifest)
             return indexed.missingLayers.isEmpty ? indexed : try await pull(indexed, progress: progress)
         }
+    }
+
+    /// The manifest of a built image with the names of its blobs. An image keeps those with which it came to this node.
+    func named(_ manifest: ImageManifest) async -> ImageManifest {
+        guard let wished = manifest.wishedNames else { return manifest }
+        if let known = states[manifest.digest] { return manifest.with(names: known.names) }
+        return manifest.with(names: await parts.gate.names(of: manifest.digest, wished: wished))
     }
 
     /// Protects an image's layers from `removeSpareLayers` while `body` runs. After a failure they stay for the next
@@ -204,7 +211,7 @@ extension ImageService {
         // Another request may be fetching the image.
         guard states[manifest] == nil, !isBusy(manifest), held[manifest] == nil else { return }
         await parts.disk.run { [content = parts.content, others = Array(states.keys)] in
-            content.removeDocuments(of: manifest, others: others, archives: [])
+            content.removeDocuments(of: manifest, others: others)
         }
     }
 

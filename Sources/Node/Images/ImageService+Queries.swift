@@ -46,12 +46,12 @@ extension ImageService {
     package func stored(_ text: String) async throws -> ImageManifest {
         let digest = try await storedDigest(text)
         let known = Self.origins(try await parts.catalogue.image(digest)?.origins ?? [])
-        if !known.isEmpty { return try await parts.loader.manifest(digest, known) }
+        if !known.isEmpty { return await named(try await parts.loader.manifest(digest, known)) }
         guard let bare = try? Reference(text) else {
             throw AgentError(
                 .notFound, "the origin of image \(digest) is not known: mount it by its reference")
         }
-        return try await parts.loader.manifest(digest, [ImageOrigin(reference: bare, provenAt: 0)])
+        return await named(try await parts.loader.manifest(digest, [ImageOrigin(reference: bare, provenAt: 0)]))
     }
 
     /// A blob, or one chunk of it, and the registry that it comes from.

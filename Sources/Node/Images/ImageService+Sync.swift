@@ -176,6 +176,7 @@ extension ImageService {
         let rest = GateClient.Opened(info: info, connection: image.connection)
         guard (try? await adopt(rest, keys, isDescribed: false)) != nil else { return }
         states[image.info.manifest]?.isUnserved = true
+        states[image.info.manifest]?.names = image.info.blobs.map(\.digest)
         parts.pipeline.post(.refuse(keys))
     }
 
@@ -186,7 +187,7 @@ extension ImageService {
             throw AgentError(
                 .notFound, "the origin of image \(digest) is not known: mount it by its reference")
         }
-        return try await parts.loader.manifest(digest, origins)
+        return await named(try await parts.loader.manifest(digest, origins))
     }
 
     // MARK: - Catalogue and map
@@ -220,6 +221,7 @@ extension ImageService {
             // The first repository is the one that its registry had confirmed, if any was confirmed.
             let origins = [CatalogueOrigin(note.repository, provenAt: WallClock.seconds)] + Self.repositories(of: note)
             let manifest = try ImageManifest(digest: info.manifest, bytes: bytes, origins: Self.origins(origins))
+                .with(names: info.blobs.map(\.digest))
             guard manifest.keys.count == info.blobs.count else { return }
             let blobs = zip(manifest.keys, info.blobs).map { key, blob in
                 CatalogueBlob(key: key, rawSize: blob.rawSize, chunkCount: Int(blob.chunkCount))

@@ -55,6 +55,8 @@ package actor ImageService {
     /// The last known state of an image in the gate.
     struct State {
         var info: GateProtocol.ImageInfo
+        /// The names of all its blobs. `info` of an unserved image lacks some blobs.
+        var names: [Digest]
         /// Empty until its manifest has been read.
         var keys: [BlobKey] = []
         /// Whether it is known how to fetch its chunks.
@@ -64,6 +66,11 @@ package actor ImageService {
         var hydration: UInt64?
         /// The best of its repositories; nil until its manifest has been read.
         var repository: Reference?
+
+        init(info: GateProtocol.ImageInfo, keys: [BlobKey] = [], isDescribed: Bool = false, hydration: UInt64? = nil) {
+            (self.info, self.keys, self.isDescribed, self.hydration) = (info, keys, isDescribed, hydration)
+            names = info.blobs.map(\.digest)
+        }
     }
 
     package nonisolated let parts: Dependencies
@@ -294,7 +301,10 @@ package actor ImageService {
         var files = [try Self.sealed("manifest", manifest.bytes), try await bootstrap]
         for blob in blobs { files.append(try Self.sealed("index", blob.indexBytes)) }
         let opened = try await inGate { [files] in
-            try await parts.gate.openImage(
+            if let names = manifest.names {
+                return try await parts.gate.openImage(manifest.digest, mount: mount, names: names, descriptors: files)
+            }
+            return try await parts.gate.openImage(
                 manifest.digest, mount: mount, blobCount: blobs.count, descriptors: files)
         }
         return (opened, blobs)
@@ -353,9 +363,8 @@ package actor ImageService {
         _ opened: GateClient.Opened, _ keys: [BlobKey], isDescribed: Bool
     ) async throws(AgentError) {
         let info = opened.info
-        guard info.blobs.count == keys.count else {
-            throw AgentError(
-                .gateProtocol, "chunkgate names \(info.blobs.count) blobs of \(info.manifest), expected \(keys.count)")
+        guard info.blobs.map(\.digest) == keys.map(\.blob) else {
+            throw AgentError(.gateProtocol, "chunkgate names other blobs of \(info.manifest) than expected: try again")
         }
         var attachments: [BlobAttachment] = []
         for (blob, key) in zip(info.blobs, keys) {

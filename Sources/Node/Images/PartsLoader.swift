@@ -1,4 +1,5 @@
 import CLinux
+import Catalogue
 import ChunkModel
 import Cluster
 import Fetching
@@ -138,8 +139,8 @@ package struct PartsLoader: Sendable {
             return blobs
         }
         return try await withThrowingTaskGroup(of: (Int, BlobParts).self) { group in
-            for (number, blob) in image.blobs.enumerated() {
-                group.addTask { (number, try await self.blob(blob, manifest)) }
+            for (number, key) in manifest.keys.enumerated() {
+                group.addTask { (number, try await self.blob(image.blobs[number], key, manifest)) }
             }
             var out: [(Int, BlobParts)] = []
             for try await part in group { out.append(part) }
@@ -147,20 +148,20 @@ package struct PartsLoader: Sendable {
         }
     }
 
-    private func blob(_ blob: ChunkdImage.Blob, _ manifest: ImageManifest) async throws -> BlobParts {
+    private func blob(_ blob: ChunkdImage.Blob, _ key: BlobKey, _ manifest: ImageManifest) async throws -> BlobParts {
         async let index = small(.index, blob.index.digest, size: blob.index.size, of: manifest) {
             try await asking(manifest.origins) {
                 try await registry.blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
             }
         }
         guard let digest = blob.seekTable else {
-            return try BlobParts(blob, of: manifest, index: try await index, seek: nil)
+            return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: nil)
         }
         let size = UInt64(try BlobParts.seekTableSize(blob))
         async let table = small(.seek, digest, size: size, of: manifest) {
             try await asking(manifest.origins) { try await seekTable(blob, size: size, $0) }
         }
-        return try BlobParts(blob, of: manifest, index: try await index, seek: try await table)
+        return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: try await table)
     }
 
     /// Gets a small part, keeps it in the content store, and offers it to peers from there.

@@ -9,7 +9,7 @@ package struct LazyIndex: Sendable, Equatable {
     package static let artifactType = "application/vnd.chunkd.lazy-index.v1"
     package static let maxPlacesSize = LayerPlaces.maxBytes
     static let headersType = "application/vnd.chunkd.layer.headers.v1.tar+zstd"
-    private static let archiveAnnotation = "dev.chunkd.layer"
+    private static let archiveAnnotation = ChunkdImage.layerAnnotation
     /// The annotation of an image index's entry that is a lazy index: the digest of the image's manifest.
     static let imageAnnotation = "dev.chunkd.lazy-index.of"
 

@@ -5,7 +5,7 @@ internal import OCISpec
 
 /// One device of an image, with all that the manifest says about it.
 struct PackedBlob: Sendable {
-    let description: ChunkdImage.Blob
+    var description: ChunkdImage.Blob
     /// Digest of the raw device.
     let rawDigest: Digest
     let index: ChunkIndex

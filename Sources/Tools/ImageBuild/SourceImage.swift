@@ -139,9 +139,11 @@ struct SourceImage: Sendable {
             }
             devices[layer.diffID] = blobs.count + 1
             tree.begin(device: UInt16(blobs.count + 1))
-            let blob = try packer.pack(to: target) { add in
+            var blob = try packer.pack(to: target) { add in
                 try read(layer, path) { try add(Array($0)[...]) }
             }
+            // Other chunks are not those of the ordinary image, so its name would gain nothing.
+            if packer.options.chunking == .standard { blob?.description.layer = layer.diffID }
             if let blob { blobs.append(earlier.first { $0.index == blob.index } ?? blob) }
         }
 

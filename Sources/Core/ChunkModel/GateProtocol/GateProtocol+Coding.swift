@@ -7,7 +7,7 @@ extension GateProtocol {
         // 19 and 20 were `keepListener` and `keptListener`, from the time when chunkd served containerd itself.
         case snapshotterHello = 21
         case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOrdinary, layerIndex,
-            layerHeaders, offerLayer, openLayers, openChain, removeLayers
+            layerHeaders, offerLayer, openLayers, openChain, removeLayers, openNamed
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -116,6 +116,11 @@ extension GateProtocol {
         case .openChain(let chain, let mount):
             out = header(.openChain, number, chain)
             out.integer(UInt32(mount ? 1 : 0))
+        case .openNamed(let manifest, let mount, let names):
+            out = header(.openNamed, number, manifest)
+            out.integer(UInt32(mount ? 1 : 0))
+            out.integer(UInt32(names.count))
+            for name in names { out.digest(name) }
         }
         return out.bytes
     }
@@ -165,6 +170,9 @@ extension GateProtocol {
         case .offerLayer: request = .offerLayer(try reader.sha256())
         case .openLayers: request = .openLayers(manifest: try reader.sha256(), chain: try reader.sha256())
         case .openChain: request = .openChain(try reader.sha256(), mount: try reader.flag("mount"))
+        case .openNamed:
+            request = .openNamed(
+                manifest: try reader.sha256(), mount: try reader.flag("mount"), names: try reader.blobNames())
         default: throw .unknownKind(kind.rawValue, number: number)
         }
         guard reader.remaining == 0 else { throw .badValue(field: "length") }

@@ -64,6 +64,14 @@ extension ByteReader {
         return value
     }
 
+    mutating func blobNames() throws(GateProtocol.Malformed) -> [Digest] {
+        let count = try u32()
+        guard count <= Limits.maxBlobsPerImage else { throw .badValue(field: "blob count") }
+        var names: [Digest] = []
+        for _ in 0..<count { names.append(try sha256()) }
+        return names
+    }
+
     mutating func flag(_ field: String) throws(GateProtocol.Malformed) -> Bool {
         let value = try u32()
         guard value <= 1 else { throw .badValue(field: field) }

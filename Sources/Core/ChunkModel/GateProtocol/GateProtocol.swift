@@ -269,6 +269,9 @@ package enum GateProtocol {
         /// Open an ordinary image whose layers are exactly those that the chain ID names, whatever its manifest, and mount
         /// it for containerd if `mount` is true. → `image`, or `reply` with ENOENT
         case openChain(Digest, mount: Bool)
+        /// Like `openImage`. The blobs of a new image get these names in place of their digests, so that it shares them
+        /// with ordinary images. → `image`, or `reply`
+        case openNamed(manifest: Digest, mount: Bool, names: [Digest])
     }
 
     /// Frames from chunkgate to chunkd. `request` is 0 in frames that answer no request.
