@@ -122,6 +122,29 @@ import Testing
         }
     }
 
+    @Test func aBlobOfAPublicAndAPrivateImageIsGivenUnderTheNamesOfThoseThatAreHere() throws {
+        var state = state
+        let manifest = ManifestKey(manifest: Array("manifest".utf8))
+        let privateID = WireID.blob(key.blob, index: key.index, key: manifest)
+        state.share(key, as: privateID, key: manifest, layout: layout)
+        state.swarms[key]?.file = try File.memory(name: "blob", size: 4 * 4096)
+        state.swarms[key]?.setResident(1)
+        let publicName = WireID(layout.index[1].digest)
+        let privateName = WireID.name(
+            of: layout.index[1].digest, key: manifest, asker: below, holder: state.selector.own)
+        func isServed(_ name: WireID, in blob: WireID) -> Bool {
+            let asked = ChunkRequest(chunk: name, blob: blob, at: 1, count: 1, fetch: false)
+            guard case .serve(let ticket, _, _) = state.look(asked, below, hasAsked: false, mayWait: true, now: .zero)
+            else { return false }
+            state.desk.finish(ticket)
+            return true
+        }
+        #expect(isServed(publicName, in: id) && isServed(privateName, in: privateID))
+        #expect(!isServed(publicName, in: privateID))
+        state.withdraw(id, now: .zero)
+        #expect(!isServed(publicName, in: id) && isServed(privateName, in: privateID))
+    }
+
     @Test func aPrivateChunkIsForItsAskerAlone() throws {
         var state = state
         let manifest = ManifestKey(manifest: Array("manifest".utf8))

@@ -98,10 +98,14 @@ final class Cluster {
     }
 
     func verify(_ node: Int, _ image: String) throws -> VerifyReply {
-        // Status 1 is its way to say that chunks are bad.
-        var command = Command(scripts + "/exec", ["\(node)", "verify", image, "-o", "json"])
+        try decoded(try findings(node, "verify", image, "-o", "json"))
+    }
+
+    /// chunkctl on a node, for commands whose status is 1 when they find a fault; what it printed.
+    func findings(_ node: Int, _ arguments: String...) throws -> String {
+        var command = Command(scripts + "/exec", ["\(node)"] + arguments)
         command.environment = environment
-        return try decoded(try command.run().text)
+        return try command.run().text
     }
 
     func decoded<Value: Decodable>(_ text: String) throws -> Value {

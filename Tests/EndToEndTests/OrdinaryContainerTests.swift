@@ -39,7 +39,8 @@ extension EndToEnd.Containers {
             let image = try cluster.makeContainerImage("app", megabytes: 16)
             try cluster.exec(1, "prefetch", image.ordinary)
             func fetch(_ reference: String, on node: Int, from holder: Int) throws {
-                let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count
+                // The pieces of node 1's whole pull count as one more blob.
+                let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count + (holder == 1 ? 1 : 0)
                 let knows = try Wait.until(.seconds(30)) { try cluster.peer(holder, of: node)?.completeBlobs == blobs }
                 #expect(knows, "node \(node) does not hear what node \(holder) has")
                 try cluster.exec(node, "prefetch", reference)
@@ -50,6 +51,20 @@ extension EndToEnd.Containers {
             try cluster.scenario("kill", "1")
             try cluster.index(image.ordinary, on: 2)
             try fetch(image.ordinary, on: 3, from: 2)
+        }
+
+        @Test("a node gives a layer to peers of each private image that has it, whichever came first or has gone")
+        func privateForms() throws {
+            let cluster = try Cluster(nodes: 2, hasPrivateRegistry: true)
+            let image = try cluster.makeContainerImage("app", megabytes: 16)
+            for reference in [image.ordinary, image.converted] { try cluster.exec(1, "prefetch", reference) }
+            try cluster.exec(1, "image", "rm", image.ordinary)
+            // The pieces of the whole pull count as one more blob.
+            let blobs = try cluster.stat(1).images.flatMap(\.blobs).count + 1
+            let knows = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == blobs }
+            #expect(knows, "node 2 does not hear what node 1 has")
+            try cluster.exec(2, "prefetch", image.converted)
+            #expect(try cluster.stat(2).bytes(from: "peer") >= 16 << 20)
         }
 
         @Test("a pull that takes longer than one request of chunksnap may is waited for")

@@ -189,6 +189,40 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
+        @Test("a form that the repository has lost harms no reader while it has the other", arguments: [true, false])
+        func lostForm(isBuilt: Bool) throws {
+            let source = try Source([("large", 12 << 20)])
+            try source.index()
+            let references = [source.reference, try source.build()]
+            let node = try source.node()
+            // The form that was mounted last is asked for first.
+            let mounts = try (isBuilt ? references : references.reversed()).map(node.mount)
+            let script = """
+                url=http://$1/v2/test/ordinary
+                curl -sSf -H "Accept: application/vnd.oci.image.manifest.v1+json" $url/manifests/$2 |
+                    python3 -c 'import json, sys; print(max(json.load(sys.stdin)["layers"], key=lambda l: l["size"])["digest"])' |
+                    xargs -I DIGEST curl -sSf -X DELETE $url/blobs/DIGEST
+                """
+            let tag = isBuilt ? "1-built" : "1"
+            try Command("bash", ["-euo", "pipefail", "-c", script, "lose", source.registry.host, tag]).require()
+            for mount in mounts { try source.compare(mount) }
+            try node.expectHealthy()
+        }
+
+        @Test("no reader notices that chunkd has lost its catalogue")
+        func lostCatalogue() throws {
+            let source = try Source([("large", 6 << 20)])
+            try source.index()
+            let node = try source.node()
+            let mount = try node.mount(source.reference)
+            try node.killAgent()
+            try Command.run("sh", "-c", "rm \(node.stateDirectory)/agent/catalogue.sqlite*")
+            try node.startAgent()
+            try source.compare(mount)
+            try node.unmount(mount)
+            #expect(try node.control(["image", "rm", source.reference]).status == 0)
+        }
+
         @Test("layers whose media type names another compression are read, as containerd reads them")
         func mislabelled() throws {
             let source = try Source([("file", 3 << 20)])

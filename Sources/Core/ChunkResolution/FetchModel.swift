@@ -196,7 +196,7 @@ package struct BlobLayout: Sendable {
     }
 
     /// Whether chunks come in groups, since the blob can be entered at some places only.
-    package var hasGroups: Bool { if case .archive = form { true } else { false } }
+    var hasGroups: Bool { if case .archive = form { true } else { false } }
 
     /// Whether the stored blob is read as a whole for any of its chunks.
     package var isStream: Bool {

@@ -35,7 +35,7 @@ extension ClusterNode: MountHandler {
         let time = now
         state.withLock { state in
             state.images[image.digest] = shared
-            for (blob, id) in zip(image.sharedKeys, shared.blobs) where state.swarms[blob] == nil {
+            for id in shared.blobs where state.byID[id] == nil {
                 state.noteOwn(id, ContentRecord(.registered), now: time)
             }
         }
@@ -48,9 +48,8 @@ extension ClusterNode: MountHandler {
     package func share(_ blobs: [(key: BlobKey, layout: BlobLayout)], of image: Digest) {
         state.withLock { state in
             guard let shared = state.images[image] else { return }
-            for (blob, id) in zip(blobs, shared.blobs) where state.swarms[blob.key] == nil {
-                state.swarms[blob.key] = Swarm(id: id, key: shared.key, layout: blob.layout)
-                state.byID[id] = blob.key
+            for (blob, id) in zip(blobs, shared.blobs) {
+                state.share(blob.key, as: id, key: shared.key, layout: blob.layout)
             }
         }
     }
@@ -62,11 +61,12 @@ extension ClusterNode: MountHandler {
             let shared = state.images.removeValue(forKey: image)
             var waiters = state.waiting.take(alone)
             for part in shared?.digests ?? [] { waiters += part.map { state.waiting.take(.part($0)) } ?? [] }
-            for (key, id) in zip(keys, shared?.blobs ?? []) where alone.contains(key) {
-                state.swarms[key] = nil
-                state.byID[id] = nil
-                state.noteOwn(id, ContentRecord(.gone), now: time)
-            }
+            // An id goes with the last image that has it: the images that stay may be private.
+            let staying = Set(state.images.values.flatMap(\.blobs))
+            let gone =
+                zip(keys, shared?.blobs ?? []).filter { alone.contains($0) || !staying.contains($1) }.map(\.1)
+                + alone.flatMap { state.swarms[$0]?.ids.map(\.id) ?? [] }
+            for id in Set(gone) { state.withdraw(id, now: time) }
             return waiters
         }
         for waiter in waiters { waiter.resume() }

@@ -45,7 +45,7 @@ extension ClusterNode: ChunkSupplier, ComplaintHandler {
     ) async -> (residency: PeerResidency, chunkCount: Int)? {
         state.withLock { state in
             guard let key = state.byID[blob], let swarm = state.swarms[key],
-                swarm.name(of: 0, asker: peer, holder: own) == proof,
+                swarm.name(of: 0, in: blob, asker: peer, holder: own) == proof,
                 let residency = PeerResidency(first: 0, bits: swarm.residency)
             else { return nil }
             return (residency, swarm.count)
@@ -97,7 +97,7 @@ extension ClusterNode: ChunkSupplier, ComplaintHandler {
         parts.clusterMetrics.complaints.increment()
         let key = state.withLock { state -> BlobKey? in
             guard let key = state.byID[complaint.blob], let swarm = state.swarms[key],
-                swarm.name(of: complaint.at, asker: peer, holder: own) == complaint.chunk,
+                swarm.name(of: complaint.at, in: complaint.blob, asker: peer, holder: own) == complaint.chunk,
                 swarm.isResident(complaint.at)
             else { return nil }
             return key

@@ -41,7 +41,7 @@ extension ClusterState {
         guard !isLeaving else { return .answer(.refused(.leaving)) }
         // An unknown blob, an unknown number and a wrong name look the same from outside.
         guard let key = byID[request.blob], let swarm = swarms[key],
-            swarm.name(of: request.at, asker: peer, holder: selector.own) == request.chunk
+            swarm.name(of: request.at, in: request.blob, asker: peer, holder: selector.own) == request.chunk
         else { return .answer(.absent(nil)) }
         if swarm.isResident(request.at) {
             // The gate's descriptor comes a moment after the connection to it, and no event here tells when.

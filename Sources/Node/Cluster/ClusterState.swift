@@ -2,6 +2,7 @@ import Catalogue
 import ChunkModel
 import ChunkResolution
 import ContentIndex
+import Integrity
 import Membership
 
 /// All state about peers, which one lock protects: the state machines, and the data that they share.
@@ -95,7 +96,19 @@ struct ClusterState {
     mutating func publish(_ key: BlobKey, now: Duration) {
         guard let swarm = swarms[key] else { return }
         swarms[key]?.announced = swarm.residentCount
-        noteOwn(swarm.id, swarm.record, now: now)
+        for (id, _) in swarm.ids { noteOwn(id, swarm.record, now: now) }
+    }
+
+    /// Shares a blob under the id that one of its images has for it.
+    mutating func share(_ blob: BlobKey, as id: WireID, key: ManifestKey?, layout: BlobLayout) {
+        swarms[blob, default: Swarm(id: id, key: key, layout: layout)].add(id, key: key)
+        byID[id] = blob
+    }
+
+    /// Ends the sharing of a blob under one id.
+    mutating func withdraw(_ id: WireID, now: Duration) {
+        if let blob = byID.removeValue(forKey: id) { swarms[blob] = swarms[blob]?.without(id) }
+        noteOwn(id, ContentRecord(.gone), now: now)
     }
 
     /// The calls that a mount makes to trackers. They tell which chunks of the blobs are here now.

@@ -5,12 +5,15 @@ import Integrity
 import LinuxSystem
 import PeerExchange
 
-/// One blob that this node shares: its name among peers, and the chunks that are here. A value.
+/// One blob that this node shares: its ids among peers, and the chunks that are here. A value.
 struct Swarm {
-    /// The blob's name on the wire.
-    let id: WireID
-    /// The key for the names of its chunks; nil for a public image.
-    let key: ManifestKey?
+    /// The blob's ids on the wire: one for all public images that have it, and one for each private image, with the key
+    /// for the names of its chunks. It is announced and given under each. Never empty.
+    private(set) var ids: [(id: WireID, key: ManifestKey?)]
+    /// The id under which this node asks for chunks. All nodes order ids alike, so requests that they pass on to each other
+    /// cannot go in a circle.
+    var id: WireID { ids[0].id }
+    var key: ManifestKey? { ids[0].key }
     let layout: BlobLayout
     /// The backing file, for reading only; nil until the gate has given it.
     var file: File?
@@ -26,10 +29,23 @@ struct Swarm {
     static let inFlightFor = Duration.seconds(10)
 
     init(id: WireID, key: ManifestKey?, layout: BlobLayout) {
-        self.id = id
-        self.key = key
+        ids = [(id, key)]
         self.layout = layout
         residency = [UInt8](repeating: 0, count: (layout.index.count + 7) / 8)
+    }
+
+    mutating func add(_ id: WireID, key: ManifestKey?) {
+        guard !ids.contains(where: { $0.id == id }) else { return }
+        ids.append((id, key))
+        ids.sort { ($0.key == nil ? 0 : 1, $0.id.hex) < ($1.key == nil ? 0 : 1, $1.id.hex) }
+        announced = -1
+    }
+
+    /// The swarm without an id; nil when that was its last.
+    func without(_ id: WireID) -> Swarm? {
+        var rest = self
+        rest.ids.removeAll { $0.id == id }
+        return rest.ids.isEmpty ? nil : rest
     }
 
     var count: Int { layout.index.count }
@@ -40,9 +56,10 @@ struct Swarm {
     }
 
     /// The name by which `asker` requests the chunk from `holder`; nil when there is no such chunk.
-    func name(of chunk: Int, asker: NodeName, holder: NodeName) -> WireID? {
-        guard chunk >= 0, chunk < count else { return nil }
-        return WireID.name(of: layout.index[chunk].digest, key: key, asker: asker, holder: holder)
+    /// - Parameter blob: the id in the request, if it is not our own.
+    func name(of chunk: Int, in blob: WireID? = nil, asker: NodeName, holder: NodeName) -> WireID? {
+        guard chunk >= 0, chunk < count, let known = ids.first(where: { $0.id == blob ?? id }) else { return nil }
+        return WireID.name(of: layout.index[chunk].digest, key: known.key, asker: asker, holder: holder)
     }
 
     /// Takes the gate's record of resident chunks.

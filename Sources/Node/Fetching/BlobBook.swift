@@ -159,16 +159,18 @@ struct BlobBook {
             }
         }
 
+        /// The repositories of the images whose stored blob has a digest that `isWanted`.
+        func origins(ofStored isWanted: (Digest) -> Bool) -> Set<Origin> {
+            Set(images.filter { isWanted($0.given.stored.digest) }.flatMap(\.origins).map(\.origin))
+        }
+
         /// The description of the blob in a repository, from an image that names this repository. Images that the
         /// registry has confirmed go before others. So an image with a wrong manifest causes wrong requests only to its
-        /// own repositories. Among equals, mounted images go first, then those whose blob is read in the smallest parts.
+        /// own repositories. Among equals, mounted images go first, then those whose blob can be read in parts.
         func description(at origin: Origin) -> BlobDescription? {
             let naming = images.filter { $0.origins.contains { $0.origin == origin } }
             let proven = naming.filter { $0.origins.contains { $0.origin == origin && $0.isProven } }
-            func rank(_ image: Image) -> Int {
-                let layout = image.description.layout
-                return (image.isMounted ? 0 : 3) + (layout.isStream ? 2 : layout.hasGroups ? 1 : 0)
-            }
+            func rank(_ image: Image) -> Int { (image.isMounted ? 0 : 2) + (image.description.layout.isStream ? 1 : 0) }
             return (proven.isEmpty ? naming : proven).reversed().min { rank($0) < rank($1) }?.description
         }
 

@@ -37,7 +37,11 @@ extension FetchEngine {
                     "otherRepository": "\(other.description.reference.name)",
                 ])
         }
-        let origins = description.origins.map { (repositories.origin(of: $0.reference), $0.isProven) }
+        let own = book[id].origins { $0 == description.stored.digest }
+        let taken = book[id].origins { $0 != description.stored.digest }
+        let origins = description.origins.map {
+            (repositories.origin(of: $0.reference, own: own, taken: taken), $0.isProven)
+        }
         book[id].images = others + [.init(isMounted: isMounted, origins: origins, given: description)]
         tellOrigins(of: id)
         book[id].isRefused = false

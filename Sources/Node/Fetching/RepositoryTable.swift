@@ -5,18 +5,22 @@ import OCISpec
 /// named since the start. The engine's thread is the only user.
 struct RepositoryTable {
     private var registries: [String: Int] = [:]
-    private var numbers: [String: Origin] = [:]
+    private var numbers: [String: [Origin]] = [:]
     /// The references by number. `Origin.own` has none.
     private var references: [Reference?] = [nil]
 
     /// The number of a reference's repository. A new repository gets the next one.
-    mutating func origin(of reference: Reference) -> Origin {
-        if let known = numbers[reference.name] { return known }
+    ///
+    /// A repository may have one blob in several forms, and each is a source of its own: one may be gone or wrong while
+    /// another is right. So it has further numbers, for a blob whose other forms have `taken` the first.
+    mutating func origin(of reference: Reference, own: Set<Origin>, taken: Set<Origin>) -> Origin {
+        let known = numbers[reference.name] ?? []
+        if let found = known.first(where: own.contains) ?? known.first(where: { !taken.contains($0) }) { return found }
         let registry = registries[reference.registry, default: registries.count]
         registries[reference.registry] = registry
         let origin = Origin(registry: registry, repository: references.count)
         references.append(reference)
-        numbers[reference.name] = origin
+        numbers[reference.name] = known + [origin]
         return origin
     }
 

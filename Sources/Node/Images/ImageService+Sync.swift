@@ -167,9 +167,11 @@ extension ImageService {
     private func refuse(_ image: GateClient.Opened) async {
         // The index digests are not known. The manifest's digest stands in for them, so that the handles get keys that
         // can be refused.
-        // Blobs that another image has are served through that one.
-        let served = Set(
-            states.values.filter { !$0.keys.isEmpty && !$0.isUnserved }.flatMap { $0.info.blobs.map(\.handle) })
+        // Blobs that another image has are served through that one. If it is still being taken over and fails, it
+        // refuses them.
+        if states[image.info.manifest]?.keys.isEmpty == true { states[image.info.manifest]?.isUnserved = true }
+        let others = states.values.filter { !$0.isUnserved && (!$0.keys.isEmpty || Self.isNeeded($0.info)) }
+        let served = Set(others.flatMap { $0.info.blobs.map(\.handle) })
         var info = image.info
         info.blobs.removeAll { served.contains($0.handle) }
         let keys = info.blobs.map { BlobKey(blob: $0.digest, index: info.manifest) }
@@ -214,14 +216,15 @@ extension ImageService {
         let content = parts.content
         do {
             guard let note = await parts.disk.run({ content.note(info.manifest) }),
-                let bytes = await parts.disk.run({
-                    content.verified(.manifest, info.manifest, limit: Limits.maxManifestSize)
-                })
+                await parts.disk.run({ content.verified(.manifest, info.manifest, limit: Limits.maxManifestSize) })
+                    != nil
             else { return }
             // The first repository is the one that its registry had confirmed, if any was confirmed.
             let origins = [CatalogueOrigin(note.repository, provenAt: WallClock.seconds)] + Self.repositories(of: note)
-            let manifest = try ImageManifest(digest: info.manifest, bytes: bytes, origins: Self.origins(origins))
-                .with(names: info.blobs.map(\.digest))
+            // The config of an ordinary image may be lost too, and other images must not wait long for its registry.
+            let manifest = try await Self.within(Self.resolvePatience) { [loader = parts.loader] in
+                try await loader.manifest(info.manifest, Self.origins(origins))
+            }.with(names: info.blobs.map(\.digest))
             guard manifest.keys.count == info.blobs.count else { return }
             let blobs = zip(manifest.keys, info.blobs).map { key, blob in
                 CatalogueBlob(key: key, rawSize: blob.rawSize, chunkCount: Int(blob.chunkCount))
@@ -230,7 +233,10 @@ extension ImageService {
                 CatalogueImage(
                     manifest: info.manifest, origins: origins, references: note.references,
                     lastUsed: WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: blobs))
-            for (number, key) in manifest.keys.enumerated() {
+            for (key, device) in zip(manifest.keys, manifest.devices) {
+                try await parts.catalogue.addPlaces(of: key, device.index.index)
+            }
+            for (number, key) in manifest.keys.enumerated() where manifest.devices.isEmpty {
                 guard
                     let bytes = await parts.disk.run({
                         content.verified(.index, key.index, limit: Limits.maxChunkIndexSize)

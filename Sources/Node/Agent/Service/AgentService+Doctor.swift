@@ -1,9 +1,11 @@
 import Catalogue
 import ChunkModel
+import Cluster
 import ControlAPI
 import Fetching
 import LinuxSystem
 import NodeBase
+import PeerTransport
 import RegistryClient
 
 /// The parts that the doctor checks.
@@ -35,6 +37,7 @@ extension AgentService {
         let counters = try? await gate.counters()
         checks.append(integrityCheck(counters))
         if let counters { checks.append(engineCheck(counters)) }
+        if let identity = cluster?.store.current { checks.append(certificateCheck(identity)) }
         return DoctorReply(checks: checks + (await registryChecks()))
     }
 
@@ -44,6 +47,15 @@ extension AgentService {
             : DoctorCheck(
                 name: "gate", status: .fail, found: "no connection to \(doctorParts.gateSocket)",
                 advice: "start chunkgate; it must run with --agent-user naming chunkd's user")
+    }
+
+    private func certificateCheck(_ identity: PeerIdentity) -> DoctorCheck {
+        guard let error = identity.timeError else {
+            return DoctorCheck(name: "certificate", status: .ok, found: "valid, of \(identity.name)")
+        }
+        return DoctorCheck(
+            name: "certificate", status: .fail, found: "peers refuse this node: \(error.message)",
+            advice: "check the clock, or renew the certificate; chunkctl pki inspect shows its dates")
     }
 
     private func catalogueCheck() -> DoctorCheck {

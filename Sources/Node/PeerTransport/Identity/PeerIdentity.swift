@@ -25,7 +25,7 @@ package final class PeerIdentity: Sendable {
     package var trustDomain: TrustDomain { verifier.trustDomain }
 
     /// Nil while our chain is valid; otherwise it has expired or is not valid yet.
-    var timeError: IdentityError? {
+    package var timeError: IdentityError? {
         do throws(IdentityError) { try verifier.checkTime(verified) } catch { return error }
         return nil
     }
