@@ -145,6 +145,20 @@ import Testing
         #expect(!isServed(publicName, in: id) && isServed(privateName, in: privateID))
     }
 
+    @Test func aBlobOfSeveralImagesIsAskedForUnderTheIDThatAPeerHas() throws {
+        var state = state
+        let manifest = ManifestKey(manifest: Array("manifest".utf8))
+        let privateID = WireID.blob(key.blob, index: key.index, key: manifest)
+        state.share(key, as: privateID, key: manifest, layout: layout)
+        var swarm = try #require(state.swarms[key])
+        _ = state.index.setMember(above, zone: "", now: .zero)
+        for (held, version) in [(privateID, UInt32(1)), (id, 2)] {
+            _ = state.index.apply(above, held, version: version, ContentRecord(.complete), now: .zero)
+            swarm.chooseID(for: state.selector.own, in: state.index)
+            #expect(swarm.id == held)
+        }
+    }
+
     @Test func aPrivateChunkIsForItsAskerAlone() throws {
         var state = state
         let manifest = ManifestKey(manifest: Array("manifest".utf8))

@@ -82,6 +82,13 @@ extension ContentIndex {
             .map { (nodes[$0.node].name, $0.record) }.sorted { $0.0 < $1.0 }
     }
 
+    /// The largest part of a blob that another live node has, 0...1; nil when no other node is interested.
+    package func largestFraction(of blob: WireID, besides own: NodeName) -> Double? {
+        let own = nodes.number(of: own)
+        return blobs[blob]?.entries.lazy.filter { $0.state != .gone && $0.node != own && nodes[$0.node].isLive }
+            .map(\.record.fraction).max()
+    }
+
     /// Returns live nodes that have a blob or some of it, and so have the parts of its image. Their order differs from
     /// asker to asker. The asker itself is never among them.
     package func mounted(_ blob: WireID, for asker: NodeName, limit: Int) -> [NodeName] {

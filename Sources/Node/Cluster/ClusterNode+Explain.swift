@@ -15,7 +15,8 @@ extension ClusterNode {
     package func explain(_ key: BlobKey, chunk: Int?, others: [ExplainedSource], _ reply: inout ExplainedBlob) {
         let time = now
         let state = snapshot
-        guard let swarm = state.swarms[key], swarm.count > 0 else { return }
+        guard var swarm = state.swarms[key], swarm.count > 0 else { return }
+        swarm.chooseID(for: own, in: state.index)
         let absent = (0..<swarm.count).first { !swarm.isResident($0) }
         let chunk = min(chunk ?? absent ?? 0, swarm.count - 1)
         let segment = swarm.layout.segment(of: chunk)

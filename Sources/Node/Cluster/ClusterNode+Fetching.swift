@@ -20,6 +20,8 @@ extension ClusterNode: PeerFetcher {
     {
         let time = now
         return state.withLock { state in
+            let index = state.index
+            state.swarms[blob]?.chooseID(for: own, in: index)
             guard let swarm = state.swarms[blob] else { return chunks.map { _ in PeerSelector.Plan() } }
             for (chunk, _) in chunks { state.swarms[blob]?.inFlight[chunk] = time }
             return state.selector.plan(chunks, of: swarm.id, layout: layout, index: state.index, now: time)

@@ -10,10 +10,10 @@ struct Swarm {
     /// The blob's ids on the wire: one for all public images that have it, and one for each private image, with the key
     /// for the names of its chunks. It is announced and given under each. Never empty.
     private(set) var ids: [(id: WireID, key: ManifestKey?)]
-    /// The id under which this node asks for chunks. All nodes order ids alike, so requests that they pass on to each other
-    /// cannot go in a circle.
-    var id: WireID { ids[0].id }
-    var key: ManifestKey? { ids[0].key }
+    /// The id under which this node asks for chunks.
+    var id: WireID { ids[chosen].id }
+    var key: ManifestKey? { ids[chosen].key }
+    private var chosen = 0
     let layout: BlobLayout
     /// The backing file, for reading only; nil until the gate has given it.
     var file: File?
@@ -45,7 +45,16 @@ struct Swarm {
     func without(_ id: WireID) -> Swarm? {
         var rest = self
         rest.ids.removeAll { $0.id == id }
+        rest.chosen = 0
         return rest.ids.isEmpty ? nil : rest
+    }
+
+    /// Chooses the id under which another node has most of the blob. Among equals all nodes take the same, so that they
+    /// divide the work.
+    mutating func chooseID(for own: NodeName, in index: ContentIndex) {
+        guard ids.count > 1 else { return }
+        let best = ids.map { index.largestFraction(of: $0.id, besides: own) ?? -1 }
+        chosen = best.max().flatMap(best.firstIndex) ?? 0
     }
 
     var count: Int { layout.index.count }

@@ -67,6 +67,13 @@ package struct ContentStore: Sendable {
         return try? ChunkdImage(manifest: document, bytes: bytes)
     }
 
+    /// A stored manifest, with the config if the image is an ordinary one; nil when either is missing or damaged.
+    package func documents(of manifest: Digest) -> (manifest: [UInt8], config: [UInt8])? {
+        guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
+        guard let config = ordinaryManifest(manifest)?.config.digest else { return (bytes, []) }
+        return verified(.config, config, limit: OCILimits.maxConfigSize).map { (bytes, $0) }
+    }
+
     private func ordinaryManifest(_ digest: Digest) -> Manifest? {
         guard let bytes = verified(.manifest, digest, limit: Limits.maxManifestSize),
             let document = try? OCIJSON.decode(Manifest.self, from: bytes),

@@ -216,15 +216,14 @@ extension ImageService {
         let content = parts.content
         do {
             guard let note = await parts.disk.run({ content.note(info.manifest) }),
-                await parts.disk.run({ content.verified(.manifest, info.manifest, limit: Limits.maxManifestSize) })
-                    != nil
+                let (bytes, config) = await parts.disk.run({ content.documents(of: info.manifest) })
             else { return }
             // The first repository is the one that its registry had confirmed, if any was confirmed.
             let origins = [CatalogueOrigin(note.repository, provenAt: WallClock.seconds)] + Self.repositories(of: note)
-            // The config of an ordinary image may be lost too, and other images must not wait long for its registry.
-            let manifest = try await Self.within(Self.resolvePatience) { [loader = parts.loader] in
-                try await loader.manifest(info.manifest, Self.origins(origins))
-            }.with(names: info.blobs.map(\.digest))
+            // No registry is asked here, since the readers of all images wait meanwhile.
+            let stored = try ImageManifest(
+                digest: info.manifest, bytes: bytes, origins: Self.origins(origins), config: config)
+            let manifest = await parts.loader.located(stored).with(names: info.blobs.map(\.digest))
             guard manifest.keys.count == info.blobs.count else { return }
             let blobs = zip(manifest.keys, info.blobs).map { key, blob in
                 CatalogueBlob(key: key, rawSize: blob.rawSize, chunkCount: Int(blob.chunkCount))
