@@ -210,6 +210,22 @@ struct VoucherTests {
         #expect(errno(try client.ask(.beginLayer(archive))) == 0, "the false layer is in the way of the right one")
     }
 
+    @Test func aFalseLayerStaysRefusedWhenItsVoucherCannotBeLookedUp() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let (layer, lie) = (try Layer("a", "b"), try Layer("b", "a").headers)
+        #expect(try offer(layer.archive, headers: lie, device: layer.device, to: client) == 0)
+        let info = try image(try open(layer, mount: false, in: client))
+        #expect(try client.fill(.init(blob: info.blobs[0].handle, chunk: 0), layer.device) == .resident)
+        try #require(try Wait.until(.seconds(20)) { try client.counters()[.falseVouchers] == 1 })
+        // Below a link to itself every look-up fails, as on a failing disk.
+        let directory = "\(gate.state)/gate/layers/\(SHA256.hash(layer.archive).hex)"
+        try #require(rename(directory, scratch.appending("layer")) == 0 && symlink(directory, directory) == 0)
+        #expect(errno(try client.ask(.removeLayers, [try GateImage.sealed([])])) == 0)
+        #expect(errno(try open(layer, in: client)) == EACCES)
+    }
+
     @Test func damageOnDiskIsRepairedAndNotBlamedOnTheIndexer() throws {
         let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }

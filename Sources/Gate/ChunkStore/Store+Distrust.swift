@@ -14,7 +14,7 @@ extension Store {
     }
 
     /// A mark that cannot be looked for counts as set.
-    private func isSet(_ mark: String) -> Bool {
+    func isSet(_ mark: String) -> Bool {
         unwrittenMarks.withLock { $0.contains(mark) } || access(mark, F_OK) == 0 || errno != ENOENT
     }
 

@@ -8,8 +8,8 @@ import LinuxSystem
 extension Store {
     private func voucherPath(_ layer: Digest) -> String { "\(root)/layers/\(layer.hex)/voucher" }
 
-    /// Whether only an indexer's word stands for a layer.
-    package func isVouched(_ layer: Digest) -> Bool { Directory.exists(voucherPath(layer)) }
+    /// Whether only an indexer's word stands for a layer. True also when that cannot be found out.
+    package func isVouched(_ layer: Digest) -> Bool { isSet(voucherPath(layer)) }
 
     /// Whether a blob is the data of such a layer. Any image may name the archive's digest with another chunk index, and
     /// that blob says nothing about the indexer. If the layer's record cannot be read, the blob may be the layer's.

@@ -11,8 +11,8 @@ struct RepositoryTable {
 
     /// The number of a reference's repository. A new repository gets the next one.
     ///
-    /// A repository may have one blob in several forms, and each is a source of its own: one may be gone or wrong while
-    /// another is right. So it has further numbers, for a blob whose other forms have `taken` the first.
+    /// A repository may have one blob in several forms. Each form gets its own number, since one may be gone or wrong
+    /// while another is right. `own` are the numbers that this form has already, `taken` those of the other forms.
     mutating func origin(of reference: Reference, own: Set<Origin>, taken: Set<Origin>) -> Origin {
         let known = numbers[reference.name] ?? []
         if let found = known.first(where: own.contains) ?? known.first(where: { !taken.contains($0) }) { return found }
