@@ -223,7 +223,8 @@ extension CredentialStore {
                 _ = try await client.manifest(try Self.reference("\(registry.host)/\(name):1"))
                 Issue.record("let in")
             } catch {
-                #expect(error.code == .unauthorized && error.message.contains("registries.\(registry.host)"))
+                #expect(error.code == .unauthorized, "\(error)")
+                #expect(error.message.contains("registries.\(registry.host)"))
             }
         }
         #expect(registry.tokenServerLog.split(separator: "\n").filter { $0.hasPrefix("TOKEN other") }.count == 1)

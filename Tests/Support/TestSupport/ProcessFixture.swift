@@ -181,63 +181,73 @@ package final class ProcessFixture: Sendable {
     }
 }
 
-/// TCP ports on 127.0.0.1.
-package enum Ports {
-    /// A port on which no program listens now. Another program may take it before you do: start again then.
-    package static func free() throws -> UInt16 {
-        for _ in 0..<range.count {
-            let port = next.withLock { next in
-                next = next == range.upperBound ? range.lowerBound : next + 1
-                return next
-            }
-            if try isFree(port) { return port }
-        }
-        throw FixtureError("no free port in \(range)")
-    }
+/// TCP ports on 127.0.0.1. Each process of tests takes them from a block of its own: a server needs a moment to listen on
+/// its port, and if another test's server took the port meanwhile, both tests would talk to that one.
+package final class Ports: Sendable {
+    /// A port on which no program listens now, and which no other process of tests gets.
+    package static func free() throws -> UInt16 { try ofProcess.get().next() }
 
+    private static let ofProcess = Result { try Ports() }
     /// These are below the ports that the kernel gives to outgoing connections (ip_local_port_range, 32768 and up). One
     /// of those could be taken by the time that the server binds it.
-    private static let range: ClosedRange<UInt16> = 20_000...32_000
-    /// The port that was given out last. Another process of tests begins elsewhere.
-    private static let next = Mutex(UInt16.random(in: range))
+    private static let range: Range<UInt16> = 20_000..<32_000
+    private static let blockSize: UInt16 = 1000
 
-    private static func isFree(_ port: UInt16) throws -> Bool {
-        try withSocket { descriptor in
-            var address = loopback(port)
-            return withUnsafePointer(to: &address) { pointer in
-                pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                    bind(descriptor, $0, socklen_t(MemoryLayout<sockaddr_in>.size)) == 0
-                }
-            }
+    /// A socket on the block's first port. The block is ours as long as it is open.
+    private let claim: File
+    private let block: Range<UInt16>
+    /// The port that was given out last.
+    private let last: Mutex<UInt16>
+
+    package init() throws {
+        for first in stride(from: Self.range.lowerBound, to: Self.range.upperBound, by: Int(Self.blockSize)) {
+            guard let socket = try Self.bound(to: first) else { continue }
+            claim = socket
+            block = first + 1..<first + Self.blockSize
+            last = Mutex(UInt16.random(in: block))
+            return
         }
+        throw FixtureError("other processes of tests have all ports in \(Self.range)")
+    }
+
+    package func next() throws -> UInt16 {
+        for _ in block {
+            let port = last.withLock { last in
+                last = block.contains(last + 1) ? last + 1 : block.lowerBound
+                return last
+            }
+            if try Self.bound(to: port) != nil { return port }
+        }
+        throw FixtureError("no free port in \(block)")
+    }
+
+    /// A socket that is bound to the port; nil when the port is taken.
+    private static func bound(to port: UInt16) throws -> File? {
+        let socket = try makeSocket()
+        return withLoopback(port) { bind(socket.descriptor, $0, $1) } == 0 ? socket : nil
     }
 
     /// Whether a connection to the port succeeds.
     package static func accepts(_ port: UInt16) -> Bool {
-        let isOpen = try? withSocket { descriptor in
-            var address = loopback(port)
-            return withUnsafePointer(to: &address) { pointer in
-                pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                    connect(descriptor, $0, socklen_t(MemoryLayout<sockaddr_in>.size)) == 0
-                }
-            }
-        }
-        return isOpen ?? false
+        guard let socket = try? makeSocket() else { return false }
+        return withExtendedLifetime(socket) { withLoopback(port) { connect(socket.descriptor, $0, $1) } == 0 }
     }
 
-    private static func loopback(_ port: UInt16) -> sockaddr_in {
+    private static func withLoopback(_ port: UInt16, _ body: (UnsafePointer<sockaddr>, socklen_t) -> Int32) -> Int32 {
         var address = sockaddr_in()
         address.sin_family = sa_family_t(AF_INET)
         address.sin_port = port.bigEndian
         address.sin_addr.s_addr = UInt32(0x7F00_0001).bigEndian
-        return address
+        return withUnsafePointer(to: &address) { pointer in
+            pointer.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                body($0, socklen_t(MemoryLayout<sockaddr_in>.size))
+            }
+        }
     }
 
-    private static func withSocket<T>(_ body: (Int32) throws -> T) throws -> T {
-        let descriptor = socket(AF_INET, Int32(SOCK_STREAM.rawValue) | Int32(SOCK_CLOEXEC.rawValue), 0)
-        guard descriptor >= 0 else { throw FixtureError("socket: errno \(errno)") }
-        defer { close(descriptor) }
-        return try body(descriptor)
+    private static func makeSocket() throws -> File {
+        let type = Int32(SOCK_STREAM.rawValue) | Int32(SOCK_CLOEXEC.rawValue)
+        return File(owning: try retrying("socket") { socket(AF_INET, type, 0) })
     }
 }
 
