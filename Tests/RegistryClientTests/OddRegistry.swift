@@ -18,7 +18,7 @@ enum OddRegistry {
     }
 
     private static let script = """
-        import http.server, json, socket, struct, sys, threading, time
+        import hashlib, http.server, json, socket, struct, sys, threading, time
         from urllib.parse import urlparse, parse_qs
         port = int(sys.argv[1])
         SIZE = 1000000
@@ -149,6 +149,8 @@ enum OddRegistry {
                 if mode == "wrong-bytes": return self.send(200, [], BODY[:-1] + b"!")
                 if mode == "503-twice": return self.send(503, []) if times("503") <= 2 else self.part(first, last)
                 if mode == "503": return self.send(503, [("Retry-After", "0")])
+                if mode == "503-others":
+                    return self.part(first, last) if hashlib.sha256(BODY).hexdigest() in self.path else self.send(503, [])
                 if mode == "mute": return time.sleep(5)
                 if mode == "429-once":
                     return self.send(429, [("Retry-After", "1")]) if times("429") <= 1 else self.part(first, last)

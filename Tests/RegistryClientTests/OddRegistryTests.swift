@@ -189,6 +189,31 @@ import Testing
         for _ in 0..<3 { try await read("ok", with: client) }
     }
 
+    /// A repository may have a layer in several compressions, and one of them is enough for a reader.
+    @Test func blobsThatFailDoNotKeepAReaderFromAnotherBlobOfTheirRepository() async throws {
+        let policy = RetryPolicy(maxAttempts: 1, circuitThreshold: 3, circuitOpenTime: .seconds(60))
+        let client = client(retry: policy)
+        for number in 0..<6 { await ask(for: number, in: "503-others", with: client) }
+        try await read("503-others", with: client)
+    }
+
+    @Test func aFailingRepositoryIsAskedOnceForEachBlobAndForFewBlobs() async {
+        let policy = RetryPolicy(maxAttempts: 1, circuitThreshold: 3, circuitOpenTime: .seconds(60))
+        let client = client(retry: policy)
+        for number in 0..<50 { await ask(for: number % 5, in: "503", with: client) }
+        #expect(requests("GET") == 5)
+        for number in 0..<200 { await ask(for: number, in: "503", with: client) }
+        #expect(requests("GET") == 64)
+    }
+
+    /// Asks for a blob that the server does not give.
+    private func ask(for number: Int, in mode: String, with client: RegistryClient) async {
+        await #expect(throws: RegistryError.self) {
+            try await client.blobRange(
+                SHA256.hash([UInt8(number)]), of: reference(mode), range: 0..<1, totalSize: nil, sink: Bytes().take)
+        }
+    }
+
     @Test func aRepositoryThatSaysNothingIsLeftAloneForAWhileAndOthersAreNot() async throws {
         let policy = RetryPolicy(maxAttempts: 1, circuitThreshold: 3, circuitOpenTime: .seconds(60))
         let client = client(retry: policy, timeouts: TransferTimeouts(firstByte: .milliseconds(300)))

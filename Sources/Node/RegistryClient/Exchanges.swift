@@ -33,6 +33,9 @@ struct RegistryCall: Sendable {
         scopes.first.map { $0.split(separator: ":") }.flatMap { $0.count == 3 ? String($0[1]) : nil }
     }
 
+    /// The blob of a range request, for the health of its repository. Nil at a mirror, which is not needed.
+    var blob: String? { operation == .range && !endpoint.isMirror ? url.target : nil }
+
     /// How long a request for a document may take in all.
     static let documentTime = Duration.seconds(60)
 }
@@ -259,9 +262,10 @@ extension RegistryClient {
     private func admit(
         _ call: RegistryCall, _ origin: HTTPURL.Origin, _ repository: String?
     ) throws(CallFailure) {
+        let blob = repository == nil ? nil : call.blob
         // A ping is always sent, because a person waits for the answer.
         guard call.operation != .ping,
-            case .refuse(let wait) = withHealth(origin, repository, { $0.admit(now: self.now) })
+            case .refuse(let wait) = withHealth(origin, repository, { $0.admit(now: self.now, blob: blob) })
         else { return }
         let reason = withHealth(origin, repository) { $0.lastFailure }
         let seconds = max(1, Int((wait / .seconds(1)).rounded(.up)))
@@ -330,7 +334,7 @@ extension RegistryClient {
     private func fail(_ call: RegistryCall, _ origin: HTTPURL.Origin, _ repository: String?, _ reason: String) {
         let isOpened = withHealth(origin, repository) { health in
             health.lastFailure = reason
-            return health.failed(now: self.now, isMirror: call.endpoint.isMirror)
+            return health.failed(now: self.now, isMirror: call.endpoint.isMirror, blob: call.blob)
         }
         if isOpened { observer(.circuit(host: origin.authority, isOpen: true)) }
     }

@@ -47,6 +47,10 @@ package struct HostHealth: Sendable {
     private let policy: RetryPolicy
     private var circuit = Circuit.closed
     private var failures = 0
+    /// The blobs that were asked for since the last success. An open circuit lets each other blob through once, since a
+    /// repository may have lost some forms of a layer and still give another.
+    private var triedBlobs: Set<String> = []
+    private static let maxTriedBlobs = 64
     /// Saved retries, in hundredths.
     private var savings: Int
     /// Whether the host has answered a range request with the whole body.
@@ -64,7 +68,8 @@ package struct HostHealth: Sendable {
     package var isOpen: Bool { circuit != .closed }
 
     /// Asks to send the first request of an operation. It earns the host a part of a retry.
-    package mutating func admit(now: Duration) -> Admission {
+    package mutating func admit(now: Duration, blob: String? = nil) -> Admission {
+        if isOpen, noteTried(blob) { return .go }
         switch circuit {
         case .closed: break
         case .open(let until):
@@ -79,6 +84,13 @@ package struct HostHealth: Sendable {
         return .go
     }
 
+    /// Notes that a blob was asked for. Returns whether it is new and within the limit.
+    @discardableResult
+    private mutating func noteTried(_ blob: String?) -> Bool {
+        guard let blob, triedBlobs.count < Self.maxTriedBlobs else { return false }
+        return triedBlobs.insert(blob).inserted
+    }
+
     /// Asks to send a request again; false when the budget is used up or the circuit is open.
     package mutating func admitRetry() -> Bool {
         // The cost includes the part that `admit` will add for the repeated request, so that retries earn nothing.
@@ -91,6 +103,7 @@ package struct HostHealth: Sendable {
     /// Notes that the host answered with any status but 5xx. Returns whether this closed the circuit.
     package mutating func succeeded() -> Bool {
         failures = 0
+        triedBlobs = []
         defer { circuit = .closed }
         return circuit != .closed
     }
@@ -98,8 +111,9 @@ package struct HostHealth: Sendable {
     /// Notes that the host did not answer or answered 5xx. Returns whether this opened the circuit. A mirror is not
     /// needed, so it is not asked for a while after its first failure, and longer after each further one: its probes
     /// cost readers time.
-    package mutating func failed(now: Duration, isMirror: Bool = false) -> Bool {
+    package mutating func failed(now: Duration, isMirror: Bool = false, blob: String? = nil) -> Bool {
         failures += 1
+        noteTried(blob)
         let pause = isMirror ? policy.circuitOpenTime * (1 << min(failures - 1, 4)) : policy.circuitOpenTime
         switch circuit {
         case .open: return false
