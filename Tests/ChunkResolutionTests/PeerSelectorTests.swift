@@ -264,6 +264,35 @@ import Testing
         #expect(!selector.isUsable(order[0], now: .seconds(12)))
     }
 
+    @Test(arguments: [
+        // Bytes per tenth of a second for 8 s, then nothing for so many seconds; whether the peer is still asked first.
+        (30_000, 0, true), (2_000, 0, false), (1_000_000, 2, false),
+    ])
+    func aSecondSourceDoesNotHideThatTheFirstTricklesOrStopped(bytes: Int, quiet: Int, isFirst: Bool) {
+        var selector = PeerSelector(own: node(2))
+        var pace = PeerPace(begun: .zero, limits: selector.limits)
+        for tenth in 1...80 { pace.noteBytes(bytes, now: .milliseconds(100 * tenth)) }
+        let now = Duration.seconds(8 + quiet)
+        selector.noteEnded(node(1), bytes: 1, of: blob, segment: 0, fetch: false, pace.cancellation(now: now), now: now)
+        #expect(sources(&selector, index(2, complete: [1]), at: now).isEmpty != isFirst)
+        pace.wasPaused = true
+        #expect(pace.cancellation(now: now) == .cancelled(silence: .zero), "this node made the peer wait")
+    }
+
+    @Test(arguments: [(1, 10), (5, 20), (10, 40), (3600, 40)])
+    func aPeerThatTrickledComesAfterTheRegistryForAWhileHoweverManyRequestsItHad(lag: Int, seconds: Int) {
+        let index = index(2, complete: [1])
+        var selector = PeerSelector(own: node(2))
+        for _ in 0..<8 {
+            selector.noteEnded(
+                node(1), bytes: 1, of: blob, segment: 0, fetch: false, .trickled(lag: .seconds(lag)), now: .zero)
+        }
+        let peer = [FetchSource.peer(node(1), fetch: false)]
+        let plan = selector.plan([(0, .demand)], of: blob, layout: layout, index: index, now: .seconds(seconds - 1))[0]
+        #expect(plan.sources.isEmpty && plan.lastResort == peer)
+        #expect(sources(&selector, index, at: .seconds(seconds)) == peer)
+    }
+
     @Test func aPeerThatIsTooSlowIsLeftAloneForLongerEachTime() {
         var selector = PeerSelector(own: node(1))
         func serve(in seconds: Int, at now: Duration, fetch: Bool = false) {

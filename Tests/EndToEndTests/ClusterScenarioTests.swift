@@ -73,12 +73,41 @@ extension EndToEnd {
             try cluster.scenario("loss", "all", "all", "30")
             let readers = try (1...3).map { try cluster.mountAndRead($0, image) }
             for (number, reader) in readers.enumerated() {
-                #expect(reader.wait(atMost: .seconds(40)) == 0, "node \(number + 1): \(reader.log)")
+                let ended = reader.wait(atMost: .seconds(40))
+                let story = try cluster.story(number + 1, unless: ended == 0)
+                #expect(ended == 0, "\(reader.log)\(story)")
             }
             for node in 1...3 { #expect(try cluster.stat(node).reads.denied == 0) }
             try cluster.scenario("loss", "off")
             let isWhole = try Wait.until(.seconds(30)) { try cluster.seeEachOther([1, 2, 3]) }
             #expect(isWhole, "not all see all when nothing is lost any more")
+        }
+
+        @Test("a peer whose bytes only trickle in holds a reader up once, and is still asked when the registry is gone")
+        func trickle() throws {
+            let cluster = try Cluster(nodes: 2, settings: ["readAhead: {windowMax: 0}"])
+            // More than the 8 MiB that may be asked of a second source early.
+            let image = try cluster.build(megabytes: 24)
+            try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
+            try cluster.mount(2, image)
+            let knows = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == 1 }
+            #expect(knows, "node 2 does not hear what node 1 has")
+            // Enough for a connection to count as alive, and too little for a chunk in the ten seconds that peers have.
+            try cluster.scenario("delay", "1", "0", "20")
+            let reader = try cluster.read(2, megabytes: 0..<18)
+            let ended = reader.wait(atMost: .seconds(40))
+            let story = try cluster.story(2, unless: ended == 0)
+            #expect(ended == 0, "\(reader.log)\(story)")
+            #expect(try cluster.stat(2).reads.denied == 0)
+            let long = try cluster.spans(2).traces.flatMap(\.spans).filter {
+                $0.result == "overtaken" && $0.end - $0.start > 9_000_000_000
+            }
+            // One read may wait for two chunks at once.
+            #expect(long.allSatisfy { one in long.allSatisfy { one.start < $0.end } }, "\(long)")
+
+            try cluster.scenario("delay", "1", "off")
+            try cluster.scenario("stop-registry")
+            try cluster.read(2).expectSuccess(.seconds(25))
         }
 
         @Test("a node on the deny list and one of another authority are refused, each with its reason; others go on")

@@ -40,6 +40,8 @@ struct PeerRecord: Sendable {
     /// Consecutive failures.
     var failures = 0
     var backOffUntil = Duration.zero
+    /// Until then it is asked only when the registry fails.
+    var tricklesUntil = Duration.zero
     var quarantine: (reason: String, until: Duration)?
     /// Number of its quarantines. Each one is longer than the last.
     var offences = 0

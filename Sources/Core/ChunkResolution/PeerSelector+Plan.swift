@@ -97,8 +97,13 @@ extension PeerSelector {
         if plan.sources.isEmpty, !above.isEmpty, let next = known.nextFree(now) { plan.again = next - now }
         if !free.isEmpty { plan.wait = limits.wait }
         plan.isBelowOthers = climbs.count < above.count
+        let trickling = plan.sources.filter { source in source.peer.map { trickles($0, now) } == true }
+        plan.sources.removeAll(where: trickling.contains)
+        plan.lastResort += trickling
         return plan
     }
+
+    private func trickles(_ peer: NodeName, _ now: Duration) -> Bool { now < peers[peer]?.tricklesUntil ?? .zero }
 
     /// Removes all peers that never gave anything, except one. So if that one gives nothing, the next peer to be asked
     /// has given something before. The one that stays is the first of those with the fewest failures, since in a
@@ -154,7 +159,7 @@ extension PeerSelector {
             time /= max(0.01, holder.probability)
             if !holder.isSameZone { time *= limits.zoneFactor }
             let order = Rendezvous.score(Rendezvous.hash(of: holder.node) ^ ownHash, key)
-            return (Self.octave(time), order, holder)
+            return (now < record.tricklesUntil ? .max : Self.octave(time), order, holder)
         }
         return costs.sorted { ($0.cost, $0.order, $0.holder.node) < ($1.cost, $1.order, $1.holder.node) }.map(\.holder)
     }

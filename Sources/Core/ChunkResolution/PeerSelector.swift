@@ -101,6 +101,8 @@ package struct PeerSelector: Sendable {
         /// This node ended the request. `silence` is the time since the request if nothing had come, and zero
         /// otherwise.
         case cancelled(silence: Duration)
+        /// This node ended the request when the peer's bytes were so far behind `Limits.minThroughput`.
+        case trickled(lag: Duration)
     }
 
     package let own: NodeName
@@ -188,6 +190,13 @@ package struct PeerSelector: Sendable {
         case .refused: backOff(peer, from: limits.stallBackOff, now)
         case .failed: backOff(peer, from: limits.firstBackOff, now)
         case .stalled: noteStalled(peer, blob, segment, now)
+        case .trickled(let lag):
+            // The span is longer than the wait was. Otherwise two such peers would take turns at holding a reader up.
+            let span = max(limits.stallBackOff, min(lag, limits.stallBackOff) * 4)
+            change(peer, now) { record in
+                guard record.lastServed.map({ now - $0 >= lag }) ?? true else { return }
+                record.tricklesUntil = max(record.tricklesUntil, now + span)
+            }
         case .cancelled(let silence):
             // A silent peer counts as stalled. Otherwise a quick second source would hide for ever that the first gives
             // nothing. A peer that gave something else meanwhile is only slow.

@@ -56,38 +56,44 @@ extension ClusterNode: PeerFetcher {
         let patience = state.withLock {
             $0.selector.noteStarted(name, bytes: asking.bytes, wait: plan.wait, now: begun)
         }
-        let first = Mutex<Duration?>(nil)
-        let isPaused = Mutex(false)
-        let outcome: PeerSelector.Outcome
-        var end: RangeEnd
-        do throws(PeerError) {
-            let result = try await client.fetch(
-                asking.request, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: patience,
-                handle: handle,
-                sink: { [self] piece in
-                    first.withLock { if $0 == nil { $0 = now } }
-                    let decision = sink(piece)
-                    if decision == .pause { isPaused.withLock { $0 = true } }
-                    return decision
-                })
-            // When this node made the peer wait, the time until the end does not tell the peer's pace.
-            let first = first.withLock { $0 }
-            let ended = isPaused.withLock { $0 } ? first ?? now : now
-            (outcome, end) = learn(result, asking, begun: begun, first: first, ended: ended)
-        } catch {
-            parts.metrics.noteFetchError(Self.source, error.reason)
-            let hasBegun = first.withLock { $0 != nil }
-            outcome = Self.outcome(of: error, silence: hasBegun ? .zero : now - begun)
-            end = RangeEnd(
-                Self.source, failure: .transient(retryAfter: nil), word: error.reason,
-                isError: error.code != .cancelled)
+        let pace = Mutex(PeerPace(begun: begun, limits: state.withLock { $0.selector.limits }))
+        let isNoted = Atomic(false)
+        @Sendable func note(_ outcome: PeerSelector.Outcome) {
+            guard !isNoted.exchange(true, ordering: .relaxed) else { return }
+            let time = now
+            state.withLock {
+                $0.selector.noteEnded(
+                    name, bytes: asking.bytes, of: asking.blob, segment: asking.segment, fetch: isFetch, outcome,
+                    now: time)
+            }
         }
-        let time = now
-        state.withLock {
-            $0.selector.noteEnded(
-                name, bytes: asking.bytes, of: asking.blob, segment: asking.segment, fetch: isFetch, outcome, now: time)
+        return await withTaskCancellationHandler {
+            do throws(PeerError) {
+                let result = try await client.fetch(
+                    asking.request, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: patience,
+                    handle: handle,
+                    sink: { [self] piece in
+                        pace.withLock { $0.noteBytes(piece.count, now: now) }
+                        let decision = sink(piece)
+                        if decision == .pause { pace.withLock { $0.wasPaused = true } }
+                        return decision
+                    })
+                let (first, wasPaused) = pace.withLock { ($0.firstByte, $0.wasPaused) }
+                let (outcome, end) = learn(
+                    result, asking, begun: begun, first: first, ended: wasPaused ? first ?? now : now)
+                note(outcome)
+                return end
+            } catch {
+                parts.metrics.noteFetchError(Self.source, error.reason)
+                note(outcome(of: error, pace.withLock { $0 }))
+                return RangeEnd(
+                    Self.source, failure: .transient(retryAfter: nil), word: error.reason,
+                    isError: error.code != .cancelled)
+            }
+        } onCancel: {
+            // The reader's next miss comes before this request has ended, and must not wait for the same peer again.
+            note(pace.withLock { $0.cancellation(now: now) })
         }
-        return end
     }
 
     private func asking(_ asked: SourceRequest, _ name: NodeName, _ isFetch: Bool) -> Asking? {
@@ -151,9 +157,9 @@ extension ClusterNode: PeerFetcher {
         }
     }
 
-    private static func outcome(of error: PeerError, silence: Duration) -> PeerSelector.Outcome {
+    private func outcome(of error: PeerError, _ pace: PeerPace) -> PeerSelector.Outcome {
         switch error.code {
-        case .cancelled: .cancelled(silence: silence)
+        case .cancelled: pace.cancellation(now: now)
         case .timeout: .stalled
         case .crowded: .crowded
         default: .failed
