@@ -329,6 +329,16 @@ import Testing
         #expect(hasFailed && scheduler.isIdle)
     }
 
+    @Test func aPeerBehindTheRegistryIsAskedAsWellWhenTheRegistryTakesLong() {
+        var scheduler = scheduler()
+        #expect(miss(&scheduler, 0, [.registry, peer("slow")]).map(\.source) == [.registry])
+        #expect(scheduler.handle(.tick, now: .seconds(1)).isEmpty)
+        #expect(plans(scheduler.handle(.tick, now: .seconds(2))).map(\.source) == [peer("slow")])
+        let filled = scheduler.handle(.filled(key(0), .resident, errno: 0, from: peer("slow")), now: .seconds(2))
+        #expect(filled.contains(.settled(key(0), .demand, resident: true, source: peer("slow"))))
+        #expect(filled.contains(.cancel(range: 1)))
+    }
+
     @Test func theRegistryIsAskedAgainWhenAStrangersTimeIsOver() {
         var limits = FetchLimits()
         limits.peerRanges = 0

@@ -293,6 +293,15 @@ import Testing
         #expect(sources(&selector, index, at: .seconds(seconds)) == peer)
     }
 
+    @Test func aPeerThatTrickledIsAskedFirstAgainOnceItWasQuick() {
+        var selector = PeerSelector(own: node(2))
+        let quick = PeerSelector.Outcome.served(bytes: 1 << 20, firstByte: .zero, elapsed: .milliseconds(10))
+        for outcome in [.trickled(lag: .seconds(10)), quick] {
+            selector.noteEnded(node(1), bytes: 1, of: blob, segment: 0, fetch: false, outcome, now: .zero)
+        }
+        #expect(sources(&selector, index(2, complete: [1])) == [.peer(node(1), fetch: false)])
+    }
+
     @Test func aPeerThatIsTooSlowIsLeftAloneForLongerEachTime() {
         var selector = PeerSelector(own: node(1))
         func serve(in seconds: Int, at now: Duration, fetch: Bool = false) {

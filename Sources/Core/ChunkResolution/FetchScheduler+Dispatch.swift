@@ -134,6 +134,7 @@ extension FetchScheduler {
             if source.peer == nil {
                 states[member]?.attempts += 1
                 armRegistryTurn(member, now)
+                armLastResort(member, now)
             } else {
                 armHedge(member, now)
             }

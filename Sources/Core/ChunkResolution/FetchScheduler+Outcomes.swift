@@ -278,6 +278,9 @@ extension FetchScheduler {
             case .registryTurn(let key, let serial):
                 guard states[key]?.serial == serial else { continue }
                 endRegistryTurn(key, now)
+            case .lastResort(let key, let serial, let range):
+                guard states[key]?.serial == serial else { continue }
+                askLastResort(key, beside: range, now)
             case .lead(let key, let serial):
                 guard states[key]?.serial == serial else { continue }
                 endFollowing(key, now)

@@ -133,6 +133,26 @@ extension FetchScheduler {
         startSecond(key, state, second, now)
     }
 
+    /// Sets the time after which a peer that comes after the registry is asked too for a reader's chunk. That is before the
+    /// next repository has its turn.
+    mutating func armLastResort(_ key: ChunkKey, _ now: Duration) {
+        guard let state = states[key], state.rank == .demand, case .fetching(let id) = state.phase,
+            ranges[id]?.source.origin != nil, state.sources.contains(where: { $0.peer != nil })
+        else { return }
+        timers.add(.lastResort(key, serial: state.serial, range: id), at: now + limits.registryTurn / 2)
+    }
+
+    /// Asks such a peer, because the registry is slow or silent, or has told this node to wait.
+    mutating func askLastResort(_ key: ChunkKey, beside range: UInt64, _ now: Duration) {
+        guard let state = states[key], state.phase == .fetching(range: range), ranges[range] != nil,
+            let peer = state.sources.first(where: { $0.peer != nil })
+        else { return }
+        guard state.hedge == nil, hasRoom(for: .demand, .peer), heldUntil(.demand, .peer, now) == nil else {
+            return armLastResort(key, now)
+        }
+        startSecond(key, state, peer, now)
+    }
+
     mutating func startSecond(_ key: ChunkKey, _ state: State, _ source: FetchSource, _ now: Duration) {
         guard state.hedge == nil, let layout = layout(of: key.blob, at: source) else { return }
         if let origin = source.origin, let quarantine = quarantines[key.blob]?[origin],

@@ -77,6 +77,7 @@ extension FetchScheduler {
     private mutating func join(_ key: ChunkKey, _ id: UInt64, _ now: Duration) {
         armHedge(key, now)
         armRegistryTurn(key, now)
+        armLastResort(key, now)
         guard let range = ranges[id], range.rank != .demand, let layout = layout(of: key.blob, at: range.source) else {
             return
         }

@@ -144,6 +144,7 @@ package struct FetchScheduler {
         case hedge(ChunkKey, serial: UInt64, range: UInt64)
         case peersOver(ChunkKey, serial: UInt64)
         case registryTurn(ChunkKey, serial: UInt64)
+        case lastResort(ChunkKey, serial: UInt64, range: UInt64)
         case lead(ChunkKey, serial: UInt64)
         case slow(ChunkKey, serial: UInt64)
     }

@@ -40,7 +40,7 @@ struct PeerRecord: Sendable {
     /// Consecutive failures.
     var failures = 0
     var backOffUntil = Duration.zero
-    /// Until then it is asked only when the registry fails.
+    /// Until then it is asked only when the registry fails or takes long.
     var tricklesUntil = Duration.zero
     var quarantine: (reason: String, until: Duration)?
     /// Number of its quarantines. Each one is longer than the last.

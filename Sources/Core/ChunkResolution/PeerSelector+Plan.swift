@@ -6,7 +6,7 @@ extension PeerSelector {
     package struct Plan: Equatable, Sendable {
         /// The sources to ask first. All are `.peer`.
         package var sources: [FetchSource] = []
-        /// The sources to ask only when the registry fails. All are `.peer`.
+        /// The sources to ask only when the registry fails or takes long. All are `.peer`.
         package var lastResort: [FetchSource] = []
         package var hedgeAfter: Duration?
         package var again: Duration?

@@ -156,6 +156,7 @@ package struct PeerSelector: Sendable {
             let isSlow = !fetch && PeerRecord.isSlow(came, elapsed - firstByte, limits)
             change(peer, now) { record in
                 if !isSlow { record.failures = 0 }
+                if Double(came) >= limits.minThroughput * (elapsed / .seconds(1)) { record.tricklesUntil = .zero }
                 record.lastServed = now
                 record.bytesServed += UInt64(max(0, came))
                 if !fetch {
