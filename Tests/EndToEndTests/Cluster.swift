@@ -207,7 +207,8 @@ final class Cluster {
             "sh", "-c",
             """
             for file in \(path(node, pattern)); do
-                size=$(stat -c %s "$file") && printf '\\245' | dd of="$file" bs=1 seek=$((size / 2)) conv=notrunc status=none
+                at=$(($(stat -c %s "$file") / 2)) && byte=$(od -An -tu1 -j "$at" -N 1 "$file") || exit
+                printf "\\\\$(printf %o $((byte ^ 255)))" | dd of="$file" bs=1 seek="$at" conv=notrunc status=none || exit
             done
             """)
     }

@@ -47,7 +47,8 @@ struct DiskErrorTests {
         let readers = try Readers(
             1, path: info.path + "/big", offset: UInt64(chunks.lowerBound * GateImage.chunkSize),
             length: chunks.count * GateImage.chunkSize)
-        try client.serve(image) { readers.finished == 1 }
+        let blob = try handle(info)
+        try client.serve({ $0 == blob ? image : nil }) { readers.finished == 1 }
         return try readers.wait()[0]
     }
 

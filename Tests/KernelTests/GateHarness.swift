@@ -313,17 +313,18 @@ final class GateClient: Sendable {
     /// Answers misses from `image` until `done`, as chunkd would: what cannot be written fails. A bounded loop.
     func serve(_ image: GateImage, until done: () -> Bool) throws { try serve({ _ in image }, until: done) }
 
-    /// The same for several images, each found by the number of its blob.
+    /// The same for several images, each found by the number of its blob. Misses of other blobs stay for a later call:
+    /// the gate tells of each only once, and FUSE reads ahead after a reader has gone.
     func serve(_ image: (UInt32) -> GateImage?, until done: () -> Bool) throws {
-        let address: (GateProtocol.Event, UInt32) -> GateProtocol.ChunkAddress? = { event, _ in
-            if case .miss(let address) = event { address } else { nil }
+        func address(_ event: GateProtocol.Event) -> GateProtocol.ChunkAddress? {
+            if case .miss(let address) = event, image(address.blob) != nil { address } else { nil }
         }
         let end = Monotonic.now.adding(milliseconds: 120_000)
         while Monotonic.now < end {
             if done() { return }
             let wanted = inbox.wait(until: .now.adding(milliseconds: 20)) { queue -> GateProtocol.ChunkAddress? in
-                guard let at = queue.firstIndex(where: { address($0.event, 0) != nil }) else { return nil }
-                return address(queue.remove(at: at).event, 0)
+                guard let at = queue.firstIndex(where: { address($0.event) != nil }) else { return nil }
+                return address(queue.remove(at: at).event)
             }
             guard let wanted, let image = image(wanted.blob) else { continue }
             if try fill(wanted, image.chunk(Int(wanted.chunk))) == .writeFailed {

@@ -190,6 +190,11 @@ struct HostileAgentTests {
             #expect(status.contains(line), "\(line)")
         }
         #expect(status.contains("Uid:\t\(SnapshotterGateTests.snapshotter)\t"))
+        func unixSockets() throws -> String {
+            String(decoding: try readProcFile("/proc/\(victim.snapshotter.pid)/net/unix"), as: UTF8.self)
+        }
+        // The connection of the call above may end at any time.
+        let earlier = try unixSockets()
         for name in try Directory.names("/proc/\(victim.snapshotter.pid)/fd") {
             let link = "/proc/\(victim.snapshotter.pid)/fd/\(name)"
             var buffer = [CChar](repeating: 0, count: 256)
@@ -197,8 +202,7 @@ struct HostileAgentTests {
             let target = String(decoding: buffer[..<max(0, count)].map { UInt8(bitPattern: $0) }, as: UTF8.self)
             guard target.hasPrefix("socket:[") else { continue }
             let inode = target.dropFirst(8).dropLast()
-            let table = String(decoding: try readProcFile("/proc/\(victim.snapshotter.pid)/net/unix"), as: UTF8.self)
-            #expect(table.contains(" \(inode)"), "\(link) is no unix socket")
+            #expect(try (earlier + unixSockets()).contains(" \(inode)"), "\(link) is no unix socket")
         }
         victim.snapshotter.signal(SIGTERM)
         #expect(victim.snapshotter.wait(atMost: .seconds(10)) == 0)
