@@ -261,37 +261,38 @@ class Bench:
 
     def engines(self):
         """Each way in which reads wait (docs/architecture.md, "Two engines") ÷ fanotify, whose complete files have no mark."""
-        found, cold = {}, {engine: [] for engine in ENGINES}
-        # In turns, since the speed of a shared machine changes from minute to minute.
+        speeds = {kind: {engine: [] for engine in ENGINES} for kind in ("cold", "cached", "from disk")}
+        # All is measured in turns, since the speed of a shared machine changes from minute to minute.
         for _ in range(MANY_ROUNDS):
             for engine, settings in ENGINES.items():
-                cold[engine].append(self.cold_sequential("raw", settings=settings)[0])
-        for engine, settings in ENGINES.items():
-            with Node([self.registry.host], settings) as node:
-                mount = node.mount(self.reference("raw"))
-                reader("sequential", mount + "/data")
+                speeds["cold"][engine].append(self.cold_sequential("raw", settings=settings)[0])
+        with contextlib.ExitStack() as ending:
+            nodes = {engine: ending.enter_context(Node([self.registry.host], settings)) for engine, settings in ENGINES.items()}
+            files = {engine: node.mount(self.reference("raw")) + "/data" for engine, node in nodes.items()}
+            for engine, node in nodes.items():
+                reader("sequential", files[engine])
                 until(60, "the blob graduates", lambda node=node: node.stat()["graduatedBlobs"] == 1)
-                settle()
-                cached = [reader("sequential", mount + "/data")["mb_per_s"] for _ in range(MANY_ROUNDS)]
-                disk = []
-                for _ in range(MANY_ROUNDS):
-                    run("sh", "-c", "echo 3 >/proc/sys/vm/drop_caches")
-                    disk.append(reader("sequential", mount + "/data")["mb_per_s"])
-                files = node.mount(self.reference("many-files"))
-                seconds = timed_shell(f"find {files} -type f -size +0 | wc -l")
-            found[engine] = {"cold": cold[engine], "cached": cached, "from disk": disk, "find": seconds}
+            settle()
+            for file in files.values():
+                reader("sequential", file)
+            for kind in ("cached", "from disk"):
+                for _ in range(SHORT_TURNS):
+                    for engine, file in files.items():
+                        if kind == "from disk":
+                            settle()
+                        speeds[kind][engine].append(reader("sequential", file)["mb_per_s"])
+            seconds = {engine: timed_shell(f"find {nodes[engine].mount(self.reference('many-files'))} -type f -size +0 | wc -l")
+                       for engine in ("fanotify", "tree")}
         self.resident_engines()
-        # Loop devices read past the page cache of the blob's file, so that no byte is in memory twice.
         for engine, kind, least in (("fuse", "cold", 0.9), ("loop", "cold", 0.9), ("tree", "cold", 0.7), ("fuse", "cached", 0.5),
-                                    ("tree", "cached", 0.5), ("loop", "from disk", 0.95)):
-            ours, floors = found[engine][kind], found["fanotify"][kind]
-            ratio = median(ours) / median(floors)
+                                    ("loop", "cached", 0.95), ("tree", "cached", 0.5), ("loop", "from disk", 0.95)):
+            ours, floors = speeds[kind][engine], speeds[kind]["fanotify"]
+            ratio = median(speed / floor for speed, floor in zip(ours, floors))
             name = "cold sequential read" if kind == "cold" else f"sequential read of a complete image, {kind}"
             self.row(f"{name}, engine {engine} ÷ fanotify", ratio, "", f"≥ {least}", ratio >= least, ours_mb_s=ours,
                      floor_mb_s=floors)
-        seconds = found["tree"]["find"]
-        self.row("find through 100,000 files, engine tree", seconds, " s", "≤ 5 s", seconds <= 5,
-                 with_erofs=found["fanotify"]["find"])
+        self.row("find through 100,000 files, engine tree", seconds["tree"], " s", "≤ 5 s", seconds["tree"] <= 5,
+                 with_erofs=seconds["fanotify"])
 
     def resident_engines(self):
         """Random reads of data that is here, in an image that is not complete. The engines take turns."""
