@@ -98,6 +98,15 @@ import Testing
         #expect(throws: StoreError.self) { try open().image(image.digest) }
     }
 
+    /// Past its end a read fails. In a hole it would give zeros.
+    @Test func aBackingFileThatWasCutWhileOpenGetsNoHoleInPlaceOfItsChunks() throws {
+        let blob = try #require(try add(to: open()).blobs.first)
+        try write(0, to: blob)
+        try blob.data.truncate(to: 0)
+        #expect(throws: StoreError.self) { try write(1, to: blob) }
+        #expect(try blob.data.size() == 0)
+    }
+
     @Test func aDamagedChunkIsFoundByVerify() throws {
         let blob = try #require(try add(to: open()).blobs.first)
         try write(1, to: blob)

@@ -105,6 +105,11 @@ struct ImageFileTests {
         #expect(try read.status == 0 && Self.bytes(read.file) == Self.bytes(source.tree + "/b"), "\(read.errors)")
         let cost = source.sent - before
         #expect((3_000_000..<3_200_000).contains(cost), "\(cost) bytes came for a file of 3,000,001")
+        var full = Command("sh", ["-c", "exec \"$0\" image ls \"$1\" >/dev/full", Programs.path("chunkctl"), image])
+        full.environment = ["CHUNKD_CONFIG": "/dev/null"]
+        let lost = try full.run()
+        #expect(
+            lost.status == 1 && lost.errors.contains("standard output"), "a list that was not written is no success")
     }
 
     @Test func damagedBytesAreNeverWritten() throws {

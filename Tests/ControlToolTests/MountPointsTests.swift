@@ -34,6 +34,15 @@ private let table = """
         #expect(points.top(at: "/mnt") == nil)
     }
 
+    @Test func aMountThatDiedWithTheGateIsNotTheImageButItsUnmountFreesIt() throws {
+        let points = try points(
+            table + "\n47 22 0:49 / /mnt/dead ro - erofs /var/lib/chunkd/gate/images/\(b)/b.erofs ro")
+        let dead = try #require(points.top(at: "/mnt/dead"))
+        #expect(points.image(of: dead) == nil)
+        #expect(points.image(ofDeadOrAlive: dead)?.hex == b)
+        #expect(points.image(ofDeadOrAlive: try #require(points.entries.first { $0.id == 45 })) == nil)
+    }
+
     @Test func anImageTwiceOnOneDirectoryIsAnError() throws {
         let points = try points(table)
         try points.checkFree("/mnt")

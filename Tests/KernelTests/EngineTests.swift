@@ -108,6 +108,7 @@ struct EngineTests {
                         """
                         cd \(path); find . -printf '%P %i %y %m %U %G %s %b %n %T@ %l\\n' | sort
                         stat -c '%t %T' device block; ls -a deep; ls -U many; ls many/file-701 2>&1 || true
+                        stat $(printf 'n%.0s' {1..256}) 2>&1 || true
                         find . -type f | sort | xargs sha256sum
                         """,
                     ]
@@ -191,6 +192,33 @@ struct EngineTests {
         #expect(!second.process.log.contains("mounted again"))
         second.stop()
         #expect(second.process.log.contains("stopped"))
+    }
+
+    @Test(arguments: ["fanotify", "fuse", "loop", "tree"])
+    func aMountReadsRightWhenAnotherFileTakesTheNameOfItsBlob(_ engine: String) throws {
+        let (image, big) = try image(chunks: 8)
+        let gate = try gate(engine)
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let info = try client.open(image)
+        let blob = try #require(info.blobs.first?.handle)
+        let data = try File(path: image.blobDirectory(gate.state) + "/data", flags: O_WRONLY)
+        try MishapTests.Loss.replaced.befall(image.blobDirectory(gate.state))
+        for chunk in 0..<image.index.count {
+            try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk))
+        }
+        func expectRight(_ comment: Comment) throws {
+            let readers = try Readers(1, path: info.path + "/big", offset: 0, length: big.count)
+            try client.serve(image) { readers.finished == 1 }
+            #expect(try readers.wait() == [.bytes(big)], comment)
+        }
+        #expect(try Wait.until(.seconds(10)) { try client.counters()[.graduations] == 1 })
+        try expectRight("once it is complete")
+        try data.writeAll([~image.chunk(2)[9]], at: UInt64(2 * GateImage.chunkSize + 9))
+        try data.dataSync()
+        #expect(try client.verify(blob).bad == [2])
+        try PageCache.drop()
+        try expectRight("after damage was found")
     }
 
     @Test func aCompleteImageThatGetsNoLoopDevicesIsReadThroughTheGate() throws {

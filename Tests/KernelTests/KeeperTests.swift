@@ -44,6 +44,24 @@ struct KeeperTests {
         String(decoding: try BytePath("/proc/\(pid)/exe").readLink(), as: UTF8.self)
     }
 
+    @Test(arguments: [SIGHUP, SIGKILL]) func theKeeperHoldsNothingOfWorkersThatAreGone(_ signal: Int32) throws {
+        let gate = try RunningGate(scratch)
+        defer { gate.killAndUnmount() }
+        func descriptors() throws -> Int {
+            let client = try gate.connect()
+            defer { client.close() }
+            _ = try client.counters()
+            return try Directory.names("/proc/\(gate.process.pid)/fd").count
+        }
+        let before = try descriptors()
+        for _ in 0..<3 {
+            let worker = try gate.child()
+            kill(signal == SIGHUP ? gate.process.pid : worker, signal)
+            #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } == true })
+            #expect(try descriptors() == before)
+        }
+    }
+
     // MARK: The program
 
     enum Damage: String, CaseIterable, Sendable {

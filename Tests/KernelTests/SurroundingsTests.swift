@@ -118,6 +118,28 @@ struct SurroundingsTests {
         try remove(gate)
     }
 
+    @Test func aMountThatHasTheNumberOfAnEarlierUserKeepsNoImage() throws {
+        let gate = try RunningGate(scratch)
+        defer { gate.killAndUnmount() }
+        let place = try scratch.makeDirectory("place")
+        defer { _ = try? Command.run("sh", "-c", "while umount $0; do :; done", place) }
+        func number() throws -> Int { try #require(try MountEntry.all().last { $0.mountPoint == place }).id }
+        try Mount.bind(try open(gate), onto: place, isConfined: true)
+        let user = try number()
+        let client = try gate.connect()
+        guard case .reply(UInt32(EBUSY), _, _) = try client.ask(.closeImage(manifest: image.digest)) else {
+            throw FixtureError("an image in use was unmounted")
+        }
+        client.close()
+        try Mount.unmount(place)
+        // The kernel gives out the lowest number that is free.
+        for _ in 0..<200 {
+            try Command.run("mount", "-t", "tmpfs", "other", place)
+            if try number() >= user { break }
+        }
+        try remove(gate)
+    }
+
     @Test(arguments: ["link", "link/.", "real//", "link/new"]) func aStateDirectoryMayBeWrittenInAnyWay(_ name: String)
         throws
     {

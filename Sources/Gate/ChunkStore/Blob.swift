@@ -199,6 +199,11 @@ package final class Blob: Sendable {
     /// Their blocks have a place, so the next write of such a page succeeds, and so does its sync. But the blocks are
     /// never marked as written on disk, and read as zeros once the page has left memory.
     private func beginWrite() throws(StoreError) -> Int {
+        // A write past the end of a file that was cut would put a hole in place of resident chunks.
+        let size = try attempt("look at blob \(key.blob)") { () throws(SystemError) in try data.size() }
+        guard size == Self.backingSize(boundaries.rawSize) else {
+            throw StoreError(.system, "another program changed the size of \(path): remove its images", errno: EIO)
+        }
         enum Admission { case go(failures: Int), drop, refuse, correctMap }
         let admission = durable.withLock { state -> Admission in
             guard let since = state.lostSince else {

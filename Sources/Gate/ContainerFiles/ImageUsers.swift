@@ -11,8 +11,9 @@ package struct ImageUsers {
     private struct User {
         /// Text for an error message.
         var text: String
-        /// The mount's number, and the process in whose table it was found; nil for this one.
-        var mount: Int
+        /// The mount, and the process in whose table it was found; nil for this one. Its number alone would not do,
+        /// since the kernel gives that to later mounts.
+        var mount: MountEntry
         var pid: pid_t?
     }
 
@@ -24,7 +25,7 @@ package struct ImageUsers {
         /// Nil for an overlay, which has a superblock of its own.
         var superblock: String?
         var place: String
-        var mount: Int
+        var mount: MountEntry
         var pid: pid_t?
     }
 
@@ -74,7 +75,7 @@ package struct ImageUsers {
     package func confirmed(_ image: Digest) -> String? {
         guard let user = users[image.hex],
             let table = try? readProcFile("/proc/\(user.pid.map(String.init) ?? "self")/mountinfo"),
-            MountEntry.parse(table).contains(where: { $0.id == user.mount })
+            MountEntry.parse(table).contains(user.mount)
         else { return nil }
         return user.text
     }
@@ -119,14 +120,14 @@ package struct ImageUsers {
                 sights.append(
                     Sight(
                         image: hex, directory: directory, superblock: entry.device,
-                        place: "mounted at \(entry.mountPoint)", mount: entry.id, pid: pid))
+                        place: "mounted at \(entry.mountPoint)", mount: entry, pid: pid))
             case "overlay":
                 for path in entry.superOptions.split(whereSeparator: { ":,=".contains($0) }) {
                     guard let (hex, directory) = Self.image(at: String(path), file: "mnt") else { continue }
                     sights.append(
                         Sight(
                             image: hex, directory: directory,
-                            place: "below the container file system at \(entry.mountPoint)", mount: entry.id, pid: pid))
+                            place: "below the container file system at \(entry.mountPoint)", mount: entry, pid: pid))
                 }
             default: break
             }

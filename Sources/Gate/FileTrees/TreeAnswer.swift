@@ -30,6 +30,7 @@ enum TreeAnswer {
                 .mappedOwners,
             ]
             self = request.start(needed: .maxPages, wanted: wanted).map { .bytes($0) } ?? .error(EPROTO)
+        case .lookup where request.name.count > NAME_MAX: self = .error(ENAMETOOLONG)
         case .lookup: self = .bytes(try Self.lookup(request.name, inode, tree))
         case .attributes:
             var out = FuseWriter()

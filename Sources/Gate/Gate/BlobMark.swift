@@ -15,7 +15,8 @@ enum BlobGuard {
     func begin(_ blob: Blob) throws(SystemError) {
         switch self {
         case .mark(let group): try group.mark(blob.data)
-        case .devices(let files): try move(blob, from: blob.path, to: files.path(blob.deviceName))
+        // The kernel has another name for a file that was moved or deleted.
+        case .devices: try move(blob, from: [blob.path, try blob.reader.path()], toItself: false)
         }
     }
 
@@ -23,20 +24,22 @@ enum BlobGuard {
     func end(_ blob: Blob) throws(SystemError) {
         switch self {
         case .mark(let group): try group.unmark(blob.data)
-        case .devices: try move(blob, from: "/" + blob.deviceName, to: blob.path)
+        case .devices: try move(blob, from: ["/" + blob.deviceName], toItself: true)
         }
     }
 
     /// Gives loop devices the files of this process, in place of those that went with an earlier one.
     func renew(_ blob: Blob) throws(SystemError) {
-        guard case .devices(let files) = self else { return }
-        try move(blob, from: "/" + blob.deviceName, to: blob.isGraduated ? blob.path : files.path(blob.deviceName))
+        try move(blob, from: ["/" + blob.deviceName], toItself: blob.isGraduated)
     }
 
-    private func move(_ blob: Blob, from old: String, to new: String) throws(SystemError) {
+    /// Gives the loop devices on the files `old` the blob's own file, or its device file.
+    private func move(_ blob: Blob, from old: [String], toItself: Bool) throws(SystemError) {
         guard case .devices(let files) = self else { return }
-        for (number, path) in try LoopDevice.all() where path == old {
-            if new != blob.path { files.noteLoopDevices() }
+        // The blob's file is opened by its descriptor, since another file may have its name by now.
+        let new = toItself ? "/proc/self/fd/\(blob.reader.descriptor)" : files.path(blob.deviceName)
+        for (number, path) in try LoopDevice.all() where old.contains(path) {
+            if !toItself { files.noteLoopDevices() }
             try Thread.aside { () throws(SystemError) in
                 try LoopDevice.change(number, to: try File(path: new, flags: O_RDONLY))
             }

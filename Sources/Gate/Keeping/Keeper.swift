@@ -165,7 +165,7 @@ package struct Keeper: ~Copyable {
         guard let socket = worker?.socket else { return }
         guard let message = try? socket.receive(limit: KeeperProtocol.maxName + 2, maxDescriptors: 1) else {
             // The worker closed its end, or sent a message that is not allowed.
-            worker?.socket = nil
+            worker?.hangUp()
             return
         }
         worker?.hasSpoken = true
@@ -212,7 +212,7 @@ package struct Keeper: ~Copyable {
             try socket.send(Array(text.utf8), descriptors: file.map { [$0] } ?? [])
         } catch {
             // The worker is gone or stuck. It cannot go on without the socket, and SIGCHLD reports its end.
-            worker?.socket = nil
+            worker?.hangUp()
         }
     }
 }

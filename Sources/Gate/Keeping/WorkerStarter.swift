@@ -6,7 +6,7 @@ struct StartedWorker {
     let pid: pid_t
     let started = Monotonic.now
     /// Our end of the pair; nil once it is of no use any more.
-    var socket: PacketSocket?
+    fileprivate(set) var socket: PacketSocket?
     var hasSpoken = false
     /// The worker said hello: it will say when it is ready and when it releases the keeper. Workers of earlier releases
     /// say neither.
@@ -19,6 +19,9 @@ struct StartedWorker {
     var wasAskedToMakeRoom = false
     /// The error that kept its program from running.
     var failure: SystemError?
+
+    /// Closes our end. Swift 6.3 never frees the old value for `worker?.socket = nil` in a type that cannot be copied.
+    mutating func hangUp() { socket = nil }
 
     /// Milliseconds within which a worker must send its first message. Three silent programs in a row are given up
     /// within 90 s, before the first reads are denied.

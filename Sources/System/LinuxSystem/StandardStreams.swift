@@ -19,11 +19,11 @@ package enum StandardStreams {
     /// Writes a line to standard error. For use before there is a log.
     package static func complain(_ message: String) { write(message + "\n", to: STDERR_FILENO) }
 
-    /// Writes all of a text, and waits while the other side takes nothing. An error ends the attempt, since there is no
-    /// place to report it.
-    package static func write(_ text: String, to descriptor: Int32) {
+    /// Writes all of a text, and waits while the other side takes nothing. Returns the error that ended the attempt.
+    @discardableResult
+    package static func write(_ text: String, to descriptor: Int32) -> Int32? {
         var text = text
-        text.withUTF8 { bytes in
+        return text.withUTF8 { bytes in
             var done = 0
             while done < bytes.count {
                 let count = Glibc.write(descriptor, bytes.baseAddress.map { $0 + done }, bytes.count - done)
@@ -33,9 +33,10 @@ package enum StandardStreams {
                     var poll = pollfd(fd: descriptor, events: Int16(POLLOUT), revents: 0)
                     _ = Glibc.poll(&poll, 1, -1)
                 } else if errno != EINTR {
-                    return
+                    return errno
                 }
             }
+            return nil
         }
     }
 }

@@ -70,7 +70,7 @@ package enum ChunkctlProgram {
         let parserStatus = Chunkctl.exitCode(for: error)
         let message = HelpLayout.fit(Chunkctl.fullMessage(for: error, columns: HelpLayout.unbroken))
         if parserStatus == .success {  // --help, --version, a completion script
-            Console.write(message)
+            do { try Console.write(message) } catch { return report(error, arguments) }
             return ToolError.Exit.ok.rawValue
         }
         let isUsage = parserStatus == .validationFailure

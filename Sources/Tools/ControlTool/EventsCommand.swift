@@ -41,8 +41,8 @@ struct EventsCommand: AsyncParsableCommand {
 
     private func show(_ event: NodeEvent) throws {
         switch common.output {
-        case .json: Console.write(String(decoding: try ControlJSON.encode(Versioned(event)), as: UTF8.self))
-        case .table: Console.write(Table.plain(EventsText.line(event)))
+        case .json: try Console.write(String(decoding: try ControlJSON.encode(Versioned(event)), as: UTF8.self))
+        case .table: try Console.write(Table.plain(EventsText.line(event)))
         }
     }
 }

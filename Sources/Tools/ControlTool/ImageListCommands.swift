@@ -42,7 +42,7 @@ struct ImageListCommand: AsyncParsableCommand {
             try FileListOutput(files, path ?? "/", recursive: recursive)
         }
         guard common.output == .table else { return try Console.show(list, as: .json) { "" } }
-        if !list.entries.isEmpty { Console.write(long ? list.longText : list.text) }
+        if !list.entries.isEmpty { try Console.write(long ? list.longText : list.text) }
     }
 }
 

@@ -237,7 +237,7 @@ struct UmountCommand: AsyncParsableCommand {
             return try show(UmountOutput(directory: persistent), "nothing was mounted at \(persistent), nor will be")
         }
         let entry = try MountPoints.current().image(at: target)
-        let image = try MountPoints.current().image(of: entry)
+        let image = try MountPoints.current().image(ofDeadOrAlive: entry)
         do throws(SystemError) { try Mount.unmount(target) } catch {
             throw error.errno == EBUSY
                 ? ToolError(

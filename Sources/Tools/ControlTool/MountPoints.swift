@@ -31,6 +31,12 @@ package struct MountPoints: Sendable {
         others(of: entry).lazy.compactMap { Self.gateImage(at: $0.mountPoint) }.first
     }
 
+    /// The same, also for a mount that died with chunkgate, which has mounted the image anew since.
+    package func image(ofDeadOrAlive entry: MountEntry) -> Digest? {
+        image(of: entry)
+            ?? entries.lazy.filter { $0.source == entry.source }.compactMap { Self.gateImage(at: $0.mountPoint) }.first
+    }
+
     /// Checks that `directory` (absolute, resolved) can take an image.
     package func checkFree(_ directory: String) throws(ToolError) {
         guard let top = top(at: directory), top.isOfImage else { return }

@@ -282,6 +282,6 @@ struct CompletionsCommand: ParsableCommand {
             case .zsh: .zsh
             case .fish: .fish
             }
-        Console.write(Chunkctl.completionScript(for: known) + (shell == .bash ? bashCompletionWithColons : ""))
+        try Console.write(Chunkctl.completionScript(for: known) + (shell == .bash ? bashCompletionWithColons : ""))
     }
 }

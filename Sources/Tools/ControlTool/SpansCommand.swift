@@ -62,7 +62,7 @@ struct SpansCommand: AsyncParsableCommand {
             case .otlp: String(decoding: try ControlJSON.encode(OTLPDocument(reply), pretty: true), as: UTF8.self)
             case .table: SpansText.text(reply, newest: slowest == nil && trace == nil ? Self.shown : nil)
             }
-        guard let file else { return Console.write(text) }
+        guard let file else { return try Console.write(text) }
         try NewFile.write(Array((text + "\n").utf8), to: file)
     }
 }

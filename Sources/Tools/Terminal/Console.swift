@@ -14,8 +14,8 @@ package enum Console {
     /// Prints a result: JSON as documented, with `apiVersion`, or the table that `text` makes from it.
     package static func show(_ value: some Encodable, as format: OutputFormat, text: () -> String) throws {
         switch format {
-        case .json: write(String(decoding: try ControlJSON.encode(Versioned(value), pretty: true), as: UTF8.self))
-        case .table: write(hasColour ? Table.coloured(text()) : text())
+        case .json: try write(String(decoding: try ControlJSON.encode(Versioned(value), pretty: true), as: UTF8.self))
+        case .table: try write(hasColour ? Table.coloured(text()) : text())
         }
     }
 
@@ -33,7 +33,12 @@ package enum Console {
         }
     }
 
-    package static func write(_ text: String) { put(text + "\n", to: STDOUT_FILENO) }
+    /// Prints a line of a result. A closed pipe (`chunkctl … | head`) is no error, since its reader wants no more.
+    package static func write(_ text: String) throws(ToolError) {
+        guard let code = StandardStreams.write(text + "\n", to: STDOUT_FILENO), code != EPIPE else { return }
+        throw ToolError(SystemError(code, "write", "standard output"))
+    }
+
     package static func note(_ text: String) { put(text + "\n", to: STDERR_FILENO) }
 
     /// Starts over at the top of a terminal's screen: CSI H, CSI J.
@@ -55,7 +60,7 @@ package enum Console {
         return ioctl(descriptor, UInt(TIOCGWINSZ), &size) == 0 && size.ws_col > 0 ? Int(size.ws_col) : 80
     }
 
-    /// Writes all of `text`. A closed pipe (`chunkctl … | head`) is no error, since its reader wants no more output.
+    /// Writes text that is no result, so errors do not matter.
     package static func put(_ text: String, to descriptor: Int32) { StandardStreams.write(text, to: descriptor) }
 }
 
