@@ -102,6 +102,22 @@ struct DeadlineTests {
         #expect(time < 4500, "each of its requests had a deadline of its own")
     }
 
+    @Test func aReadOnALoopDeviceThatFailsInItsMiddleHasOneDeadline() throws {
+        let gate = try gate("--engine", "loop", "--deadline", "4s", "--agent-away-deadline", "60s")
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let info = try client.open(image)
+        let blob = try #require(info.blobs.first?.handle)
+        let started = Monotonic.now
+        let readers = try Readers(1, path: info.path + "/big", offset: 0, length: 1 << 20)
+        _ = try client.miss()
+        // The first chunk gets no answer. The kernel asks for it again when the others have failed.
+        usleep(2_500_000)
+        for chunk in UInt32(1)..<32 { try client.send(.fail(at: .init(blob: blob, chunk: chunk), errno: UInt32(EIO))) }
+        #expect(try readers.wait() == [.failed(EIO)])
+        #expect(Monotonic.now.milliseconds(since: started) < 6000, "its first page had a deadline of its own")
+    }
+
     @Test func aReadAfterAFailedOneGetsItsBytesWhenTheyComeAgain() throws {
         let gate = try gate("--deadline", "1s", "--agent-away-deadline", "60s")
         let client = try gate.connect()

@@ -42,19 +42,19 @@ package struct FailedReads {
 
     /// Notes that a request of process `pid` failed at `now` for want of `chunk`, after it had waited since `since`.
     /// Process 0 is unknown: it runs in a container that chunkgate does not see. Its read is recognised by what it asks
-    /// for next.
-    package mutating func failed(_ chunk: Address, pid: Int32, since: Monotonic, now: Monotonic) {
+    /// for next. `first` is the chunk at which the request began, if that is another one.
+    package mutating func failed(_ chunk: Address, first: UInt32? = nil, pid: Int32, since: Monotonic, now: Monotonic) {
         let failure = Failure(since: since, at: now)
         blobs[chunk.blob, default: OfBlob()].chunks[chunk.chunk] = failure
         if pid != 0 {
             blobs[chunk.blob, default: OfBlob()].readers[pid] = failure
         } else {
             // A loop device waits for all requests of a read, which then asks for its first page again.
-            var chunks = chunk.chunk...chunk.chunk
+            var chunks = min(first ?? chunk.chunk, chunk.chunk)...chunk.chunk
             if let (last, earlier) = blobs[chunk.blob]?.unknown,
                 max(since, last.since).milliseconds(since: min(since, last.since)) < Self.memoryMilliseconds
             {
-                let both = min(earlier.lowerBound, chunk.chunk)...max(earlier.upperBound, chunk.chunk)
+                let both = min(earlier.lowerBound, chunks.lowerBound)...max(earlier.upperBound, chunk.chunk)
                 if both.count <= Self.reach { chunks = both }
             }
             blobs[chunk.blob, default: OfBlob()].unknown = (failure, chunks)

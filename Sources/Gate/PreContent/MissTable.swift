@@ -107,7 +107,8 @@ package struct MissTable {
         for waiter in remove(chunk) where !waiter.settled {
             // A quick failure costs the rest of the read little time, and the second request of the kernel may succeed.
             if now.milliseconds(since: waiter.since) >= FailedReads.memoryMilliseconds {
-                failures.failed(chunk, pid: waiter.pid, since: waiter.since, now: now)
+                let first = UInt32(waiter.chunks.lowerBound)
+                failures.failed(chunk, first: first, pid: waiter.pid, since: waiter.since, now: now)
             }
             denied.append(settle(waiter))
         }
