@@ -45,20 +45,20 @@ struct KeeperTests {
     }
 
     @Test(arguments: [SIGHUP, SIGKILL]) func theKeeperHoldsNothingOfWorkersThatAreGone(_ signal: Int32) throws {
-        let gate = try RunningGate(scratch)
+        let gate = try RunningGate(scratch, arguments: ["--log-format", "json"])
         defer { gate.killAndUnmount() }
-        func descriptors() throws -> Int {
-            let client = try gate.connect()
-            defer { client.close() }
-            _ = try client.counters()
+        /// Counts when worker `number` is ready: until then it gives the keeper descriptors and takes some back.
+        func descriptors(_ number: Int) throws -> Int {
+            let isReady = Wait.until(.seconds(10)) {
+                gate.process.log.split(separator: "\n").count { $0.contains("\"message\":\"ready\"") } == number
+            }
+            try #require(isReady, "\(gate.process.log)")
             return try Directory.names("/proc/\(gate.process.pid)/fd").count
         }
-        let before = try descriptors()
-        for _ in 0..<3 {
-            let worker = try gate.child()
-            kill(signal == SIGHUP ? gate.process.pid : worker, signal)
-            #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } == true })
-            #expect(try descriptors() == before)
+        let before = try descriptors(1)
+        for number in 2...4 {
+            kill(signal == SIGHUP ? gate.process.pid : try gate.child(), signal)
+            #expect(try descriptors(number) == before)
         }
     }
 
