@@ -56,7 +56,7 @@ release: deps-build ## optimised build of the programs, with the Swift runtime l
 test: build ## run every test and a short fuzz run; kernel tests need root and Linux 6.14
 	@SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test
 
-test-engines: build ## all tests of the kernel and of real processes, and chaos, with each engine of older kernels (root, 45 minutes)
+test-engines: build ## all tests of the kernel and of real processes, and chaos, with each engine of older kernels (root, one hour)
 	@for engine in fuse loop tree; do export CHUNKD_ENGINE=$$engine; \
 		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
 		CHUNKD_PROGRAMS=$$PWD/.build/debug Benchmarks/chaos/run --seconds 40; done
