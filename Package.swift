@@ -21,6 +21,7 @@ let folders = [
     "Node": [
         "Agent", "NodeBase", "Fetching", "Stores", "Cluster", "Images", "LazyIndex", "Mirror", "Snapshotter",
         "RegistryClient", "PeerTransport", "PeerExchange", "Catalogue", "ControlAPI", "Settings", "Telemetry",
+        "Issuer",
     ],
     "Core": [
         "ChunkModel", "OCISpec", "ErofsFormat", "LayerFormat", "Membership", "ContentIndex", "ChunkResolution", "Spans",
@@ -88,6 +89,8 @@ let package = Package(
         .package(url: "https://github.com/apple/swift-log", exact: "1.16.2"),
         .package(url: "https://github.com/apple/swift-argument-parser", exact: "1.8.2"),
         .package(url: "https://github.com/apple/swift-collections", exact: "1.6.0"),
+        .package(url: "https://github.com/apple/swift-certificates", exact: "1.21.1"),
+        .package(url: "https://github.com/LebJe/TOMLKit", exact: "0.6.0"),
         .package(url: "https://github.com/groue/GRDB.swift", exact: "7.10.0"),
         .package(url: "https://github.com/jpsim/Yams", exact: "6.2.2"),
     ],
@@ -137,7 +140,12 @@ let package = Package(
         ours(
             "ChunkStore",
             ["ChunkModel", "Integrity", "LayerFormat", "LinuxSystem", "PreContent", "Zstandard"]),
-        ours("RegistryClient", ["ChunkModel", "OCISpec", "Integrity", "HTTPTransfer", "LinuxSystem"]),
+        ours(
+            "RegistryClient",
+            [
+                "ChunkModel", "OCISpec", "Integrity", "HTTPTransfer", "LinuxSystem",
+                .product(name: "TOMLKit", package: "TOMLKit"), .product(name: "Yams", package: "Yams"),
+            ]),
         ours(
             "ImageBuild",
             [
@@ -161,6 +169,12 @@ let package = Package(
             "Snapshotter",
             ["Catalogue", "ChunkModel", "LinuxSystem", "Telemetry", argumentParser, logging, protobuf] + http2 + nio,
             exclude: ["Protos"]),
+        ours(
+            "Issuer",
+            [
+                "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "PeerTransport", "Telemetry",
+                logging, nioSSL, .product(name: "X509", package: "swift-certificates"),
+            ] + nio),
         ours("DevelopmentPKI", ["ChunkModel", "LinuxSystem", "PeerTransport"]),
         ours(
             "ClusterSimulator",
@@ -223,8 +237,9 @@ let package = Package(
             "Agent",
             [
                 "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "ControlAPI", "Fetching", "HTTPServing",
-                "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "NodeBase", "OCISpec", "PeerExchange",
-                "PeerTransport", "RegistryClient", "Settings", "Spans", "Stores", "Telemetry", logging, argumentParser,
+                "HTTPTransfer", "Images", "Issuer", "LazyIndex", "LinuxSystem", "Mirror", "NodeBase", "OCISpec",
+                "PeerExchange", "PeerTransport", "RegistryClient", "Settings", "Spans", "Stores", "Telemetry", logging,
+                argumentParser,
             ]),
         ours(
             "ImageFiles",
@@ -315,6 +330,12 @@ let package = Package(
         tests(
             "MirrorTests",
             ["Mirror", "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "TestSupport"] + nio),
+        tests(
+            "IssuerTests",
+            [
+                "Issuer", "chunkd", "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", "PeerTestSupport",
+                "PeerTransport", "TestSupport", logging,
+            ] + nio),
         tests("SettingsTests", ["Settings"]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging] + nio),
         tests("ControlAPITests", ["ControlAPI", "ChunkModel", logging] + nio),

@@ -157,6 +157,37 @@ package struct AgentSettings: Equatable, Sendable {
         /// The identity with which it signs, in PEM.
         package var certFile = ""
         package var keyFile = ""
+        package var store: IndexStore = .registry
+        /// Limit of the indexer's own cache of indexes.
+        package var cacheBytes: UInt64 = 0
+    }
+
+    /// Where the indexer keeps what it makes.
+    package enum IndexStore: String, CaseIterable, Sendable { case registry, cluster }
+
+    /// The service that issues certificates to the pods of a Kubernetes cluster, and its clients.
+    package struct Issuer: Equatable, Sendable {
+        /// The address at which clients reach it; nil without one.
+        package var address: ListenAddress?
+        package var tokenFile: String = ""
+        package var audience: String = ""
+        /// Kubernetes objects, each as `NAMESPACE/NAME`.
+        package var secret: String = ""
+        package var configMap: String = ""
+        package var nodeAccount: String = ""
+        package var indexerAccount: String = ""
+        package var validity: Duration = .zero
+    }
+
+    /// Where the credentials of containerd's pulls are kept for later reads.
+    package enum PullCredentials: String, CaseIterable, Sendable { case off, memory, disk }
+
+    /// Registry credentials that come from the kubelet.
+    package struct Credentials: Equatable, Sendable {
+        package var fromPulls: PullCredentials = .off
+        /// The kubelet's CredentialProviderConfig and the directory of its plugins; empty for none.
+        package var providerConfig: String = ""
+        package var providerBinDirectory: String = ""
     }
 
     /// The mirror of registries for ordinary images.
@@ -183,6 +214,9 @@ package struct AgentSettings: Equatable, Sendable {
     package var dockerConfig = ""
     /// The directory of per-registry files, `DIR/HOST[:PORT]/{auth.json,ca.crt,…}`; empty for none.
     package var registriesDirectory = ""
+    /// A directory in the format of containerd's `certs.d`; empty for none.
+    package var hostsDirectory: String = ""
+    package var credentials: Credentials = Credentials()
     package var proxy = Proxy()
     package var hydrate = Hydrate()
     package var trace = Trace()
@@ -196,6 +230,7 @@ package struct AgentSettings: Equatable, Sendable {
     package var snapshotter = Snapshotter()
     package var mirror = Mirror()
     package var indexer = Indexer()
+    package var issuer: Issuer = Issuer()
     /// The registries, sorted by host. Each host occurs once.
     package var registries: [RegistrySettings] = []
 

@@ -20,6 +20,20 @@ package enum SettingsTable {
             "registriesDir", \.registriesDirectory, "/etc/chunkd/registries",
             "Directory with a directory per registry, `HOST[:PORT]`, that may have `auth.json`, `username`, `password`, `ca.crt`, `client.crt` and `client.key`."
         ).reloaded(),
+        .path(
+            "hostsDir", \.hostsDirectory, "",
+            "Directory in the format of containerd's `certs.d`. Its mirrors, path prefixes and certificates apply to chunkd. Empty: none."
+        ).reloaded(),
+        .choice(
+            "credentials.fromPulls", \.credentials.fromPulls, .off,
+            "Where to keep the credentials that containerd sends to the mirror, for lazy reads of that repository until its images are complete."
+        ),
+        .path(
+            "credentials.providerConfig", \.credentials.providerConfig, "",
+            "The kubelet's credential provider configuration. Its plugins renew expired credentials. Empty: none."),
+        .path(
+            "credentials.providerBinDir", \.credentials.providerBinDirectory, "",
+            "Directory of the plugins that `credentials.providerConfig` names."),
         .proxy("proxy.http", \.proxy.http, "Proxy for plain HTTP. Empty: the variable HTTP_PROXY.").reloaded(),
         .proxy("proxy.https", \.proxy.https, "Proxy for HTTPS. Empty: the variable HTTPS_PROXY.").reloaded(),
         .text(
@@ -157,6 +171,34 @@ package enum SettingsTable {
             "indexer.certFile", \.indexer.certFile, "",
             "For the indexer itself: PEM certificate that it signs with, `spiffe://TRUST-DOMAIN/chunkd/indexer/NAME`."),
         .path("indexer.keyFile", \.indexer.keyFile, "", "PEM key of `indexer.certFile`."),
+        .choice(
+            "indexer.store", \.indexer.store, .registry,
+            "`registry`: the indexer downloads images and pushes their indexes. `cluster`: it reads layers from the node that pulled them and serves the indexes itself, without registry credentials."
+        ),
+        .size(
+            "indexer.cacheSize", \.indexer.cacheBytes, "4GiB", mebibytes(16)...(1 << 50),
+            "For the indexer itself: maximum size of its indexes with `indexer.store: cluster`. The least recently used are removed first."
+        ),
+        .address(
+            "issuer.address", \.issuer.address, "off",
+            "Address of the certificate issuer. chunkd requests `cluster.certFile` from it and renews it."),
+        .path("issuer.tokenFile", \.issuer.tokenFile, "", "Bound service account token to present to the issuer."),
+        .name("issuer.audience", \.issuer.audience, "chunkd-issuer", "For the issuer itself: audience of the tokens."),
+        .text(
+            "issuer.secret", \.issuer.secret,
+            "For the issuer itself: Secret that holds the CA's key and certificate, `NAMESPACE/NAME`."),
+        .text(
+            "issuer.configMap", \.issuer.configMap,
+            "For the issuer itself: ConfigMap in which it publishes the CA certificate, `NAMESPACE/NAME`."),
+        .text(
+            "issuer.nodeAccount", \.issuer.nodeAccount,
+            "For the issuer itself: service account of the agents, `NAMESPACE/NAME`."),
+        .text(
+            "issuer.indexerAccount", \.issuer.indexerAccount,
+            "For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer."),
+        .duration(
+            "issuer.validity", \.issuer.validity, "24h", .seconds(30)...(.seconds(31_536_000)),
+            "For the issuer itself: lifetime of a certificate. Clients renew it after two thirds."),
         .bool(
             "mirror.enabled", \.mirror.enabled, false,
             "Serve the layers of ordinary images to containerd, from peers first."),

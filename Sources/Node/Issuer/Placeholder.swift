@@ -1,0 +1,2 @@
+/// Issues certificates.
+enum Placeholder {}
