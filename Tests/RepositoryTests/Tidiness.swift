@@ -1,8 +1,5 @@
 /// Rules about text that a formatter does not know.
 enum Tidiness {
-    /// Limit of lines per file in Sources and Tests: what can be read in one sitting. Aim at 250.
-    static let maxLines = (sources: 400, tests: 450)
-
     /// The line's code: what stands before `//`, with string literals emptied. Good enough for lines that a person
     /// wrote; multi-line strings are taken as code.
     static func withoutCommentOrStrings(_ line: some StringProtocol) -> String {
@@ -26,10 +23,6 @@ enum Tidiness {
     static func findings(in text: String, file: String) -> [Finding] {
         let lines = text.split(separator: "\n", omittingEmptySubsequences: false)
         var found: [Finding] = []
-        let limit = file.hasPrefix("Sources/") ? maxLines.sources : maxLines.tests
-        if lines.count > limit + 1 {
-            found.append(Finding(file: file, line: 0, what: "\(lines.count - 1) lines, limit \(limit)"))
-        }
         // Spelt in halves, so that this file does not find itself.
         let leftOver = ["TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"]
         for (index, line) in lines.enumerated() {

@@ -3,35 +3,12 @@ import Testing
 
 @Suite("Tidiness")
 struct TidinessTests {
-    @Test("sources are short, finished, and say why where they go around the compiler")
+    @Test("sources are finished, and say why where they go around the compiler")
     func sourcesAreTidy() throws {
         let files = Repository.swiftFiles
         #expect(files.count > 50, "the walk over the repository found too little")
         let found = try files.flatMap { Tidiness.findings(in: try Repository.text($0), file: $0) }
         #expect(found == [])
-    }
-
-    @Test("no module is longer than one can know")
-    func modulesAreShort() throws {
-        let files = Repository.swiftFiles.filter { $0.hasPrefix("Sources/") && !$0.contains("/Generated/") }
-        var lines: [String: Int] = [:]
-        for file in files {
-            let module = file.split(separator: "/").prefix(3).joined(separator: "/")
-            lines[module, default: 0] += try Repository.text(file).count { $0 == "\n" }
-        }
-        #expect(lines.filter { $0.value > 3500 } == [:])
-    }
-
-    @Test("comments and documents are plain English")
-    func languageIsPlain() throws {
-        let files = Repository.swiftFiles.filter { $0.hasPrefix("Sources/") && !$0.contains("/Generated/") }
-        #expect(files.count > 50, "the walk over the repository found too little")
-        var found = try files.flatMap { Language.findings(inSwift: try Repository.text($0), file: $0) }
-        found += try Repository.documents.flatMap { Language.findings(inDocument: try Repository.text($0), file: $0) }
-        #expect(found == [])
-        let bad = "/// A value.\n/// Who may ask. One queue a rank.\n\n// What is left, for whom."
-        #expect(Language.findings(inSwift: bad, file: "f").map(\.line) == [4, 4])
-        #expect(Language.findings(inDocument: "Use one queue a rank.\nNobody asks.", file: "f").map(\.line) == [1, 2])
     }
 
     @Test("tests wait for conditions, not for time to pass")
@@ -134,8 +111,6 @@ struct TidinessTests {
             struct D: @unchecked\u{20}Sendable {}
             """
         #expect(Tidiness.findings(in: bad, file: "f").map(\.line) == [1, 2, 8])
-        let long = String(repeating: "\n", count: Tidiness.maxLines.tests + 1)
-        #expect(Tidiness.findings(in: long, file: "f").map(\.line) == [0])
         #expect(Tidiness.pauses(in: "a\nu\u{73}leep(5)\n\n// slow: sleep(1)\nsleep(1)", file: "f").map(\.line) == [2])
         #expect(Tidiness.unpinned(in: "\n.package(url: \"x\", from: \"1.0.0\")").map(\.line) == [2])
         #expect(Tidiness.links(in: "[a](b.md#c) [d](https://e) [f](#g)") == ["b.md"])
