@@ -27,6 +27,8 @@ final class ScriptedHost: SnapshotHost {
         /// No registry says what an image is.
         var isUndecided = false
         var failure: SnapshotError?
+        /// Fails requests for images alone.
+        var takeFailure: SnapshotError?
         /// An image comes when the caller has gone.
         var isSlow = false
         var hasSeenLeaving = false
@@ -54,6 +56,7 @@ final class ScriptedHost: SnapshotHost {
     }
     func directories() async throws(SnapshotError) -> [UInt64] { try attempt { $0.made.keys.sorted() } }
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
+        if let failure = state.withLock({ $0.takeFailure }) { throw failure }
         if state.withLock({ $0.isSlow }), let caller = Caller.current {
             let end = ContinuousClock.now + .seconds(10)
             // The server's only thread runs this, so it must not block.
@@ -101,13 +104,14 @@ struct Rig {
     let host = ScriptedHost()
     let service: SnapshotService
 
-    init(in directory: TemporaryDirectory? = nil, firstID: UInt64 = 1) throws {
+    init(in directory: TemporaryDirectory? = nil, firstID: UInt64 = 1, idMapsSkipSubmounts: Bool = false) throws {
         let directory = try directory ?? TemporaryDirectory(prefix: "snapshots")
         self.directory = directory
         ledger = try SnapshotLedger(path: directory.path + "/snapshots.sqlite", firstID: firstID)
         let time = Mutex<Int64>(1_700_000_000_000_000_000)
         service = SnapshotService(
             ledger: ledger, host: host, logger: Logger(label: "test") { _ in SwiftLogNoOpLogHandler() },
+            idMapsSkipSubmounts: idMapsSkipSubmounts,
             now: {
                 time.withLock { time in
                     time += 1_000_000_001

@@ -1,5 +1,6 @@
 import Catalogue
 import ContainerTestSupport
+import Glibc
 import LinuxSystem
 import NIOCore
 import Snapshotter
@@ -119,6 +120,27 @@ struct SnapshotServerTests {
         ("Stat", [0] + [UInt8](repeating: 1, count: 5 << 20), .resourceExhausted),
         ("Destroy", [0, 0, 0, 0, 0], .unimplemented),
     ]
+
+    @Test("a connection survives as many PING frames as a busy containerd sends")
+    func pings() async throws {
+        let rig = try Rig()
+        try await serving(rig) { _ in
+            let file = try StreamListener.connect(path: rig.directory.path + "/snapshotter.sock")
+            // RFC 9113, 4.1: length (3 bytes), type, flags, stream (4 bytes), payload.
+            let settings: [UInt8] = [0, 0, 0, 4, 0, 0, 0, 0, 0]
+            let ping: [UInt8] = [0, 0, 8, 6, 0, 0, 0, 0, 0] + Array("12345678".utf8)
+            let sent = Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8) + settings + (0..<1000).flatMap { _ in ping }
+            try #require(send(file.descriptor, sent, sent.count, Int32(MSG_NOSIGNAL)) == sent.count)
+            var acknowledged = 0
+            var frame = [UInt8](repeating: 0, count: 1024)
+            while acknowledged < 1000, recv(file.descriptor, &frame, 9, Int32(MSG_WAITALL)) == 9 {
+                if frame[3] == 6 { acknowledged += 1 }
+                let length = Int(frame[2])
+                if length > 0 { recv(file.descriptor, &frame, length, Int32(MSG_WAITALL)) }
+            }
+            withExtendedLifetime(file) { #expect(acknowledged == 1000) }
+        }
+    }
 
     @Test("requests that make no sense are refused, and others are answered as before")
     func malformed() async throws {

@@ -168,13 +168,43 @@ struct OrdinaryImageSnapshotTests {
         #expect(try await needed() == [])
     }
 
-    @Test("layers on top of unpacked ones are unpacked, and those of an image without an index on top of one with one")
-    func mixed() async throws {
+    @Test("an image is mounted also when containerd has unpacked its base layer for another image")
+    func unpackedBase() async throws {
+        let rig = try Rig()
+        let base = rig.addOrdinary(1, layers: [10])
+        _ = try await rig.service.prepare("x", parent: "", labels: [:])
+        try await rig.service.commit("x", as: "\(base.chains[0])", parent: "", labels: base.labels[0])
+        let app = rig.addOrdinary(2, layers: [10, 11, 12])
+        let top = try await rig.pull(app.labels)
+        #expect(top == "\(app.chains[2])")
+        let mounts = try await rig.service.prepare("c", parent: top, labels: [:])
+        #expect(mounts.first?.options.last == "lowerdir=/i/\(app.chains[2].hex.prefix(4))")
+    }
+
+    @Test("an image that containerd has begun to unpack is not requested again for each layer")
+    func leftOnce() async throws {
+        let rig = try Rig()
+        let app = rig.addOrdinary(1, layers: [10, 11])
+        _ = try await rig.service.prepare("x", parent: "", labels: [:])
+        try await rig.service.commit("x", as: "X", parent: "", labels: app.labels[0])
+        #expect(try await rig.service.prepare("y", parent: "X", labels: app.labels[1]).first?.type == "overlay")
+        #expect(rig.host.state.withLock { $0.layers } == [])
+    }
+
+    @Test("a failure to mount an image with an ordinary base leaves the image to containerd")
+    func failureAboveBase() async throws {
         let rig = try Rig()
         _ = try await rig.service.prepare("x", parent: "", labels: [:])
-        try await rig.service.commit("x", as: "unpacked", parent: "", labels: [:])
+        try await rig.service.commit("x", as: "X", parent: "", labels: [:])
         let app = rig.addOrdinary(1, layers: [10, 11])
-        #expect(try await rig.service.prepare("y", parent: "unpacked", labels: app.labels[1]).first?.type == "overlay")
+        rig.host.state.withLock { $0.takeFailure = SnapshotError(.unavailable, "the registry answers 503") }
+        #expect(try await rig.service.prepare("y", parent: "X", labels: app.labels[1]).first?.type == "overlay")
+    }
+
+    @Test("layers of an image without an index are unpacked on top of an image with one")
+    func mixed() async throws {
+        let rig = try Rig()
+        let app = rig.addOrdinary(1, layers: [10, 11])
         let top = try await rig.pull(app.labels)
         let other = rig.addOrdinary(2, layers: [10, 11, 12])
         rig.host.state.withLock { _ = $0.indexed.remove(rig.digest(2)) }
@@ -195,7 +225,7 @@ struct ImageSnapshotTests {
         let mounts = try await rig.service.prepare("c", parent: top, labels: [:])
         #expect(
             mounts.first?.options == [
-                "index=off", "workdir=/s/4/work", "upperdir=/s/4/fs", "lowerdir=/i/0a0a",
+                "index=off", "xino=on", "workdir=/s/4/work", "upperdir=/s/4/fs", "lowerdir=/i/0a0a",
             ])
         #expect(rig.host.state.withLock { $0.made } == [4: .image(image.manifest)])
         let view = try await rig.service.view("v", parent: top, labels: [:])
@@ -339,8 +369,8 @@ struct UserNamespaceSnapshotTests {
                 SnapshotMount(
                     type: "overlay", source: "overlay",
                     options: [
-                        "index=off", "uidmap=0:200000:65536", "gidmap=0:300000:65536", "workdir=/s/4/work",
-                        "upperdir=/s/4/fs", "lowerdir=/i/0a0a",
+                        "index=off", "xino=on", "uidmap=0:200000:65536", "gidmap=0:300000:65536", "workdir=/s/4/work",
+                        "upperdir=/s/4/fs", "lowerdir=/i/0a0a/.",
                     ])
             ])
         #expect(rig.host.state.withLock { $0.roots } == [4: 200_000])
@@ -348,12 +378,24 @@ struct UserNamespaceSnapshotTests {
         let view = try await rig.service.view("v", parent: top, labels: wanted)
         #expect(
             view.first?.type == "overlay"
-                && view.first?.options[1...3] == ["uidmap=0:200000:65536", "gidmap=0:300000:65536", "ro"])
+                && view.first?.options[2...4] == ["uidmap=0:200000:65536", "gidmap=0:300000:65536", "ro"])
         #expect(try await rig.service.mounts("v") == view)
         // Without anything below there is nothing to mount with other owners: the directory has the right one.
         let empty = try await rig.service.prepare("e", parent: "", labels: wanted)
         #expect(empty.first?.options == ["rw", "rbind"])
         #expect(rig.host.state.withLock { $0.roots[6] } == 200_000)
+    }
+
+    @Test("unpacked layers above an image are refused where containerd would lose the image", arguments: [false, true])
+    func submounts(areSkipped: Bool) async throws {
+        let rig = try Rig(idMapsSkipSubmounts: areSkipped)
+        let top = try await rig.pull(rig.addImage(10).labels)
+        _ = try await rig.service.prepare("x", parent: top, labels: [:])
+        try await rig.service.commit("x", as: "X", parent: "", labels: [:])
+        let wanted = labels("0:200000:65536", "0:200000:65536")
+        _ = try await rig.service.prepare("whole", parent: top, labels: wanted)
+        let mounts = try? await rig.service.prepare("c", parent: "X", labels: wanted)
+        #expect(mounts?.first?.options.last == (areSkipped ? nil : "lowerdir=/s/4/fs:/i/0a0a"))
     }
 
     @Test("where containerd has changed the owners itself they are not changed again")
@@ -363,7 +405,10 @@ struct UserNamespaceSnapshotTests {
         rig.host.state.withLock { $0.isShifted = true }
         let wanted = labels("0:200000:65536", "0:200000:65536")
         let container = try await rig.service.prepare("c", parent: top, labels: wanted)
-        #expect(container.first?.options == ["index=off", "workdir=/s/4/work", "upperdir=/s/4/fs", "lowerdir=/i/0a0a"])
+        #expect(
+            container.first?.options == [
+                "index=off", "xino=on", "workdir=/s/4/work", "upperdir=/s/4/fs", "lowerdir=/i/0a0a",
+            ])
         #expect(try await rig.service.mounts("c") == container)
     }
 

@@ -25,8 +25,8 @@ package final class SnapshotLedger: Sendable {
     package static let maxDepth = 1024
 
     /// Opens or makes the database at `path`. Blocking: call it at start.
-    /// - Parameter firstID: the first number for a new ledger, 1 or more. It must be above all numbers of earlier
-    ///   ledgers: the present time will do.
+    /// - Parameter firstID: the first number for a new ledger, 1 or more. It must be above the numbers of all
+    ///   directories of earlier ledgers.
     package init(path: String, firstID: UInt64) throws(CatalogueError) {
         self.path = path
         (database, condition) = try DatabaseFile.open(path, label: "snapshots", Self.migrator(firstID), isDurable: true)

@@ -11,9 +11,11 @@ package struct SnapshotMount: Equatable, Sendable {
     /// - Parameters:
     ///   - directory: the snapshot's own. It is not used for a view that shows only the ancestors.
     ///   - lowers: directories of its ancestors, nearest first. An image counts as one directory.
+    ///   - endsInImage: whether the last of `lowers` is the mount point of an image.
     ///   - namespace: the container's, if the files below need other owners than on disk.
     static func of(
-        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], in namespace: UserNamespace? = nil
+        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], endsInImage: Bool,
+        in namespace: UserNamespace?
     ) -> SnapshotMount {
         let isWritable = kind == .active
         guard let nearest = lowers.first else {
@@ -25,7 +27,14 @@ package struct SnapshotMount: Equatable, Sendable {
         }
         // Without an index, overlayfs allows one lower directory in many mounts, which is needed here.
         var options = ["index=off"]
+        // An image is a file system of its own. Without xino, files and directories would report different devices, and
+        // directories would change their inode numbers.
+        if endsInImage { options.append("xino=on") }
+        var lowers: [String] = lowers
         if let namespace {
+            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes the
+            // mount point itself for the parent of "mount point/.".
+            if endsInImage, lowers.count == 1 { lowers[0] += "/." }
             // containerd removes these two options and mounts the lower directories with other owners. It does not do
             // that for read-only bind mounts, so a view is an overlay as well.
             options += ["uidmap=\(namespace.users)", "gidmap=\(namespace.groups)"]

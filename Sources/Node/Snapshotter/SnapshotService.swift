@@ -12,6 +12,8 @@ package struct SnapshotService: Sendable {
     let ledger: SnapshotLedger
     let host: any SnapshotHost
     let logger: Logger
+    /// Whether containerd leaves out submounts when it maps the owners of lower directories.
+    let idMapsSkipSubmounts: Bool
     private let pause = Pause()
     private let now: @Sendable () -> Int64
 
@@ -23,8 +25,10 @@ package struct SnapshotService: Sendable {
 
     /// - Parameter now: nanoseconds since 1970.
     package init(
-        ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger, now: @escaping @Sendable () -> Int64
+        ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger, idMapsSkipSubmounts: Bool = false,
+        now: @escaping @Sendable () -> Int64
     ) {
+        self.idMapsSkipSubmounts = idMapsSkipSubmounts
         self.ledger = ledger
         self.host = host
         self.logger = logger
@@ -73,32 +77,12 @@ package struct SnapshotService: Sendable {
     }
 
     /// Notes a layer of a mounted image as committed, under the name that containerd will look for. False when containerd
-    /// has to unpack the layer: its image is left to containerd, or what is below was unpacked or is another image.
+    /// has to unpack the layer.
     private func takeLayer(
         _ target: LayerTarget, parent: String, _ labels: [String: String]
     ) async throws -> Bool {
-        var image = SnapshotRecord.Image(manifest: target.manifest, reference: target.reference)
-        var below: SnapshotRecord.Image?
-        if !parent.isEmpty {
-            guard let known = try await ledger.record(parent).image else { return false }
-            below = known
-        }
-        if let below, below.chain == nil {
-            guard below.manifest == image.manifest else { return false }
-        } else {
-            // The layer is reported as present only if its image can be mounted, since containerd does not ask again.
-            switch try await host.take(target) {
-            case .mounted(let taken):
-                guard below == nil || taken.chain != nil else { return false }
-                image = taken
-            case .left: return false
-            case .undecided(let reason):
-                logger.warning(
-                    "cannot tell whether an image is one of chunkd's: containerd unpacks it",
-                    metadata: ["reference": "\(target.reference)", "reason": "\(reason)"])
-                return false
-            }
-        }
+        let below: SnapshotRecord? = parent.isEmpty ? nil : try await ledger.record(parent)
+        guard let image = try await image(of: target, above: below) else { return false }
         var record = SnapshotRecord(
             name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(), labels: labels)
         record.image = image
@@ -107,6 +91,39 @@ package struct SnapshotService: Sendable {
             guard try await ledger.record(target.name).image?.content == image.content else { return false }
         }
         return true
+    }
+
+    /// The mounted image that shows a layer and all below it. Nil when containerd has to unpack the layer.
+    private func image(of target: LayerTarget, above below: SnapshotRecord?) async throws -> SnapshotRecord.Image? {
+        guard let below else { return try await take(target) }
+        if let native = below.image, native.chain == nil {
+            guard native.manifest == target.manifest else { return nil }
+            return SnapshotRecord.Image(manifest: target.manifest, reference: target.reference)
+        }
+        // The layer below was unpacked for this very image, so the image was left to containerd already.
+        if below.image == nil, LayerTarget(below.labels)?.manifest == target.manifest { return nil }
+        do throws(SnapshotError) {
+            return try await take(target).flatMap { $0.chain == nil ? nil : $0 }
+        } catch {
+            // The parent is an ordinary layer, so containerd can pull the image without chunkd.
+            logger.warning(
+                "containerd unpacks an image that chunkd cannot mount",
+                metadata: ["reference": "\(target.reference)", "error": "\(error)"])
+            return nil
+        }
+    }
+
+    /// A layer is reported as present only if its image can be mounted, since containerd does not ask again.
+    private func take(_ target: LayerTarget) async throws(SnapshotError) -> SnapshotRecord.Image? {
+        switch try await host.take(target) {
+        case .mounted(let image): return image
+        case .left: return nil
+        case .undecided(let reason):
+            logger.warning(
+                "cannot tell whether an image is one of chunkd's: containerd unpacks it",
+                metadata: ["reference": "\(target.reference)", "reason": "\(reason)"])
+            return nil
+        }
     }
 
     // MARK: - Mounts
@@ -126,6 +143,7 @@ package struct SnapshotService: Sendable {
         var namespace = try UserNamespace(labels: record.labels)
         var lowers: [String] = []
         var model = GateProtocol.SnapshotLike.none
+        let endsInImage: Bool = ancestors.contains { $0.image != nil }
         for ancestor in ancestors {
             if let image = ancestor.image {
                 // This mount shows all that is below as well.
@@ -146,8 +164,17 @@ package struct SnapshotService: Sendable {
             }
             if made.isShifted { namespace = nil }
         }
+        if idMapsSkipSubmounts, namespace != nil, endsInImage, lowers.count > 1 {
+            // The container would start without the files of the lower layers.
+            throw SnapshotError(
+                .precondition,
+                "containerd before 2.3 cannot map users on an image of which it unpacked only the upper layers: "
+                    + "remove the image from the node and pull it again while chunkd is running")
+        }
         return [
-            SnapshotMount.of(record.kind, directory: host.directory(of: record.id), lowers: lowers, in: namespace)
+            SnapshotMount.of(
+                record.kind, directory: host.directory(of: record.id), lowers: lowers, endsInImage: endsInImage,
+                in: namespace)
         ]
     }
 

@@ -35,6 +35,9 @@ package struct SnapshotterCommand: ParsableCommand {
     @Option(help: "UID:GID to become when started as root: chunksnap's user, chunkd's group.")
     var user: String?
 
+    @Flag(help: "For containerd 2.0 to 2.2 with remap-ids: refuse user namespaces on partly unpacked images.")
+    var idMapsSkipSubmounts: Bool = false
+
     @Option(help: "text or json (default: text on a terminal).")
     var logFormat: LogFormat?
 
@@ -85,7 +88,8 @@ package struct SnapshotterCommand: ParsableCommand {
         let logger = log.logger("chunksnap")
         let program = SnapshotterProgram(
             stateDirectory: Directory.resolved(stateDir), runDirectory: runDir,
-            controlSocket: controlSocket ?? runDir + "/control.sock", logger: logger)
+            controlSocket: controlSocket ?? runDir + "/control.sock", idMapsSkipSubmounts: idMapsSkipSubmounts,
+            logger: logger)
         Task.detached {
             do { try await program.run() } catch { logger.critical("cannot go on", metadata: ["error": "\(error)"]) }
             log.flush()

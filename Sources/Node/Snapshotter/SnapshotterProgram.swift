@@ -14,12 +14,15 @@ final class SnapshotterProgram: Sendable {
     }
 
     private let stateDirectory: String
+    private let idMapsSkipSubmounts: Bool
     private let gate: GateLink
     private let node: SnapshotNode
     private let logger: Logger
     private let state = Monitor(State())
 
-    init(stateDirectory: String, runDirectory: String, controlSocket: String, logger: Logger) {
+    init(stateDirectory: String, runDirectory: String, controlSocket: String, idMapsSkipSubmounts: Bool, logger: Logger)
+    {
+        self.idMapsSkipSubmounts = idMapsSkipSubmounts
         self.stateDirectory = stateDirectory
         self.logger = logger
         gate = GateLink(path: runDirectory + "/snapshots.sock", stateDirectory: stateDirectory, logger: logger)
@@ -33,7 +36,7 @@ final class SnapshotterProgram: Sendable {
         var service: SnapshotService?
         for await containerd in gate.connections {
             // This waits for the first connection, since chunkgate makes the ledger's directory.
-            let opened = try service ?? open()
+            let opened: SnapshotService = if let service { service } else { try await open() }
             service = opened
             if let containerd {
                 try serve(opened, on: containerd)
@@ -44,10 +47,13 @@ final class SnapshotterProgram: Sendable {
         }
     }
 
-    private func open() throws -> SnapshotService {
+    private func open() async throws -> SnapshotService {
         let now = Log.wallClock
-        let ledger = try SnapshotLedger(
-            path: stateDirectory + "/snapshotter/snapshots.sqlite", firstID: UInt64(now() / 1_000_000))
+        // A new ledger starts above the directories of a lost one, and no higher: the numbers of all layers must fit into
+        // one page of mount options. If the directories cannot be listed, the time is above all of them.
+        let directories: [UInt64]? = try? await node.directories()
+        let firstID: UInt64 = directories.map { ($0.last ?? 0) + 1 } ?? UInt64(now() / 1_000_000)
+        let ledger = try SnapshotLedger(path: stateDirectory + "/snapshotter/snapshots.sqlite", firstID: firstID)
         switch ledger.condition {
         case .opened, .created: break
         case .damaged(let aside, let reason):
@@ -59,7 +65,8 @@ final class SnapshotterProgram: Sendable {
                 "the disk is full: containers cannot be created; restart chunksnap when there is space",
                 metadata: ["directory": "\(stateDirectory)", "reason": "\(reason)"])
         }
-        return SnapshotService(ledger: ledger, host: node, logger: logger, now: now)
+        return SnapshotService(
+            ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, now: now)
     }
 
     /// Serves containerd on this socket. Another chunkgate may have another socket, which containerd calls from then

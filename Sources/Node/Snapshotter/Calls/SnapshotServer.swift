@@ -76,6 +76,8 @@ package final class SnapshotServer: Sendable {
         streams.streamResetFrameRateLimit.maximumCount = Self.manyCalls
         streams.streamErrorRateLimit.maximumCount = Self.manyCalls
         configuration.maximumConnectionGlitches = Self.manyCalls
+        // grpc-go sends a PING for about every response, and repeats the calls in flight if the connection is closed.
+        configuration.controlFrameRateLimit.maximumCount = Self.manyCalls
         let pipeline = connection.pipeline.syncOperations
         _ = try pipeline.configureHTTP2Pipeline(
             mode: .server, connectionConfiguration: configuration, streamConfiguration: streams,
