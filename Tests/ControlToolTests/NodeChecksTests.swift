@@ -3,6 +3,7 @@ import ControlAPI
 import ControlTool
 import Glibc
 import LinuxSystem
+import TestSupport
 import Testing
 
 @Suite struct NodeChecksTests {
@@ -51,19 +52,24 @@ import Testing
         #expect(NodeChecks.groups(limit: nil, shards: 4).status == .warn)
     }
 
-    @Test func aListeningGateIsFoundWithoutConnecting() {
-        let table = """
-            Num       RefCount Protocol Flags    Type St Inode Path
-            0000000000000000: 00000002 00000000 00010000 0005 01 21093 /run/chunkd/gate.sock
-            0000000000000000: 00000003 00000000 00000000 0005 03 21094 /run/other/gate.sock
-            0000000000000000: 00000002 00000000 00000000 0002 01 21095
-            """
-        func status(_ path: String, isReadable: Bool = true) -> DoctorCheck.Status {
-            NodeChecks.socket(of: "chunkgate", path, isReadable: isReadable, listening: table, advice: "start it")
-                .status
+    @Test func aListeningGateIsFoundWithoutAConnection() throws {
+        let directory = try TemporaryDirectory(prefix: "doctor")
+        let path = directory.path + "/gate.sock"
+        #expect(SocketChecks.gate(path).status == .fail)
+        do {
+            let listener = try PacketSocket.listen(path: path, mode: 0o600)
+            #expect(SocketChecks.gate(path).status == .ok)
+            var waiting = pollfd(fd: listener.file.descriptor, events: Int16(POLLIN), revents: 0)
+            withExtendedLifetime(listener) { #expect(poll(&waiting, 1, 0) == 0) }
         }
-        #expect(status("/run/chunkd/gate.sock") == .ok)
-        #expect(status("/run/other/gate.sock") == .fail)
-        #expect(status("/run/x.sock", isReadable: false) == .warn)
+        #expect(SocketChecks.gate(path).status == .fail, "the file of a closed socket is left")
+    }
+
+    @Test func aSocketThatNoSnapshotterServesFails() throws {
+        let directory = try TemporaryDirectory(prefix: "doctor")
+        let path = directory.path + "/snapshotter.sock"
+        let listener = try StreamListener.listen(path: path)
+        let check = withExtendedLifetime(listener) { SocketChecks.snapshotter(path, timeoutSeconds: 1) }
+        #expect(check.status == .fail && check.found.hasPrefix("no response"))
     }
 }

@@ -10,14 +10,21 @@ package enum ContainerdCheck {
     static func run(_ settings: AgentSettings) -> DoctorCheck? {
         guard Program.find("containerd") != nil else { return nil }
         do {
-            let dump = try SupportCapture.program("containerd", ["config", "dump"], limit: 1 << 20, seconds: 5)
-            let configuration = ContainerdConfiguration(dump: String(decoding: dump.bytes, as: UTF8.self))
+            let configuration = ContainerdConfiguration(dump: String(decoding: try dump(), as: UTF8.self))
             return judge(
                 configuration, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)
         } catch {
             return check(.warn, "its configuration cannot be read", "run chunkctl doctor as root")
         }
+    }
+
+    /// The configuration that the chart starts containerd with, if it does; otherwise the node's own.
+    private static func dump() throws -> [UInt8] {
+        let derived: String = "/run/chunkd-containerd/config.toml"
+        let limit: Int = 1 << 20
+        if Directory.exists(derived) { return try File(path: derived, flags: O_RDONLY).contents(limit: limit) }
+        return try SupportCapture.program("containerd", ["config", "dump"], limit: limit, seconds: 5).bytes
     }
 
     /// Whether systemd starts chunksnap before containers; nil without systemd.

@@ -17,12 +17,19 @@ package struct DoctorCommand: AsyncParsableCommand {
             chunkd's login for it. Exits 1 when a check fails.
             """)
 
+    /// For the chart's privileged container: the directory at which it has the node's root.
+    @Option(help: .private) var serveNode: String?
+
     @OptionGroup var common: CommonOptions
 
     package func run() async throws {
         let settings = try common.settings()
+        if let serveNode {
+            return try await OwnThread.run { try NodeCheckRelay.serve(root: serveNode, settings: settings) }
+        }
         async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
-        let checks = try await OwnThread.run { NodeChecks.all(settings: settings) } + (await agent)
+        let checks =
+            try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) } + (await agent)
         try Console.show(DoctorReply(checks: checks), as: common.output) { Self.text(checks) }
         if checks.contains(where: { $0.status == .fail }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }

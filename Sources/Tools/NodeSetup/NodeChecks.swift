@@ -14,12 +14,8 @@ package enum NodeChecks {
         checks.append(stateDirectory(settings.stateDirectory))
         checks.append(openFiles(hardLimit: DescriptorLimit.hard))
         checks.append(groups(limit: number("/proc/sys/fs/fanotify/max_user_groups"), shards: settings.gate.shards))
-        checks.append(
-            socket(of: "chunkgate", settings.gateSocket, advice: "start chunkgate, or set runDir or gateSocket"))
-        if settings.snapshotter.enabled {
-            checks.append(
-                socket(of: "chunksnap", settings.snapshotter.socket, advice: "start chunksnap after chunkgate"))
-        }
+        checks.append(SocketChecks.gate(settings.gateSocket))
+        if settings.snapshotter.enabled { checks.append(SocketChecks.snapshotter(settings.snapshotter.socket)) }
         if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
         if let containerd = ContainerdCheck.run(settings) { checks.append(containerd) }
         return checks
@@ -171,28 +167,6 @@ package enum NodeChecks {
         return DoctorCheck(
             name: "fanotify groups", status: enough ? .ok : .fail, found: "\(limit) per user, \(shards) needed",
             advice: enough ? "" : "sysctl fs.fanotify.max_user_groups=128, or lower gate.shards")
-    }
-
-    private static func socket(of program: String, _ path: String, advice: String) -> DoctorCheck {
-        let isReadable = access(path, F_OK) == 0 || errno == ENOENT
-        return socket(of: program, path, isReadable: isReadable, listening: text("/proc/net/unix"), advice: advice)
-    }
-
-    /// Looks for a listening socket in the text of /proc/net/unix (proc(5)). It does not connect, since chunkgate would
-    /// take the connection for a second chunkd. `isReadable`: whether we may read the socket's directory.
-    package static func socket(
-        of program: String, _ path: String, isReadable: Bool, listening table: String, advice: String
-    ) -> DoctorCheck {
-        // The columns are Num: RefCount Protocol Flags Type St Inode Path. The flag __SO_ACCEPTCON (0x10000) marks a
-        // listening socket.
-        let found = table.split(separator: "\n").contains { line in
-            let fields = line.split(separator: " ", maxSplits: 7, omittingEmptySubsequences: true)
-            return fields.count == 8 && fields[7] == path && (UInt32(fields[3], radix: 16) ?? 0) & 0x10000 != 0
-        }
-        if found { return DoctorCheck(name: program, status: .ok, found: "listens on \(path)") }
-        return DoctorCheck(
-            name: program, status: isReadable ? .fail : .warn, found: "nothing listens on \(path)",
-            advice: isReadable ? advice : "run chunkctl doctor as root")
     }
 
     /// A small text file of the kernel or distribution; empty when it cannot be read.
