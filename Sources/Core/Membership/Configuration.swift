@@ -61,6 +61,10 @@ package struct MembershipConfiguration: Sendable {
     package var joinInterval: Duration = .seconds(1)
     /// Number of seeds that are asked at once while no member is known.
     package var joinFanout = 3
+    /// Number of further attempts at `joinInterval` after the first member is found. Nodes that start together behind a
+    /// load-balanced seed form separate groups at first. Each attempt of the smallest group reaches another group with a
+    /// probability of at least 1/2, so with 10 rounds even a pair stays apart only once in 2^20 starts.
+    package var settlingRounds: Int = 0
 
     /// Minimum time between two changes of this node's record, including refutations, so that a member that lies cannot
     /// make this node flood the others.

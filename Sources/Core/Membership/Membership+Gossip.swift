@@ -55,11 +55,13 @@ extension Membership {
     mutating func rejoin(_ now: Duration) {
         guard table.liveCount > 1 else {
             nextRejoin = now + jittered(configuration.joinInterval)
+            settlingRounds = configuration.settlingRounds
             for seed in seeds.shuffled(using: &random).prefix(configuration.joinFanout) { greet(seed.address) }
             greetOneDead()
             return
         }
-        nextRejoin = now + jittered(configuration.rejoinInterval)
+        nextRejoin = now + jittered(settlingRounds > 1 ? configuration.joinInterval : configuration.rejoinInterval)
+        settlingRounds = max(0, settlingRounds - 1)
         if !seeds.isEmpty {
             let at = Int.random(in: 0..<seeds.count, using: &random)
             if !isLivingMember(seed: at) { greet(seeds[at].address) }

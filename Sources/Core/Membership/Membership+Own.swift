@@ -41,6 +41,8 @@ extension Membership {
         own = record
         table.set(0, record.hasLeft ? .left : .alive, record: record, now: now)
         broadcast(0, now: now)
+        if joinsWhenSigned { nextRejoin = min(nextRejoin, now) }
+        joinsWhenSigned = false
         if record.hasLeft { gossip(now, fanout: configuration.partners) }
     }
 
@@ -71,6 +73,7 @@ extension Membership {
     /// it.
     mutating func signAnew(now: Duration) {
         guard leaveDeadline == nil else { return }
+        joinsWhenSigned = table.liveCount <= 1
         exceed(max(own.incarnation, pendingRecord?.incarnation ?? 0), now: now)
     }
 

@@ -114,6 +114,10 @@ package struct Membership: Sendable {
     var syncAllowanceAt: Duration = .zero
     var seeds: [Seed] = []
     var nextRejoin: Duration
+    /// The remaining `settlingRounds`.
+    var settlingRounds: Int = 0
+    /// Whether seeds are contacted as soon as the record is signed with a new certificate.
+    var joinsWhenSigned: Bool = false
     var nextHousekeeping: Duration
 
     /// Starts with this node's signed record and a seed for the random generator. `now` is any monotonic time. `known`

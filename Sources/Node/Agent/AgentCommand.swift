@@ -26,10 +26,17 @@ package struct AgentCommand: ParsableCommand {
             """,
         version: "chunkd \(chunkdVersion)")
 
-    enum Role: String, ExpressibleByArgument, CaseIterable { case node, indexer }
+    enum Role: String, ExpressibleByArgument, CaseIterable { case node, indexer, issuer }
 
-    @Option(help: "node, or indexer: makes lazy indexes of the ordinary images that nodes ask it for.")
+    @Option(
+        help: """
+            node; indexer: makes lazy indexes of the ordinary images that nodes ask it for; or issuer: issues \
+            certificates to the pods of a Kubernetes cluster.
+            """)
     var role = Role.node
+
+    @Option(help: "For the issuer: the directory with the token and ca.crt for the Kubernetes API server.")
+    var serviceAccountDir: String = "/var/run/secrets/kubernetes.io/serviceaccount"
 
     @Option(help: "The user to run as when started as root, in place of gate.agentUser.")
     var user: String?
@@ -56,14 +63,17 @@ package struct AgentCommand: ParsableCommand {
     /// Runs to the end of the process.
     package mutating func run() throws {
         let loader = SettingsLoader(arguments: settings, environment: Environment.all)
-        let configuration: AgentRuntime.Configuration
+        var configuration: AgentRuntime.Configuration
         do throws(SettingsError) {
             configuration = try AgentRuntime.Configuration(loader)
         } catch {
             Self.complain("\(error)")
             throw ExitCode(SettingsError.exitCode)
         }
-        try Self.becomeUser(user ?? configuration.settings.gate.agentUser, configuration.settings)
+        if role != .node {
+            configuration.settings.cluster.listen = AgentRuntime.serviceAddress(configuration.settings.cluster)
+        }
+        try becomeUser(user ?? configuration.settings.gate.agentUser, configuration.settings)
         signal(SIGPIPE, SIG_IGN)
         DescriptorLimit.raise()
         // These signals are blocked before the first thread starts, so that all threads inherit it.
@@ -71,7 +81,7 @@ package struct AgentCommand: ParsableCommand {
         let settings = configuration.settings
         let log = try Log(format: settings.logFormat.lineFormat, level: settings.logLevel.level)
         log.bootstrap()
-        do { try Self.serve(role, configuration, loader, signals, log) } catch {
+        do { try serve(configuration, loader, signals, log) } catch {
             log.logger("chunkd").critical("cannot go on", metadata: ["error": "\(error)"])
             log.flush()
             throw ExitCode.failure
@@ -82,18 +92,19 @@ package struct AgentCommand: ParsableCommand {
         StandardStreams.complain("chunkd: \(message)")
     }
 
-    private static func becomeUser(_ name: String, _ settings: AgentSettings) throws {
+    private func becomeUser(_ name: String, _ settings: AgentSettings) throws {
         do {
             guard geteuid() == 0 else { return try Privileges.renounce() }
             guard let user = Privileges.User(named: name), user.uid != 0 else {
-                complain("no user \"\(name)\" to run as (or it is root): make one, or name another with --user")
+                Self.complain("no user \"\(name)\" to run as (or it is root): make one, or name another with --user")
                 throw ExitCode(SettingsError.exitCode)
             }
-            try Privileges.prepareDirectories(
-                state: settings.stateDirectory, run: settings.runDirectory, for: user)
+            if role != .issuer {
+                try Privileges.prepareDirectories(state: settings.stateDirectory, run: settings.runDirectory, for: user)
+            }
             try Privileges.become(uid: user.uid, gid: user.gid)
         } catch let error as SystemError {
-            complain("cannot become an ordinary user: \(error)")
+            Self.complain("cannot become an ordinary user: \(error)")
             throw ExitCode.failure
         }
     }
@@ -101,12 +112,12 @@ package struct AgentCommand: ParsableCommand {
     // MARK: - Serving
 
     /// The main thread waits for signals. Everything else runs on threads of its own, none of which ever had root.
-    private static func serve(
-        _ role: Role, _ configuration: AgentRuntime.Configuration, _ loader: SettingsLoader,
+    private func serve(
+        _ configuration: AgentRuntime.Configuration, _ loader: SettingsLoader,
         _ signals: borrowing Signals, _ log: Log
     ) throws {
         let (requests, reload) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-        guard try isThere(configuration.settings.stateDirectory + "/agent", signals, reload) else {
+        if role != .issuer, try !Self.isThere(configuration.settings.stateDirectory + "/agent", signals, reload) {
             log.flush()
             return
         }
@@ -114,14 +125,26 @@ package struct AgentCommand: ParsableCommand {
         let (run, stop): (@Sendable () async throws -> Void, () -> Void)
         switch role {
         case .node:
-            let runtime = try AgentRuntime(configuration, logger: logger)
+            let enrollment: NodeEnrollment? = try NodeEnrollment(configuration.settings, logger: logger)
+            let runtime: AgentRuntime =
+                try enrollment?.makeRuntime(configuration, logger: logger)
+                ?? AgentRuntime(configuration, logger: logger)
+            Task.detached { await enrollment?.run(for: runtime) }
             let reloader = Reloader(runtime: runtime, started: configuration, loader: loader, log: log)
             Task.detached { await reloader.run(requests) }
             (run, stop) = ({ try await runtime.run() }, { runtime.stop() })
         case .indexer:
             // It reads its configuration once.
-            let runtime = try IndexerRuntime(configuration, logger: logger)
-            (run, stop) = ({ try await runtime.run() }, { runtime.stop() })
+            if let enrollment: IndexerEnrollment = try IndexerEnrollment(configuration, logger: logger) {
+                (run, stop) = Self.stoppedByCancelling { try await enrollment.run() }
+            } else {
+                let runtime = try IndexerRuntime(configuration, logger: logger)
+                (run, stop) = ({ try await runtime.run() }, { runtime.stop() })
+            }
+        case .issuer:
+            let runtime: IssuerRuntime = try IssuerRuntime(
+                configuration.settings, serviceAccountDirectory: serviceAccountDir, logger: logger)
+            (run, stop) = Self.stoppedByCancelling { try await runtime.run() }
         }
         Task.detached {
             var status: Int32 = 0
@@ -136,6 +159,13 @@ package struct AgentCommand: ParsableCommand {
         while true {
             for signal in try signals.wait().signals { if signal == SIGHUP { reload.yield() } else { stop() } }
         }
+    }
+
+    private static func stoppedByCancelling(
+        _ body: @escaping @Sendable () async throws -> Void
+    ) -> (@Sendable () async throws -> Void, () -> Void) {
+        let task: Task<Void, any Error> = Task.detached(operation: body)
+        return ({ try await task.value }, { task.cancel() })
     }
 
     private static let patience = Duration.seconds(10)

@@ -11,19 +11,26 @@ import Settings
 extension AgentRuntime {
     /// The address at which peers reach this node: the configured one, else the listening address, else the source
     /// address of a packet to the outside. To find the last one, a UDP socket is connected, which sends nothing.
+    /// IPv4 is preferred. A configured address without a port has the listening port.
     static func advertised(_ settings: AgentSettings.Cluster) throws(AgentError) -> PeerAddress {
+        let port: UInt16 = UInt16(settings.listen.port)
         if !settings.advertise.isEmpty {
-            guard let address = PeerAddress(settings.advertise) else {
+            guard let address = PeerAddress(settings.advertise) ?? PeerAddress(ip: settings.advertise, port: port)
+            else {
                 throw AgentError(.cluster, "cluster.advertise: \"\(settings.advertise)\" is no ip:port of a host")
             }
             return address
         }
-        let listen = settings.listen
-        if let address = PeerAddress(host: listen.host, port: UInt16(listen.port)) { return address }
-        guard let host = OutgoingAddress.find(), let address = PeerAddress(host: host, port: UInt16(listen.port)) else {
+        if let address = PeerAddress(ip: settings.listen.host, port: port) { return address }
+        guard let address = OutgoingAddress.all().compactMap({ PeerAddress(ip: $0, port: port) }).first else {
             throw AgentError(.cluster, "no address found that peers could reach: set cluster.advertise")
         }
         return address
+    }
+
+    /// The listening address of an issuer or indexer. They advertise nothing, but are reached as a node would be.
+    static func serviceAddress(_ settings: AgentSettings.Cluster) -> AgentSettings.ListenAddress {
+        (try? advertised(settings)).map(settings.listen.accepting) ?? settings.listen
     }
 
     static func limits(_ settings: AgentSettings) -> FetchLimits {

@@ -121,6 +121,8 @@ extension ClusterNode: GossipHandler {
                         try await client.greet(bytes, at: address)
                     }
                 parts.clusterMetrics.gossipBytes["out"].increment(by: UInt64(bytes.count))
+                // A load-balanced seed can lead back to this node. The next attempt may lead elsewhere.
+                guard name != own else { return }
                 state.withLock { [now] in $0.selector.noteRoundTrip(name, now - begun, now: now) }
                 receive(answer, from: name)
             } catch {

@@ -95,7 +95,7 @@ extension ClusterNode {
                 entry.pointee.ai_addr, entry.pointee.ai_addrlen, &host, socklen_t(host.count), nil, 0, NI_NUMERICHOST)
                 == 0,
                 let address = PeerAddress(
-                    host: String(decoding: host.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self),
+                    ip: String(decoding: host.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self),
                     port: port)
             {
                 out.append(address.text)

@@ -25,6 +25,14 @@ extension IdentityFiles {
     }
 }
 
+extension AgentSettings.ListenAddress {
+    /// This address, widened so that it accepts connections to `advertised`: the IPv4 wildcard becomes `::`, which
+    /// accepts both families, if an IPv6 address is advertised.
+    package func accepting(_ advertised: PeerAddress) -> Self {
+        host == "0.0.0.0" && advertised.isIPv6 ? Self(host: "::", port: port) : self
+    }
+}
+
 /// This node among its peers: its view of members and their content, the server that peers ask, and the requests to
 /// peers. Thread-safe.
 ///
@@ -66,7 +74,14 @@ package final class ClusterNode: Sendable {
     /// Interval for dropping old records from the index.
     static let sweepInterval = Duration.seconds(60)
 
+    /// Set while a node is created whose certificate comes from the issuer: the name that the certificate will have.
+    /// Such a node starts without certificate files, and neither contacts nor serves peers until they arrive.
+    @TaskLocal package static var enrolledName: NodeName?
+
     let parts: Dependencies
+    private let listen: AgentSettings.ListenAddress
+    /// Why the certificate cannot be obtained or renewed; nil if it can, or if there is no issuer.
+    package let issuerProblem: Mutex<String?> = Mutex(nil)
     package let own: NodeName
     package let store: IdentityStore
     let client: PeerClient
@@ -102,7 +117,7 @@ package final class ClusterNode: Sendable {
 
     /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
     /// not fit together, since that is an error of the installation. A wrong clock or a late renewal is not, and readers
-    /// must be served in spite of it.
+    /// must be served in spite of it. With `enrolledName` the files may arrive later.
     package init(_ parts: Dependencies, advertise: PeerAddress) throws {
         self.parts = parts
         let settings = parts.settings
@@ -111,11 +126,17 @@ package final class ClusterNode: Sendable {
         }
         let observer = Self.observer(parts)
         store = IdentityStore(
-            files: IdentityFiles(settings), trustDomain: domain, startsOutOfTime: true, observer: observer)
-        do throws(IdentityError) { own = try store.require().name } catch {
-            throw AgentError(.cluster, "\(error.message): see chunkctl pki inspect")
+            files: IdentityFiles(settings), trustDomain: domain, startsOutOfTime: true,
+            enrolledName: Self.enrolledName, observer: observer)
+        if let name: NodeName = Self.enrolledName {
+            own = name
+        } else {
+            do throws(IdentityError) { own = try store.require().name } catch {
+                throw AgentError(.cluster, "\(error.message): see chunkctl pki inspect")
+            }
         }
-        port = ServedPort(.peers, settings.listen, parts.metrics, parts.logger)
+        listen = settings.listen.accepting(advertise)
+        port = ServedPort(.peers, listen, parts.metrics, parts.logger)
         client = PeerClient(store: store, observer: observer)
         wholeClient = PeerClient(store: store, observer: observer)
         signer = RecordSigner(store)
@@ -126,9 +147,11 @@ package final class ClusterNode: Sendable {
                 name: own, boot: boot, incarnation: boot, address: advertise.text, zone: settings.zone,
                 version: chunkdVersion)
         else { throw AgentError(.cluster, "cluster.zone or cluster.advertise is too long") }
-        let record = try Self.sign(bare, signer)
+        // Without a certificate nothing is sent. The record is signed when one arrives.
+        let record: NodeRecord = store.current == nil ? bare : try Self.sign(bare, signer)
         var configuration = MembershipConfiguration()
         configuration.rejoinInterval = .seconds(10)
+        configuration.settlingRounds = 10
         state = Mutex(
             ClusterState(
                 membership: Membership(
@@ -157,6 +180,9 @@ package final class ClusterNode: Sendable {
         let (metrics, clusterMetrics, logger) = (parts.metrics, parts.clusterMetrics, parts.logger)
         return { event in
             switch event {
+            case .refused(.noIdentity, _, _, _):
+                // Peers reach a node that still waits for its certificate. That is expected, so it is only counted.
+                clusterMetrics.refusals[PeerRefusalReason.noIdentity.rawValue].increment()
             case .refused(let reason, let peer, let address, let detail):
                 clusterMetrics.refusals[reason.rawValue].increment()
                 metrics.events.note(.peerRefused, peer?.text ?? "\(address)", reason.rawValue)
@@ -200,7 +226,6 @@ package final class ClusterNode: Sendable {
             pool: pool, spanIDs: { [spans = parts.spans] in spans.spanID() },
             observer: { [weak self] served in self?.noteServed(served) })
         self.exchange.withLock { $0 = exchange }
-        let listen = parts.settings.listen
         let limits = PeerServerLimits(descriptors: DescriptorLimit.current)
         await port.open { [self] in
             let server = try await PeerServer.start(
@@ -263,7 +288,7 @@ package final class ClusterNode: Sendable {
     /// Tells the other nodes that this node has left. Waits for that up to `goodbye`.
     package func depart() async {
         stopServing()
-        guard !alarm.withLock({ $0.hasDeparted }) else { return }
+        guard store.current != nil, !alarm.withLock({ $0.hasDeparted }) else { return }
         perform(state.withLock { [now] in $0.take(.leave, now: now) })
         let deadline = now + Self.goodbye
         while now < deadline, !alarm.withLock({ $0.hasDeparted }) {

@@ -106,5 +106,11 @@ struct Seeds {
         return full + "." + text[colon...]
     }
 
-    static func withPort(_ seed: String) -> String { seed.contains(":") ? seed : seed + ":4710" }
+    /// Adds the default port to a seed that has none. An IPv6 address without a port needs no brackets.
+    static func withPort(_ seed: String) -> String {
+        if let address: PeerAddress = PeerAddress(ip: seed, port: defaultPort) { return address.text }
+        return seed.contains(":") ? seed : "\(seed):\(defaultPort)"
+    }
+
+    private static let defaultPort: UInt16 = 4710
 }

@@ -1,7 +1,7 @@
 import NIOCore
 import NIOPosix
 
-/// A server of plain HTTP/1.1 on a TCP address. Safe from any thread.
+/// A server of HTTP/1.1 on a TCP address. Safe from any thread.
 package final class HTTPServer: Sendable {
     /// The listening socket.
     package let channel: any Channel
@@ -14,17 +14,20 @@ package final class HTTPServer: Sendable {
 
     /// Binds and serves until `stop`. `makeHandler` makes the handler that answers the requests of one connection. It,
     /// `onLoss` and `onShortage` (no descriptors are left) are called on an event loop and must not block. `sendBuffer`:
-    /// bytes that the kernel keeps for a client.
+    /// bytes that the kernel keeps for a client. `prepare` adds handlers below HTTP, such as TLS, or throws to close the
+    /// connection.
     /// - Throws: `IOError` of NIO with the errno of socket(2), bind(2) or listen(2).
     package static func start(
         host: String, port: Int, group: any EventLoopGroup, maxConnections: Int, limits: RequestFlowLimits,
         sendBuffer: Int? = nil, onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void,
-        onShortage: @escaping @Sendable () -> Void, makeHandler: @escaping @Sendable () -> any ChannelHandler
+        onShortage: @escaping @Sendable () -> Void, prepare: (@Sendable (any Channel) throws -> Void)? = nil,
+        makeHandler: @escaping @Sendable () -> any ChannelHandler
     ) async throws -> HTTPServer {
         let connections = ServerConnections(limit: maxConnections, onLoss: onLoss)
         var bootstrap = Listener.bootstrap(group, onShortage: onShortage).childChannelInitializer { channel in
             channel.eventLoop.makeCompletedFuture {
                 guard connections.admit(channel) else { throw ChannelError.eof }
+                try prepare?(channel)
                 try RequestFlow.configure(channel, limits, connections)
                 try channel.pipeline.syncOperations.addHandler(makeHandler())
             }

@@ -46,8 +46,14 @@ package enum Listener {
             try? await other.close()
             throw IOError(errnoCode: EADDRINUSE, reason: "bind")
         }
-        return try await bootstrap.serverChannelOption(ChannelOptions.socketOption(.so_reuseaddr), value: 1)
-            .serverChannelOption(ChannelOptions.socketOption(.init(rawValue: SO_REUSEPORT)), value: 1)
-            .bind(host: host, port: port).get()
+        let reusing: ServerBootstrap = bootstrap.serverChannelOption(
+            ChannelOptions.socketOption(.so_reuseaddr), value: 1
+        )
+        .serverChannelOption(ChannelOptions.socketOption(.init(rawValue: SO_REUSEPORT)), value: 1)
+        // The resolver would filter or map a literal address according to the families configured at this moment.
+        if let address: SocketAddress = try? SocketAddress(ipAddress: host, port: port) {
+            return try await reusing.bind(to: address).get()
+        }
+        return try await reusing.bind(host: host, port: port).get()
     }
 }

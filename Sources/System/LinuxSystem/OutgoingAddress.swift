@@ -1,33 +1,37 @@
 import Glibc
 
-/// The source address of packets that leave this machine.
+/// The source addresses of packets that leave this machine.
 package enum OutgoingAddress {
-    /// The local address of the route to a public IPv4 address, as text; nil without a route. Connecting a datagram
-    /// socket chooses it and sends nothing (connect(2), udp(7)).
-    package static func find() -> String? {
-        let socket = Glibc.socket(AF_INET, Int32(SOCK_DGRAM.rawValue) | Int32(SOCK_CLOEXEC.rawValue), 0)
-        guard socket >= 0 else { return nil }
-        let file = File(owning: socket)
-        // 192.0.2.0/24 is reserved for documentation (RFC 5737), so no host has it.
-        var remote = sockaddr_in()
-        remote.sin_family = sa_family_t(AF_INET)
-        remote.sin_port = in_port_t(9).bigEndian
-        remote.sin_addr.s_addr = in_addr_t(0xC000_0201).bigEndian
-        var local = sockaddr_in()
-        var length = socklen_t(MemoryLayout<sockaddr_in>.size)
-        let isFound = withUnsafeMutablePointer(to: &local) { local in
-            withUnsafePointer(to: &remote) { remote in
-                remote.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                    connect(file.descriptor, $0, socklen_t(MemoryLayout<sockaddr_in>.size))
-                } == 0
-                    && local.withMemoryRebound(to: sockaddr.self, capacity: 1) {
-                        getsockname(file.descriptor, $0, &length)
-                    } == 0
+    /// The local addresses of the routes to a public IPv4 and a public IPv6 address, in this order and as text. A family
+    /// without a route is left out.
+    package static func all() -> [String] {
+        // Both are reserved for documentation (RFC 5737, RFC 3849), so no host has them.
+        ["192.0.2.1", "2001:db8::1"].compactMap(source(towards:))
+    }
+
+    /// Connecting a datagram socket chooses the source address and sends nothing (connect(2), udp(7)).
+    package static func source(towards destination: String) -> String? {
+        var hints: addrinfo = addrinfo()
+        hints.ai_socktype = Int32(SOCK_DGRAM.rawValue)
+        hints.ai_flags = AI_NUMERICHOST | AI_NUMERICSERV
+        var list: UnsafeMutablePointer<addrinfo>?
+        guard getaddrinfo(destination, "9", &hints, &list) == 0, let remote: addrinfo = list?.pointee else {
+            return nil
+        }
+        defer { freeaddrinfo(list) }
+        let descriptor: Int32 = socket(remote.ai_family, remote.ai_socktype | Int32(SOCK_CLOEXEC.rawValue), 0)
+        guard descriptor >= 0 else { return nil }
+        defer { close(descriptor) }
+        guard connect(descriptor, remote.ai_addr, remote.ai_addrlen) == 0 else { return nil }
+        var local: sockaddr_storage = sockaddr_storage()
+        var length: socklen_t = socklen_t(MemoryLayout<sockaddr_storage>.size)
+        var text: [CChar] = [CChar](repeating: 0, count: Int(INET6_ADDRSTRLEN))
+        let isFound: Bool = withUnsafeMutablePointer(to: &local) { storage in
+            storage.withMemoryRebound(to: sockaddr.self, capacity: 1) {
+                getsockname(descriptor, $0, &length) == 0
+                    && getnameinfo($0, length, &text, socklen_t(INET6_ADDRSTRLEN), nil, 0, NI_NUMERICHOST) == 0
             }
         }
-        guard isFound else { return nil }
-        var text = [CChar](repeating: 0, count: Int(INET_ADDRSTRLEN))
-        guard inet_ntop(AF_INET, &local.sin_addr, &text, socklen_t(text.count)) != nil else { return nil }
-        return String(decoding: text.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
+        return isFound ? String(decoding: text.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self) : nil
     }
 }

@@ -7,6 +7,7 @@ import LinuxSystem
 import NodeBase
 import PeerTransport
 import RegistryClient
+import Synchronization
 
 /// The parts that the doctor checks.
 struct DoctorParts: Sendable {
@@ -37,7 +38,7 @@ extension AgentService {
         let counters = try? await gate.counters()
         checks.append(integrityCheck(counters))
         if let counters { checks.append(engineCheck(counters)) }
-        if let identity = cluster?.store.current { checks.append(certificateCheck(identity)) }
+        if let cluster { checks.append(certificateCheck(cluster)) }
         return DoctorReply(checks: checks + (await registryChecks()))
     }
 
@@ -49,7 +50,23 @@ extension AgentService {
                 advice: "start chunkgate; it must run with --agent-user naming chunkd's user")
     }
 
-    private func certificateCheck(_ identity: PeerIdentity) -> DoctorCheck {
+    private func certificateCheck(_ cluster: ClusterNode) -> DoctorCheck {
+        let problem: String? = cluster.issuerProblem.withLock { $0 }
+        let advice: String = "check that the issuer's pods are ready, and read their log"
+        guard let identity: PeerIdentity = cluster.store.current else {
+            let reason: String = problem ?? cluster.store.failure?.message ?? "the first request is in progress"
+            return DoctorCheck(
+                name: "certificate", status: .warn,
+                found: "waiting for the issuer, so this node has no peers and reads from registries: \(reason)",
+                advice: advice)
+        }
+        if let problem {
+            let isValid: Bool = identity.timeError == nil
+            return DoctorCheck(
+                name: "certificate", status: isValid ? .warn : .fail,
+                found: "\(isValid ? "valid" : "not valid now"), and renewal is waiting for the issuer: \(problem)",
+                advice: advice)
+        }
         guard let error = identity.timeError else {
             return DoctorCheck(name: "certificate", status: .ok, found: "valid, of \(identity.name)")
         }

@@ -43,12 +43,19 @@ package struct PeerAddress: Hashable, Sendable, CustomStringConvertible {
         }
     }
 
+    /// An address as the system prints it, an IPv6 one without brackets, and a port.
+    package init?(ip: String, port: UInt16) {
+        self.init(host: ip.contains(":") && !ip.hasPrefix("[") ? "[\(ip)]" : ip, port: port)
+    }
+
     /// A host of the node's own configuration, by name or address, which is looked up when it is called.
     package init(configuredHost host: String, port: Int) {
         text = host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)"
     }
 
     package var description: String { text }
+
+    package var isIPv6: Bool { text.hasPrefix("[") }
 
     /// The address alone, an IPv6 one without brackets.
     package var host: String {

@@ -124,9 +124,11 @@ package final class PeerHTTP: Sendable {
             state.nextID += 1
             return state.nextID
         }
-        // The host name is unique, so the call gets a new connection, which no other call uses.
+        // The host name is unique, so the call gets a new connection, which no other call uses. Behind a load
+        // balancer each call may therefore reach another node. The connection is closed afterwards, so that it does not
+        // displace a useful idle one.
         let request = TransferRequest(
-            call.method, url: "https://\(number).seed\(call.target)", headers: call.headers,
+            call.method, url: "https://\(number).seed\(call.target)", headers: call.headers + [("Connection", "close")],
             body: call.body.map { .bytes($0) } ?? .none, priority: call.priority, connectTo: address.text, tls: tls,
             timeouts: call.timeouts)
         let result: TransferResult

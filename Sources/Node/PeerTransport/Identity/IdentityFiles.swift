@@ -31,6 +31,9 @@ package struct IdentityFiles: Sendable, Equatable {
     struct Signature: Equatable, Sendable {
         var files: [FileState?]
 
+        /// Whether the bundle, the certificate or the key is missing.
+        var isIncomplete: Bool { files.prefix(3).contains(nil) }
+
         struct FileState: Equatable, Sendable {
             let device: UInt64
             let inode: UInt64

@@ -1,3 +1,4 @@
+import ChunkModel
 import Glibc
 import Synchronization
 
@@ -23,6 +24,7 @@ package final class IdentityStore: Sendable {
     private let files: IdentityFiles
     private let trustDomain: TrustDomain
     private let startsOutOfTime: Bool
+    private let enrolledName: NodeName?
     private let clock: @Sendable () -> Int64
     private let observer: PeerTransportObserver
     private let state = Mutex(State())
@@ -34,15 +36,18 @@ package final class IdentityStore: Sendable {
     /// - Parameters:
     ///   - startsOutOfTime: the first files are used even if they have expired or are not valid yet. The store is then
     ///     like one whose certificate expired while it was in use.
+    ///   - enrolledName: the name of a node whose files come from the issuer. Files of another name are not used, and
+    ///     files that have not arrived yet are not reported to the observer.
     ///   - clock: wall clock in seconds since 1970. Only the validity of certificates depends on it.
     package init(
-        files: IdentityFiles, trustDomain: TrustDomain, startsOutOfTime: Bool = false,
+        files: IdentityFiles, trustDomain: TrustDomain, startsOutOfTime: Bool = false, enrolledName: NodeName? = nil,
         clock: @escaping @Sendable () -> Int64 = { Int64(time(nil)) },
         observer: @escaping PeerTransportObserver = { _ in }
     ) {
         self.files = files
         self.trustDomain = trustDomain
         self.startsOutOfTime = startsOutOfTime
+        self.enrolledName = enrolledName
         self.clock = clock
         self.observer = observer
         tick()
@@ -75,6 +80,9 @@ package final class IdentityStore: Sendable {
             let generation = state.withLock { $0.generation } + 1
             do throws(IdentityError) {
                 let identity = try files.load(trustDomain: trustDomain, generation: generation, clock: clock)
+                if let enrolledName, identity.name != enrolledName {
+                    throw IdentityError(.wrongName, "expected a certificate of \(enrolledName), found \(identity.name)")
+                }
                 let timeError = identity.timeError
                 if let timeError, !startsOutOfTime || generation > 1 { throw timeError }
                 // The files were written while we read them, so the bytes may be of two versions that happen to fit.
@@ -103,7 +111,8 @@ package final class IdentityStore: Sendable {
                     state.signature = error.reason == .notYetValid ? nil : before
                     return isNews
                 }
-                if isNews { observer(.identityRejected(error)) }
+                let isAwaited: Bool = enrolledName != nil && current == nil && before.isIncomplete
+                if isNews, !isAwaited { observer(.identityRejected(error)) }
             }
         }
     }

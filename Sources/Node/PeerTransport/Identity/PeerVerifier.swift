@@ -105,7 +105,7 @@ package final class PeerVerifier: Sendable {
 }
 
 /// The certificates that others are verified against.
-private final class TrustStore: @unchecked Sendable {
+final class TrustStore: @unchecked Sendable {
     // @unchecked: an X509_STORE is only read after `init`, and OpenSSL locks it.
     private let store: OpaquePointer
 

@@ -38,6 +38,9 @@ package struct TrustDomain: Hashable, Sendable, CustomStringConvertible {
     package func id(ofIndexer name: NodeName) -> String { Self.scheme + text + Self.indexerPath + name.text }
     private static let indexerPath = "/chunkd/indexer/"
 
+    /// `spiffe://<trust-domain>/chunkd/issuer`
+    package var issuerID: String { Self.scheme + text + "/chunkd/issuer" }
+
     /// The indexer's name in a SPIFFE id of this trust domain; nil for any other id.
     func indexer(in id: String) -> NodeName? {
         let prefix = Self.scheme + text + Self.indexerPath

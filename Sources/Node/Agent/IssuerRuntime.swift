@@ -1,0 +1,51 @@
+import HTTPServing
+import Issuer
+import LinuxSystem
+import Logging
+import NodeBase
+import PeerTransport
+import Settings
+import Telemetry
+
+/// chunkd as the cluster's certificate issuer (`--role issuer`). It writes no files.
+struct IssuerRuntime: Sendable {
+    private let settings: AgentSettings
+    private let service: IssuerService
+
+    init(_ settings: AgentSettings, serviceAccountDirectory: String, logger: Logger) throws {
+        self.settings = settings
+        var configuration: IssuerService.Configuration = IssuerService.Configuration(
+            domain: try settings.cluster.validTrustDomain())
+        configuration.audience = settings.issuer.audience
+        configuration.secret = settings.issuer.secret
+        configuration.configMap = settings.issuer.configMap
+        configuration.nodeAccount = settings.issuer.nodeAccount
+        configuration.indexerAccount = settings.issuer.indexerAccount
+        configuration.validity = settings.issuer.validity
+        configuration.environment = Environment.all
+        configuration.serviceAccountDirectory = serviceAccountDirectory
+        service = try IssuerService(configuration, logger: logger)
+    }
+
+    /// Runs until the task is cancelled.
+    func run() async throws {
+        var telemetry: HTTPServer?
+        if let address: AgentSettings.ListenAddress = settings.metricsAddress {
+            telemetry = try await TelemetryServer.start(
+                host: address.host, port: address.port, group: EventLoops.metrics, registry: service.registry,
+                readiness: { [service] in service.readiness })
+        }
+        let listen: AgentSettings.ListenAddress = settings.cluster.listen
+        try await service.run(host: listen.host, port: listen.port, group: EventLoops.peers)
+        await telemetry?.stop()
+    }
+}
+
+extension AgentSettings.Cluster {
+    func validTrustDomain() throws(AgentError) -> TrustDomain {
+        guard let domain: TrustDomain = TrustDomain(trustDomain) else {
+            throw AgentError(.cluster, "cluster.trustDomain: \"\(trustDomain)\" is not a trust domain")
+        }
+        return domain
+    }
+}

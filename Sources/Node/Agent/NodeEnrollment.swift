@@ -1,0 +1,53 @@
+import ChunkModel
+import Cluster
+import Issuer
+import Logging
+import NodeBase
+import PeerTransport
+import Settings
+import Synchronization
+
+/// Connects an agent to the issuer. The agent starts at once, and joins its peers when the certificate arrives.
+struct NodeEnrollment: Sendable {
+    private let name: NodeName
+    private let enrollment: Enrollment
+
+    /// Nil without `issuer.address`. Blocks on file I/O.
+    init?(_ settings: AgentSettings, logger: Logger) throws(AgentError) {
+        guard let source: Enrollment.Source = try Enrollment.Source(settings) else { return nil }
+        name = source.expectedName(of: .node)
+        enrollment = Enrollment(
+            node: name, from: source, certificateFile: settings.cluster.certFile, keyFile: settings.cluster.keyFile,
+            logger: logger)
+    }
+
+    /// Creates a runtime that does not need its certificate files yet.
+    func makeRuntime(_ configuration: AgentRuntime.Configuration, logger: Logger) throws -> AgentRuntime {
+        try ClusterNode.$enrolledName.withValue(name) { try AgentRuntime(configuration, logger: logger) }
+    }
+
+    /// Runs until the task is cancelled.
+    func run(for runtime: AgentRuntime) async {
+        guard let cluster: ClusterNode = runtime.service.cluster else { return }
+        await enrollment.run { event in
+            if case .failed(let error) = event { return cluster.issuerProblem.withLock { $0 = error.message } }
+            cluster.store.tick()
+            cluster.issuerProblem.withLock { $0 = nil }
+        }
+    }
+}
+
+extension Enrollment.Source {
+    /// Nil without `issuer.address`.
+    init?(_ settings: AgentSettings) throws(AgentError) {
+        guard let address: AgentSettings.ListenAddress = settings.issuer.address else { return nil }
+        let cluster: AgentSettings.Cluster = settings.cluster
+        guard ![settings.issuer.tokenFile, cluster.caFile, cluster.certFile, cluster.keyFile].contains("") else {
+            throw AgentError(
+                .cluster, "issuer.address needs issuer.tokenFile, cluster.caFile, cluster.certFile and cluster.keyFile")
+        }
+        self.init(
+            address: PeerAddress(configuredHost: address.host, port: address.port),
+            domain: try cluster.validTrustDomain(), tokenFile: settings.issuer.tokenFile, bundleFile: cluster.caFile)
+    }
+}

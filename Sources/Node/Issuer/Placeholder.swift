@@ -1,2 +1,0 @@
-/// Issues certificates.
-enum Placeholder {}

@@ -1,0 +1,16 @@
+/// When a client contacts the issuer. `jitter` is a random number in 0..<1.
+enum RenewalSchedule {
+    private static let firstRetry: Duration = .seconds(1)
+    private static let longestRetry: Duration = .seconds(30)
+
+    /// After two thirds of the lifetime plus up to a tenth, in seconds since 1970. Backdating does not count.
+    static func renewalTime(notBefore: Int64, notAfter: Int64, jitter: Double) -> Int64 {
+        let issued: Int64 = min(notBefore + IssuerProtocol.backdateSeconds, notAfter)
+        return issued + Int64(Double(notAfter - issued) * (2.0 / 3.0 + jitter / 10))
+    }
+
+    /// The pause after a number of consecutive failures: between half and all of 1, 2, 4, 8, 16 and then 30 seconds.
+    static func retryPause(failures: Int, jitter: Double) -> Duration {
+        min(longestRetry, firstRetry * (1 << min(max(failures - 1, 0), 5))) * (0.5 + jitter / 2)
+    }
+}

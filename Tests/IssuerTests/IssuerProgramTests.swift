@@ -1,0 +1,172 @@
+import FoundationEssentials
+import Glibc
+import HTTPServing
+import HTTPTransfer
+import LinuxSystem
+import TestSupport
+import Testing
+
+/// The three roles of the real program, as the chart runs them.
+@Suite(.serialized, .timeLimit(.minutes(3))) struct IssuerProgramTests {
+    private struct Pod {
+        let process: ProcessFixture
+        let state: String
+        let peerPort: UInt16
+        let metricsPort: UInt16
+
+        func get(_ path: String) async -> (status: Int, text: String) {
+            await Self.send(TransferRequest(url: "http://127.0.0.1:\(metricsPort)\(path)"))
+        }
+
+        func certificateCheck() async -> String {
+            struct Reply: Decodable { let checks: [[String: String]] }
+            let request: TransferRequest = TransferRequest(
+                url: "http://chunkd/v1/doctor", unixSocketPath: state + "-run/control.sock")
+            let reply: Reply? = try? JSONDecoder().decode(Reply.self, from: Data(await Self.send(request).text.utf8))
+            return reply?.checks.first { $0["name"] == "certificate" }?["found"] ?? ""
+        }
+
+        private static let client: TransferClient = TransferClient()
+
+        private static func send(_ request: TransferRequest) async -> (status: Int, text: String) {
+            let result: TransferResult? = try? await client.perform(request, sink: .collecting(limit: 1 << 20))
+            return (result?.head.status ?? 0, String(decoding: result?.body ?? [], as: UTF8.self))
+        }
+    }
+
+    private struct Cluster {
+        let api: StandInAPIServer
+        let host: String
+        let directory: TemporaryDirectory
+        let issuerPort: UInt16
+        let seedPort: UInt16
+
+        init(host: String) async throws {
+            api = try await StandInAPIServer(host: host)
+            self.host = host
+            directory = try TemporaryDirectory(prefix: "chunkd-issuer")
+            chmod(directory.path, 0o755)
+            (issuerPort, seedPort) = (try Ports.free(), try Ports.free())
+        }
+
+        func address(_ port: UInt16) -> String { host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
+
+        /// Every pod listens on the IPv4 wildcard, as by default.
+        func start(_ name: String, port: UInt16, _ arguments: [String]) throws -> Pod {
+            let state: String = "\(directory.path)/\(name)"
+            let metricsPort: UInt16 = try Ports.free()
+            let common: [String] = [
+                Programs.path("chunkd"), "--user", "nobody", "--state-dir", state, "--run-dir", state + "-run",
+                "--metrics-address", "127.0.0.1:\(metricsPort)", "--cluster-listen", "0.0.0.0:\(port)",
+                "--cluster-advertise", host,
+            ]
+            return Pod(
+                process: try ProcessFixture(common + arguments, environment: api.environment, logFile: state + ".log"),
+                state: state, peerPort: port, metricsPort: metricsPort)
+        }
+
+        func startIssuer() throws -> Pod {
+            try start(
+                "issuer", port: issuerPort,
+                [
+                    "--role", "issuer", "--service-account-dir", api.directory.path, "--issuer-secret", "chunkd/ca",
+                    "--issuer-config-map", "chunkd/ca", "--issuer-node-account", "chunkd/agent",
+                    "--issuer-indexer-account", "chunkd/indexer",
+                ])
+        }
+
+        func startClient(_ name: String, account: String, _ arguments: [String] = []) throws -> Pod {
+            let identity: String = "\(directory.path)/\(name)/agent/identity"
+            let token: String = try directory.write(name + ".token", api.token(account: account, node: name))
+            let settings: [String] = [
+                "--issuer-address", address(issuerPort), "--issuer-token-file", token, "--cluster-ca-file",
+                directory.path + "/ca.crt", "--cluster-cert-file", identity + "/tls.crt", "--cluster-key-file",
+                identity + "/tls.key", "--cluster-seeds", address(seedPort), "--indexer-cert-file",
+                identity + "/signer.crt", "--indexer-key-file", identity + "/signer.key",
+            ]
+            return try start(name, port: try Ports.free(), arguments + settings)
+        }
+
+        /// Forwards each connection to a random pod, as kube-proxy does.
+        func startSeed(_ pods: [Pod]) throws -> ProcessFixture {
+            let script: String = """
+                import asyncio, random, sys
+                host, port, *backends = sys.argv[1:]
+                async def copy(reader, writer):
+                    while data := await reader.read(65536): writer.write(data)
+                    writer.close()
+                async def forward(reader, writer):
+                    other = await asyncio.open_connection(host, random.choice(backends))
+                    await asyncio.gather(copy(reader, other[1]), copy(other[0], writer), return_exceptions=True)
+                async def main(): await (await asyncio.start_server(forward, host, port)).serve_forever()
+                asyncio.run(main())
+                """
+            return try ProcessFixture(
+                ["python3", "-c", script, host, "\(seedPort)"] + pods.map { "\($0.peerPort)" },
+                logFile: directory.path + "/seed.log")
+        }
+
+        func mountBundle() throws {
+            try Directory.replaceFile(
+                directory.path + "/ca.crt", Array(try #require(api.publishedBundle).utf8), mode: 0o644)
+        }
+    }
+
+    @Test(arguments: ["127.0.0.1", "::1"])
+    func podsStartBeforeTheIssuerAndFormAClusterThroughOneAddress(host: String) async throws {
+        let cluster: Cluster = try await Cluster(host: host)
+        let names: [String] = ["node-1", "node-2", "node-3." + String(repeating: "long", count: 15)]
+        let agents: [Pod] = try names.map { try cluster.startClient($0, account: "agent") }
+        let indexer: Pod = try cluster.startClient("indexer", account: "indexer", ["--role", "indexer"])
+        let seed: ProcessFixture = try cluster.startSeed(agents)
+        defer { for process in agents.map(\.process) + [indexer.process, seed] { process.stop() } }
+        for agent in agents {
+            try #require(
+                await eventually { await agent.certificateCheck().contains("has not arrived yet") },
+                "\(agent.process.log)")
+        }
+        try #require(await eventually { await indexer.get("/livez").status == 200 }, "\(indexer.process.log)")
+        #expect(await indexer.get("/readyz").text.contains("waiting for the issuer"))
+
+        let issuer: Pod = try cluster.startIssuer()
+        defer { issuer.process.stop() }
+        try #require(await eventually { await issuer.get("/readyz").status == 200 }, "\(issuer.process.log)")
+        #expect(!Directory.exists(issuer.state), "the issuer needs no writable directory")
+        try cluster.mountBundle()
+        for agent in agents {
+            try #require(
+                await eventually { await agent.get("/metrics").text.contains(#"cluster_members{state="alive"} 3"#) },
+                "\(agent.process.log)")
+            #expect(await agent.certificateCheck().hasPrefix("valid, of node-"))
+        }
+        try #require(await eventually { await indexer.get("/readyz").status == 200 }, "\(indexer.process.log)")
+
+        for pod in agents + [indexer, issuer] {
+            #expect(!pod.process.log.contains("signature-"), "tokens are never logged")
+            pod.process.signal(SIGTERM)
+        }
+        for pod in agents + [indexer, issuer] {
+            #expect(await eventually { pod.process.poll() != nil } && pod.process.poll() == 0, "\(pod.process.log)")
+        }
+        await cluster.api.server.stop()
+    }
+
+    @Test func theIndexerExitsAfterAChangeOfTheCA() async throws {
+        let cluster: Cluster = try await Cluster(host: "127.0.0.1")
+        let indexer: Pod = try cluster.startClient("indexer", account: "indexer", ["--role", "indexer"])
+        var issuer: Pod = try cluster.startIssuer()
+        defer { for pod in [indexer, issuer] { pod.process.stop() } }
+        try #require(await eventually { await issuer.get("/readyz").status == 200 }, "\(issuer.process.log)")
+        try cluster.mountBundle()
+        try #require(await eventually { await indexer.get("/readyz").status == 200 }, "\(indexer.process.log)")
+
+        issuer.process.stop()
+        cluster.api.setSecret([:])
+        issuer = try cluster.startIssuer()
+        try #require(await eventually { await issuer.get("/readyz").status == 200 }, "\(issuer.process.log)")
+        try cluster.mountBundle()
+        #expect(await eventually { indexer.process.poll() != nil }, "\(indexer.process.log)")
+        #expect(indexer.process.log.contains("the CA has changed"))
+        await cluster.api.server.stop()
+    }
+}
