@@ -21,7 +21,21 @@ package struct MirrorRequest: Hashable, Sendable {
     /// Limit of pairs in a query. Only `ns` is known.
     private static let maxPairs = 8
 
-    /// Parses a request line. `registries` are the allowed names in `ns`, in the form that `Reference` gives them.
+    /// The entry of `registries` that allows every registry.
+    package static let everyRegistry: String = "*"
+
+    /// Whether `registries` allows a registry. `*` does not cover addresses that are never a registry's: link-local,
+    /// instance metadata, multicast and unspecified ones.
+    package static func isAllowed(_ registry: String, by registries: Set<String>) -> Bool {
+        if registries.contains(registry) { return true }
+        guard registries.contains(everyRegistry), let origin = HTTPURL.origin(.https, authority: registry) else {
+            return false
+        }
+        return origin.address.map { $0.scope == .global || $0.scope == .loopback } ?? true
+    }
+
+    /// Parses a request line. `registries` are the allowed names in `ns`, in the form that `Reference` gives them, or
+    /// `everyRegistry`.
     package init(method: String, target: String, registries: Set<String>) throws(MirrorRefusal) {
         guard method == "GET" || method == "HEAD" else { throw .method }
         isHead = method == "HEAD"
@@ -62,7 +76,7 @@ package struct MirrorRequest: Hashable, Sendable {
             found = value
         }
         guard let found else { throw .noRegistry }
-        guard let name = Reference.normalizedRegistry(found), registries.contains(name) else { throw .registry }
+        guard let name = Reference.normalizedRegistry(found), isAllowed(name, by: registries) else { throw .registry }
         return name
     }
 

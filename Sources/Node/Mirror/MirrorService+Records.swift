@@ -29,7 +29,8 @@ extension MirrorService {
     /// Restores one image. Returns its manifest's digest if the image is not to be shared any more.
     private func restore(_ record: ImageRecords.Record) async -> Digest? {
         let digest = SHA256.hash(record.manifest)
-        guard let reference = try? Reference(record.name), parts.registries.contains(reference.registry),
+        guard let reference = try? Reference(record.name),
+            MirrorRequest.isAllowed(reference.registry, by: parts.registries),
             case .manifest(let manifest)? = try? OCIJSON.document(record.manifest, mediaType: nil).document
         else { return digest }
         let key: ManifestKey?

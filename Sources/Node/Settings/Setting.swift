@@ -229,14 +229,15 @@ extension Setting {
         }
     }
 
-    /// Names of registries, with commas; empty by default.
+    /// Names of registries or `*`, with commas; empty by default.
     static func registries(_ key: String, _ field: any Field<[String]>, _ doc: String) -> Setting {
         Setting(key: key, form: listForm, defaultText: "", doc: doc, isSame: same(field)) { text, settings in
             var names: [String] = []
             for part in text.split(whereSeparator: { $0 == "," || $0 == " " }) {
                 // The name of a registry, as in a reference: with a dot, a port, or localhost.
-                guard let name = try? Reference(registry: String(part), repository: "a").registry else {
-                    return "registries as HOST[:PORT], with commas, such as docker.io,registry.example:5000"
+                let parsed: String? = try? Reference(registry: String(part), repository: "a").registry
+                guard let name = part == MirrorRequest.everyRegistry ? String(part) : parsed else {
+                    return "registries as HOST[:PORT], with commas, such as docker.io,registry.example:5000, or *"
                 }
                 if !names.contains(name) { names.append(name) }
             }

@@ -1,5 +1,6 @@
 import Glibc
 import LinuxSystem
+import RegistryClient
 
 /// containerd's directory of registries, with one `HOST/hosts.toml` each. Only files that chunkctl wrote are ever
 /// changed or removed. Every call blocks on the disk.
@@ -42,8 +43,10 @@ package struct HostsDirectory: Sendable {
         {
             return .hidden(path: directory(file.registry) + "/" + other)
         }
-        let fallback = path + "/_default"
-        return Directory.exists(fallback) ? .hidden(path: fallback) : .nothing
+        let fallback: String = directory(RegistryHosts.defaultDirectory)
+        guard Directory.exists(fallback), file.registry != RegistryHosts.defaultDirectory else { return .nothing }
+        // A `_default` of ours has no settings that could be lost.
+        return try registries().contains(RegistryHosts.defaultDirectory) ? .nothing : .hidden(path: fallback)
     }
 
     /// The contents of a file. Nil for anything that cannot be a file of ours: a link, a directory, a large file.

@@ -1,5 +1,6 @@
 import ChunkModel
 import Integrity
+import RegistryClient
 
 /// A `hosts.toml` of containerd that sends pulls by digest to the mirror first: docs/formats/mirror.md, "hosts.toml".
 /// Pure.
@@ -25,7 +26,7 @@ package struct HostsFile: Equatable, Sendable {
 
     /// The lines to add to a file that is not ours.
     package var lines: String {
-        "[host.\(Self.quoted(endpoint))]\n  capabilities = [\"pull\"]\n"
+        "[host.\(RegistryHosts.quoted(endpoint))]\n  capabilities = [\"pull\"]\n"
     }
 
     package var text: String {
@@ -34,8 +35,8 @@ package struct HostsFile: Equatable, Sendable {
             # Pulls of \(registry) by digest go to chunkd first. All else comes from the registry.
 
             """
-        if !server.isEmpty { body += "server = \(Self.quoted(server))\n" }
-        if !caFile.isEmpty { body += "ca = \(Self.quoted(caFile))\n" }
+        if !server.isEmpty { body += "server = \(RegistryHosts.quoted(server))\n" }
+        if !caFile.isEmpty { body += "ca = \(RegistryHosts.quoted(caFile))\n" }
         body += "\n" + lines
         return "\(Self.mark)\(madeDirectories)\(Self.sum)\(SHA256.hash(Array(body.utf8)))\n\(body)"
     }
@@ -50,15 +51,5 @@ package struct HostsFile: Equatable, Sendable {
             SHA256.hash(Array(text[text.index(after: end)...].utf8)) == digest
         else { return nil }
         return made
-    }
-
-    /// A TOML basic string (toml.io v1.0.0, "String").
-    private static func quoted(_ text: String) -> String {
-        var out = "\""
-        for scalar in text.unicodeScalars {
-            if scalar == "\"" || scalar == "\\" { out.unicodeScalars.append("\\") }
-            out.unicodeScalars.append(scalar)
-        }
-        return out + "\""
     }
 }

@@ -19,7 +19,9 @@ package struct MirrorCommand: AsyncParsableCommand {
             containerd must be told where its directory of registries is: config_path = "/etc/containerd/certs.d" in the \
             registry section of its CRI plugin. It reads changes by itself.
             """,
-        subcommands: [InstallMirrorCommand.self, RemoveMirrorCommand.self, MirrorStatusCommand.self])
+        subcommands: [
+            InstallMirrorCommand.self, RemoveMirrorCommand.self, MirrorStatusCommand.self, DeriveMirrorCommand.self,
+        ])
 }
 
 /// The common options of these commands.
@@ -41,10 +43,21 @@ struct MirrorOptions: ParsableArguments {
     /// The given registries, in the form that references have.
     func names() throws -> [String] {
         try registry.map { name in
+            if name == MirrorRequest.everyRegistry { return RegistryHosts.defaultDirectory }
             do { return try Reference(registry: name, repository: "a").registry } catch {
                 throw ValidationError("--registry: expected HOST[:PORT], found \(OCISpecError.quote(name))")
             }
         }
+    }
+
+    /// The directories for `mirror.registries`. That of `*` is `_default`.
+    static func directories(_ settings: AgentSettings) -> [String] {
+        settings.mirror.registries.map { $0 == MirrorRequest.everyRegistry ? RegistryHosts.defaultDirectory : $0 }
+    }
+
+    /// Whether chunkd answers for the registries of a directory.
+    static func isMirrored(_ name: String, _ settings: AgentSettings) -> Bool {
+        directories(settings).contains { $0 == name || $0 == RegistryHosts.defaultDirectory }
     }
 
     /// The file for a registry.
@@ -53,8 +66,9 @@ struct MirrorOptions: ParsableArguments {
         // The file has no login, so no password is read.
         for index in settings.registries.indices { settings.registries[index].username = "" }
         let configuration = try settings.registryConfiguration(userAgent: "chunkctl")
+        let isImplicit: Bool = registry == RegistryHosts.defaultDirectory || configuration.mayBePlain(registry)
         return HostsFile(
-            registry: registry, server: configuration.mayBePlain(registry) ? "" : try configuration.url(of: registry),
+            registry: registry, server: isImplicit ? "" : try configuration.url(of: registry),
             caFile: settings.registry(registry).caFile, endpoint: "http://\(settings.mirror.listen)",
             madeDirectories: 0)
     }
@@ -120,14 +134,14 @@ struct InstallMirrorCommand: AsyncParsableCommand {
                 "configuration", "mirror.enabled is false: chunkd would not answer",
                 hint: "set mirror.enabled and mirror.registries, and restart chunkd", exit: .usage)
         }
-        let unknown = names.first { !settings.mirror.registries.contains($0) }
+        let unknown = names.first { !MirrorOptions.isMirrored($0, settings) }
         if let unknown {
             throw ToolError(
                 "configuration", "mirror.registries does not name \(unknown): chunkd would not answer for it",
                 hint: "add it there, and restart chunkd", exit: .usage)
         }
         var hosts: [MirrorHost] = []
-        for registry in names.isEmpty ? settings.mirror.registries : names {
+        for registry in names.isEmpty ? MirrorOptions.directories(settings) : names {
             var file = try MirrorOptions.file(registry, settings)
             if !file.caFile.isEmpty { file.caFile = caDir + file.caFile }
             hosts.append(try install(file))
@@ -206,15 +220,17 @@ struct MirrorStatusCommand: AsyncParsableCommand {
         let settings = try common.settings()
         let names = try mirror.names()
         let directory = mirror.directory
-        let left = try directory.registries().filter { !settings.mirror.registries.contains($0) }
-        let wanted = names.isEmpty ? settings.mirror.registries + left.sorted() : names
+        let configured: [String] = MirrorOptions.directories(settings)
+        let others: [String] = try directory.registries().filter { !configured.contains($0) }
+        let wanted: [String] = names.isEmpty ? configured + others.sorted() : names
         let hosts = try wanted.map { registry in
             let state: MirrorHost.State =
                 switch try directory.find(try MirrorOptions.file(registry, settings)) {
                 case .nothing: .absent
                 // chunkd no longer answers for a registry that was removed from the settings. It answers 404, and
                 // containerd goes on.
-                case .ours(let isCurrent): isCurrent && !left.contains(registry) ? .installed : .outdated
+                case .ours(let isCurrent):
+                    isCurrent && MirrorOptions.isMirrored(registry, settings) ? .installed : .outdated
                 case .foreign: .foreign
                 case .hidden: .hidden
                 }

@@ -15,7 +15,8 @@ extension AgentService {
 
     func registryChecks() async -> [DoctorCheck] {
         let registry = doctorParts.registry
-        let configured = Set(await registry.configuredRegistries() + doctorParts.mirrored)
+        let mirrored: [String] = doctorParts.mirrored.filter { $0 != MirrorRequest.everyRegistry }
+        let configured = Set(await registry.configuredRegistries() + mirrored)
         var used: Set<String> = []
         for image in (try? await doctorParts.catalogue.images()) ?? [] {
             if let reference = try? Reference(image.repository) { used.insert(reference.registry) }
