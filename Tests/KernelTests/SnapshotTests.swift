@@ -214,6 +214,20 @@ struct SnapshotTests {
         #expect(try client.ask(.listSnapshots(after: 1000 + 2 * limit)) == .snapshots([]))
     }
 
+    @Test func aSnapshotOfOverlayfsWithTheSameNumberIsNoUser() throws {
+        let gate = try RunningGate(scratch)
+        let client = try gate.connectSnapshotter()
+        #expect(try client.ask(.makeSnapshot(id: 1, like: .none)) == done)
+        let other = try scratch.makeDirectory("overlayfs")
+        for name in ["1", "1/fs", "2", "2/fs", "2/work", "root"] {
+            try Directory.create(other + "/" + name, mode: 0o755)
+        }
+        let options = "lowerdir=\(other)/1/fs,upperdir=\(other)/2/fs,workdir=\(other)/2/work"
+        try Command.run("mount", "-t", "overlay", "overlay", "-o", options, other + "/root")
+        #expect(try client.ask(.removeSnapshot(id: 1)) == removed)
+        try Mount.unmount(other + "/root")
+    }
+
     @Test func anOverlayOverAnImageWritesIntoItsSnapshot() throws {
         let tree = try scratch.makeDirectory("tree")
         try Directory.replaceFile(tree + "/lower", [UInt8](repeating: 1, count: 70_000))

@@ -120,11 +120,13 @@ package final class SnapshotDirectories: Sendable {
     /// started with another ledger than chunksnap has now. Without this check it would lose its directories.
     private func user(of id: UInt64) throws(SystemError) -> String? {
         try MountEntry.all().first { entry in
-            // containerd shortens paths, so only the last two parts are compared.
-            entry.type == "overlay"
-                && entry.superOptions.split { ":,=".contains($0) }.contains {
-                    $0 == "\(id)/fs" || $0.hasSuffix("/\(id)/fs")
-                }
+            // containerd's own snapshots have the same numbers. It shortens the paths of lower directories, so only their
+            // last two parts are compared.
+            let options: [Substring] = entry.superOptions.split { ":,=".contains($0) }
+            let absolute: [Substring] = options.filter { $0.hasPrefix("/") }
+            let isOurs: Bool = absolute.isEmpty || absolute.contains { $0.split(separator: "/").contains("gate") }
+            return entry.type == "overlay" && isOurs
+                && options.contains { $0 == "\(id)/fs" || $0.hasSuffix("/\(id)/fs") }
         }?.mountPoint
     }
 
