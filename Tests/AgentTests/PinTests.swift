@@ -1,11 +1,13 @@
 import ChunkModel
 import ControlAPI
 import Settings
+import Synchronization
 import TestSupport
 import Testing
 
 @testable import Agent
 @testable import Fetching
+@testable import Images
 
 @Suite("Pinned images", .timeLimit(.minutes(2)))
 struct PinTests {
@@ -31,6 +33,36 @@ struct PinTests {
                 #expect(try await agent.service.images().images.map(\.pinned) == (isPinned ? [true] : []))
                 if isPinned { _ = try await agent.service.pin(PinRequest(reference: image.reference, pinned: false)) }
             }
+        }
+    }
+
+    @Test("gc and image rm wait for an image that another operation holds", arguments: ["gc", "dry run", "rm"])
+    func busy(command: String) async throws {
+        let workshop: Workshop = try Workshop()
+        let image: TestImage = try await image(workshop, "held", seed: 1)
+        let (reference, digest): (String, Digest) = (image.reference, image.manifest)
+        try await workshop.run { agent in
+            _ = try await agent.service.mount(MountRequest(reference: reference))
+            #expect(try await agent.service.umount(UmountRequest(manifestDigest: digest)).released)
+            // The takeover after a restart holds each image in this way.
+            let removal: Task<[Digest], any Error> = await agent.images.exclusively(digest) { @Sendable in
+                let hasEnded: Mutex<Bool> = Mutex(false)
+                let removal: Task<[Digest], any Error> = Task {
+                    defer { hasEnded.withLock { $0 = true } }
+                    if command == "rm" {
+                        let request: RemoveImageRequest = RemoveImageRequest(reference: reference)
+                        return [try await agent.service.removeImage(request).manifestDigest]
+                    }
+                    let request: GarbageRequest = GarbageRequest(dryRun: command == "dry run")
+                    return try await agent.service.collectGarbage(request).removed.map(\.manifestDigest)
+                }
+                let deadline: ContinuousClock.Instant = .now + .seconds(10)
+                while await agent.images.waitingForIdle == 0, !hasEnded.withLock({ $0 }), .now < deadline {
+                    await Task.yield()
+                }
+                return removal
+            }
+            #expect(try await removal.value == [digest])
         }
     }
 

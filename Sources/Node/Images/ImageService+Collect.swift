@@ -33,8 +33,28 @@ extension ImageService {
     /// Bytes that are freed at once on a full disk: enough for the arena and the next few writes.
     static let roomStep: UInt64 = 128 << 20
 
+    /// Time for which a user's command waits for another operation on an image, such as its takeover after a restart.
+    private static let busyTimeout: Duration = .seconds(20)
+
     /// Removes images, least recently used first. With `dryRun`, only lists those that it would remove.
     package func collect(_ collection: Collection, dryRun: Bool) async throws -> [GarbageItem] {
+        let deadline: ContinuousClock.Instant = .now + Self.busyTimeout
+        var removed: [GarbageItem] = []
+        while true {
+            let pass: (removed: [GarbageItem], busy: [Digest]) = try await collectIdle(collection, dryRun: dryRun)
+            removed = dryRun ? pass.removed : removed + pass.removed
+            // Other collections do not wait, since the operation on an image may itself be waiting for room.
+            guard case .all = collection, !pass.busy.isEmpty, .now < deadline else { return removed }
+            // The operation may have mounted the image, so the candidates are chosen again.
+            _ = await waitUntilIdle(pass.busy, until: deadline)
+            try Task.checkCancellation()
+        }
+    }
+
+    /// One pass of `collect`. `busy` are the images that it skipped because of another operation.
+    private func collectIdle(
+        _ collection: Collection, dryRun: Bool
+    ) async throws -> (removed: [GarbageItem], busy: [Digest]) {
         let images = try await parts.gate.list()
         // Only the catalogue knows which images are pinned. If it cannot be read, nothing is removed.
         let records: [CatalogueImage]
@@ -46,6 +66,7 @@ extension ImageService {
         var goal = try await goal(collection)
         var left = images
         var removed: [GarbageItem] = []
+        var busy: [Digest] = []
         let now = WallClock.seconds
         var usedBefore = Double.infinity
         if case .free = collection { usedBefore = now - Self.leastAge }
@@ -63,7 +84,10 @@ extension ImageService {
             .sorted { ($0.lastUsed, $0.info.manifest) < ($1.lastUsed, $1.info.manifest) }
         for (_, info) in candidates {
             if let wanted = goal, wanted == 0 { break }
-            guard !isBusy(info.manifest) else { continue }
+            guard !isBusy(info.manifest) else {
+                busy.append(info.manifest)
+                continue
+            }
             // An error concerns only this image, so the next one is tried.
             if info.mounted { guard (try? await close(info.manifest)) == true else { continue } }
             var freed = Self.freed(by: info, among: left)
@@ -83,7 +107,7 @@ extension ImageService {
                     manifestDigest: info.manifest, references: byDigest[info.manifest]?.references ?? [],
                     freedBytes: freed))
         }
-        return removed
+        return (removed, busy)
     }
 
     /// Pins an image, so that collections skip it, or unpins it. If the image is already being removed, this waits for
@@ -173,6 +197,9 @@ extension ImageService {
     package func removeOnRequest(_ digest: Digest, name: String) async throws -> UInt64 {
         guard held[digest] == nil else {
             throw AgentError(.conflict, "\(name) is being fetched: end its prefetch first")
+        }
+        guard await waitUntilIdle([digest], until: .now + Self.busyTimeout) else {
+            throw AgentError(.conflict, "another operation on \(name) is still running: try again")
         }
         guard try await parts.catalogue.image(digest)?.isPinned != true else {
             throw AgentError(.conflict, "\(name) is pinned: run chunkctl unpin \(digest.short) first")

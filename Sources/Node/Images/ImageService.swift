@@ -85,6 +85,10 @@ package actor ImageService {
     /// Images with an operation under way. Other operations on them wait.
     private var busy: Set<Digest> = []
     private var waiters: [Digest: [CheckedContinuation<Void, Never>]] = [:]
+    /// Reports the end of each operation.
+    private let idle: Signal = Signal()
+    /// Number of calls of `waitUntilIdle` that are waiting.
+    private(set) var waitingForIdle: Int = 0
     /// The reason why the cache could not be held to its quota last time. Empty when it could.
     var quotaProblem = ""
     /// Whether the disk is nearly full and no image could be removed.
@@ -182,11 +186,23 @@ package actor ImageService {
         defer {
             busy.remove(digest)
             for waiter in waiters.removeValue(forKey: digest) ?? [] { waiter.resume() }
+            idle.wake()
         }
         return try await body()
     }
 
     func isBusy(_ digest: Digest) -> Bool { busy.contains(digest) }
+
+    /// Waits until no operation runs on any of these images. False when `deadline` comes first.
+    func waitUntilIdle(_ digests: [Digest], until deadline: ContinuousClock.Instant) async -> Bool {
+        waitingForIdle += 1
+        defer { waitingForIdle -= 1 }
+        while !busy.isDisjoint(with: digests) {
+            guard .now < deadline, !Task.isCancelled else { return false }
+            await idle.wait(after: idle.generation, atMost: deadline - .now)
+        }
+        return true
+    }
 
     // MARK: - Opening
 
