@@ -51,6 +51,7 @@ final class FakeGate: Sendable {
         /// Connections so far.
         var hello = 0
         var ports: [File] = []
+        var indexerAuthorities: UInt64 = 0
     }
 
     let path: String
@@ -93,6 +94,7 @@ final class FakeGate: Sendable {
     var hasReaders: Bool { state.withLock { $0.blobs.contains { !$0.waiting.isEmpty } } }
     /// Reservations of the agent's ports.
     var keptPorts: [File] { state.withLock { $0.ports } }
+    func setIndexerAuthorities(_ count: UInt64) { state.update { $0.indexerAuthorities = count } }
     func failWrites(_ errno: UInt32?) { state.update { $0.writeErrno = errno } }
 
     /// From now on answers to `list` are made at once, but sent with `releaseLists`.
@@ -276,7 +278,11 @@ final class FakeGate: Sendable {
                 return digests.compactMap { Self.info($0, state).map { (.image($0), true) } } + [(.end, true)]
             case .stat:
                 let resident = state.blobs.reduce(0) { $0 + $1.data.values.reduce(0) { $0 + $1.count } }
-                return [(.counters([.residentBytes: UInt64(resident), .fills: UInt64(state.counts.fills)]), true)]
+                let counters: [GateProtocol.Counter: UInt64] = [
+                    .residentBytes: UInt64(resident), .fills: UInt64(state.counts.fills),
+                    .indexerAuthorities: state.indexerAuthorities,
+                ]
+                return [(.counters(counters), true)]
             case .verify(let handle, let first, let count):
                 let verified = Self.verify(Int(handle), Int(first), Int(count), &state)
                 guard case .verified(_, _, _, let bad) = verified, !bad.isEmpty else { return [(verified, true)] }

@@ -124,13 +124,18 @@ final class Workshop: Sendable {
     }
 
     /// Runs an agent while `body` does, and ends it. It knows the workshop's registry and those of `others`.
+    /// - Parameter dockerHub: a local server that gets all requests for Docker Hub, as their proxy.
     func run<Value>(
-        _ settings: AgentSettings? = nil, others: [String] = [], attempts: Int = 2,
+        _ settings: AgentSettings? = nil, others: [String] = [], attempts: Int = 2, dockerHub: String? = nil,
         _ body: (AgentRuntime) async throws -> Value
     ) async throws -> Value {
         let used = settings ?? self.settings()
         let hosts = ([host] + others).map { ($0, HostConfiguration(usesPlainHTTP: true)) }
         var configuration = RegistryConfiguration(hosts: Dictionary(uniqueKeysWithValues: hosts))
+        if let dockerHub {
+            configuration.hosts[DockerHub.name] = HostConfiguration(usesPlainHTTP: true)
+            configuration.proxy = ProxySettings(http: "http://" + dockerHub, https: "http://" + dockerHub)
+        }
         // A test must not wait for a registry that is meant to be gone.
         configuration.retry = RetryPolicy(maxAttempts: attempts, baseDelay: .milliseconds(20), circuitThreshold: 1000)
         var logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }

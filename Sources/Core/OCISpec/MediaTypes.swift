@@ -32,7 +32,7 @@ package enum MediaTypes {
     package static func isConfig(_ type: String) -> Bool { type == ociConfig || type == dockerConfig }
 
     /// The compression of an ordinary layer's tar stream.
-    package enum LayerCompression: Sendable {
+    package enum LayerCompression: String, Codable, Sendable {
         case none, gzip, zstd
 
         /// The compression that a layer's first bytes show, or this one if they show none. Some tools write a wrong media

@@ -8,6 +8,10 @@ package struct OrdinaryImage: Hashable, Sendable {
         package let compression: MediaTypes.LayerCompression
         /// SHA-256 of the uncompressed archive: the layer's diff ID.
         package let archive: Digest
+
+        package init(descriptor: Descriptor, compression: MediaTypes.LayerCompression, archive: Digest) {
+            (self.descriptor, self.compression, self.archive) = (descriptor, compression, archive)
+        }
     }
 
     package let config: Descriptor

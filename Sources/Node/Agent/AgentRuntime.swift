@@ -8,6 +8,7 @@ import Glibc
 import HTTPServing
 import HTTPTransfer
 import Images
+import LazyIndex
 import LinuxSystem
 import Logging
 import Mirror
@@ -61,8 +62,11 @@ package final class AgentRuntime: Sendable {
     private let scrubber: Scrubber?
     /// Nil unless ordinary images are mirrored.
     let mirror: MirrorEndpoint?
-    /// Nil without an indexer.
+    /// Nil unless an indexer stores indexes in registries.
     private let indexRequests: IndexRequests?
+    /// Both are nil unless an indexer keeps the cluster's indexes.
+    private let indexerHTTP: IndexerHTTP?
+    private let indexOffers: IndexOffers?
     /// Nil when no metrics are served.
     private let metricsPort: ServedPort?
     private let telemetry = Mutex<HTTPServer?>(nil)
@@ -126,26 +130,32 @@ package final class AgentRuntime: Sendable {
                 settings.mirror, directory: directory + "/mirror", registry: configuration.registry, cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger) : nil
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
-        let indexRequests = try Self.indexRequests(settings, cluster, metrics, logger)
+        indexerHTTP = try IndexerHTTP(settings.indexer, cluster)
+        let indexer: IndexerClient? = indexerHTTP.map { IndexerClient($0) }
+        let indexRequests = indexer == nil ? try Self.indexRequests(settings, cluster, metrics, logger) : nil
         self.indexRequests = indexRequests
         let exchange = cluster.map { [registry] in
             LayerExchange(
                 cluster: $0, registry: registry, directory: directory, work: layerWork, metrics: metrics,
-                logger: logger, pipeline: pipeline
-            )
+                logger: logger, pipeline: pipeline, keepsAll: indexer != nil)
+        }
+        let puller: LayerPuller = LayerPuller(
+            registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, pipeline: pipeline)
+        if let indexer, let exchange {
+            indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, logger: logger)
+        } else {
+            indexOffers = nil
         }
         images = ImageService(
             ImageService.Dependencies(
                 gate: gate, pipeline: pipeline, catalogue: catalogue, content: content,
                 loader: PartsLoader(
                     registry: registry, content: content, disk: disk, metrics: metrics, gate: gate, layers: layers,
-                    logger: logger, cluster: cluster, indexPlace: try? Reference(settings.indexer.repository),
+                    logger: logger, cluster: cluster, indexer: indexer,
+                    indexPlace: try? Reference(settings.indexer.repository),
                     onMissingIndex: { indexRequests?.ask($0) }),
-                puller: LayerPuller(
-                    registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics,
-                    pipeline: pipeline), disk: disk,
-                metrics: metrics,
-                logger: logger, cluster: cluster, exchange: exchange, sharing: sharing),
+                puller: puller, disk: disk, metrics: metrics, logger: logger, cluster: cluster, exchange: exchange,
+                sharing: sharing, offers: indexOffers),
             policy: ImageService.Policy(settings))
         metricsPort = settings.metricsAddress.map { ServedPort(.metrics, $0, metrics, logger) }
         scrubber =
@@ -370,6 +380,8 @@ package final class AgentRuntime: Sendable {
         await telemetry.withLock { $0 }?.stop()
         await mirror?.stop()
         await indexRequests?.stop()
+        indexOffers?.stop()
+        await indexerHTTP?.stop()
         await cluster?.leave()
         await cluster?.stop()
         gate.stop()

@@ -12,16 +12,21 @@ import RegistryClient
 import Settings
 import Telemetry
 
-/// chunkd as the cluster's indexer (`--role indexer`). It has no chunkgate, and reads whole images: docs/formats/lazy.md,
-/// "The indexer".
+/// chunkd as the cluster's indexer (`--role indexer`). It has no chunkgate, and reads whole layers, from registries or
+/// from nodes: docs/formats/lazy.md, "The indexer".
 final class IndexerRuntime: Sendable {
+    /// The parts that depend on `indexer.store`.
+    private enum Mode {
+        case registry(RegistryClient, IndexMaker, IndexerServer)
+        case cluster(ClusterIndexerServer)
+    }
+
     /// How often the certificate's files are looked at.
     private static let identityInterval = Duration.seconds(5)
     private static let maxFile = 1 << 20
 
     private let settings: AgentSettings
-    private let registry: RegistryClient
-    private let maker: IndexMaker
+    private let mode: Mode
     private let place: Reference?
     private let store: IdentityStore
     private let metrics = AgentMetrics()
@@ -29,7 +34,6 @@ final class IndexerRuntime: Sendable {
     /// For certificate files, which must not wait until a layer has been read.
     private let disk: WorkQueue
     private let logger: Logger
-    private let requests = IndexerServer()
     private let stopping: (requests: AsyncStream<Never>, end: AsyncStream<Never>.Continuation)
 
     /// Reads files, so it blocks.
@@ -44,18 +48,48 @@ final class IndexerRuntime: Sendable {
                 "an indexer needs cluster.certFile and keyFile to be reached, and indexer.certFile and keyFile to sign")
         }
         store = IdentityStore(files: IdentityFiles(settings.cluster), trustDomain: domain)
-        do throws(IdentityError) { _ = try store.require() } catch { throw AgentError(.cluster, error.message) }
-        registry = RegistryClient(configuration: configuration.registry, observer: metrics.observe)
         work = try WorkQueue("index", threads: 1)
         disk = try WorkQueue("disk", threads: 1)
         place = settings.indexer.repository.isEmpty ? nil : try Reference(settings.indexer.repository)
-        let signer = try IndexMaker.Signer(
-            certificate: try File(path: settings.indexer.certFile, flags: O_RDONLY).contents(limit: Self.maxFile),
-            key: try File(path: settings.indexer.keyFile, flags: O_RDONLY).contents(limit: Self.maxFile))
-        maker = IndexMaker(
-            registry: registry, signer: signer, work: work, directory: settings.stateDirectory + "/agent")
+        let directory: String = settings.stateDirectory + "/agent"
+        switch settings.indexer.store {
+        case .registry:
+            do throws(IdentityError) { _ = try store.require() } catch { throw AgentError(.cluster, error.message) }
+            let registry: RegistryClient = RegistryClient(
+                configuration: configuration.registry, observer: metrics.observe)
+            let maker: IndexMaker = IndexMaker(
+                registry: registry, signer: try Self.signer(settings.indexer), work: work, directory: directory)
+            mode = .registry(registry, maker, IndexerServer())
+        case .cluster:
+            // The certificates may arrive later. Until then connections are refused, and nodes retry.
+            if let failure = store.failure {
+                logger.warning("the indexer waits for its certificate", metadata: ["error": "\(failure.message)"])
+            }
+            try Directory.create(directory, mode: 0o700)
+            let indexer: ClusterIndexer = try ClusterIndexer(
+                directory: directory + "/indexes", cacheBytes: settings.indexer.cacheBytes,
+                ClusterIndexer.Dependencies(
+                    signer: { try Self.signer(configuration.settings.indexer) }, disk: disk, work: work,
+                    metrics: metrics, report: { Self.log($0, to: logger) }))
+            mode = .cluster(ClusterIndexerServer(indexer: indexer))
+        }
         let (requests, end) = AsyncStream.makeStream(of: Never.self)
         stopping = (requests, end)
+    }
+
+    private static func signer(_ settings: AgentSettings.Indexer) throws -> IndexMaker.Signer {
+        try IndexMaker.Signer(
+            certificate: try File(path: settings.certFile, flags: O_RDONLY).contents(limit: maxFile),
+            key: try File(path: settings.keyFile, flags: O_RDONLY).contents(limit: maxFile))
+    }
+
+    private static func log(_ event: ClusterIndexer.Event, to logger: Logger) {
+        switch event {
+        case .made(let image, let layers, let bytes):
+            logger.info("index made", metadata: ["image": "\(image)", "layers": "\(layers)", "indexBytes": "\(bytes)"])
+        case .failed(let image, let error):
+            logger.error("no index was made", metadata: ["image": "\(image)", "error": "\(error)"])
+        }
     }
 
     func stop() { stopping.end.finish() }
@@ -63,8 +97,13 @@ final class IndexerRuntime: Sendable {
     /// Runs until `stop`.
     func run() async throws {
         let listen = settings.cluster.listen
+        let handler: any PeerRequestHandler =
+            switch mode {
+            case .registry(_, _, let requests): requests
+            case .cluster(let server): server
+            }
         let server = try await PeerServer.start(
-            host: listen.host, port: listen.port, group: EventLoops.peers, store: store, handler: requests)
+            host: listen.host, port: listen.port, group: EventLoops.peers, store: store, handler: handler)
         var telemetry: HTTPServer?
         if let address = settings.metricsAddress {
             telemetry = try await TelemetryServer.start(
@@ -73,7 +112,9 @@ final class IndexerRuntime: Sendable {
         }
         logger.info("ready", metadata: ["version": "\(chunkdVersion)", "role": "indexer", "port": "\(server.port)"])
         await withTaskGroup(of: Void.self) { tasks in
-            tasks.addTask { [self] in await requests.run { await make($0) } }
+            if case .registry(let registry, let maker, let requests) = mode {
+                tasks.addTask { [self] in await requests.run { await make($0, maker, registry) } }
+            }
             tasks.addTask { [self] in
                 while !Task.isCancelled {
                     try? await Task.sleep(for: Self.identityInterval)
@@ -88,12 +129,12 @@ final class IndexerRuntime: Sendable {
         logger.info("stopping")
         await server.drain(grace: .zero)
         await telemetry?.stop()
-        await registry.shutDown()
+        if case .registry(let registry, _, _) = mode { await registry.shutDown() }
         work.stop()
         disk.stop()
     }
 
-    private func make(_ image: Reference) async -> Bool {
+    private func make(_ image: Reference, _ maker: IndexMaker, _ registry: RegistryClient) async -> Bool {
         do {
             let made = try await maker.make(
                 image, platform: .current, in: RegistryIndexStore(registry, place ?? image),

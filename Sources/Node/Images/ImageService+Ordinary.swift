@@ -11,6 +11,13 @@ import NodeBase
 import OCISpec
 import Telemetry
 
+/// Ends chunkd's part in a pull for containers.
+package struct LeftToContainerd: Error {
+    package let plan: PullPlan
+
+    package init(_ plan: PullPlan) { self.plan = plan }
+}
+
 /// Ordinary images: docs/formats/lazy.md.
 extension ImageService {
     /// Brings the layers of an ordinary image that this node does not have. `progress` gets the compressed bytes that
@@ -41,6 +48,7 @@ extension ImageService {
         parts.logger.info(
             "layers pulled",
             metadata: ["manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)"])
+        if let offers = parts.offers, await sharing(of: manifest) != nil { offers.begin(pulled) }
         return pulled
     }
 
@@ -139,25 +147,32 @@ extension ImageService {
 
     // MARK: - Containers
 
-    /// Whether an ordinary image may be read lazily by containers: an indexer's word counts on this node, and no setting
-    /// leaves the image to containerd.
-    package func takesOrdinary(_ reference: Reference) async -> Bool {
-        guard !policy.isUnpacked(reference), let counters = try? await parts.gate.counters() else { return false }
-        return counters[.indexerAuthorities] ?? 0 > 0
+    /// What this node's settings and trust say about a pull. chunkgate is asked each time, since its trust can change.
+    package func pullFacts(_ reference: Reference) async -> PullPlan.Facts {
+        var facts: PullPlan.Facts = PullPlan.Facts()
+        facts.isExcluded = policy.isUnpacked(reference)
+        do { facts.trustsIndexer = try await parts.gate.counters()[.indexerAuthorities] ?? 0 > 0 } catch {
+            facts.obstacle = "\(error)"
+        }
+        return facts
+    }
+
+    package nonisolated func log(_ plan: PullPlan, _ name: String, _ manifest: Digest) {
+        parts.logger.info(
+            "pull planned",
+            metadata: [
+                "reference": "\(name)", "manifest": "\(manifest)", "method": "\(plan.method)",
+                "reason": "\(plan.reason)",
+            ])
     }
 
     /// The manifest with this digest, from this node or from the repository that the reference names.
-    /// - Parameter onlyOurs: throw `ordinaryImage` when chunkd did not build the image, and fetch nothing more of it.
-    package func manifest(_ digest: Digest, by reference: Reference, onlyOurs: Bool) async throws -> ImageManifest {
-        try await parts.loader.manifest(digest, [ImageOrigin(reference: reference, provenAt: 0)], onlyOurs: onlyOurs)
-    }
-
-    package enum ForContainers: Sendable {
-        case mounted
-        /// Its layers are on their way.
-        case pulling
-        /// Layers are missing.
-        case incomplete
+    /// - Parameter ifOrdinary: called before anything more of an ordinary image is fetched. It throws to prevent that.
+    package func manifest(
+        _ digest: Digest, by reference: Reference, ifOrdinary: @Sendable () throws -> Void
+    ) async throws -> ImageManifest {
+        try await parts.loader.manifest(
+            digest, [ImageOrigin(reference: reference, provenAt: 0)], ifOrdinary: ifOrdinary)
     }
 
     /// Time that a request for containers waits for layers. It has to be shorter than chunksnap's patience.
@@ -179,31 +194,42 @@ extension ImageService {
         return try await pull.wait(atMost: patience)
     }
 
-    /// Mounts an ordinary image for containers. Layers that are neither here nor can be read lazily are pulled first.
-    /// - Parameter mayPull: the caller asks again while the result is `pulling`.
+    /// Mounts an ordinary image for containers, or throws `LeftToContainerd`. False when its layers are still being
+    /// pulled, and the caller has to ask again.
     package func openForContainers(
-        _ manifest: ImageManifest, name: String, mayPull: Bool
-    ) async throws -> ForContainers {
-        if mayPull {
-            do {
-                let isMounted = try await pull(manifest) { [self] in
-                    _ = try await holding(manifest.digest) {
-                        try await self.open(try await self.withLayers(manifest), name: name, mount: true)
-                    }
-                }
-                return isMounted ? .mounted : .pulling
-            } catch {
-                await forgetDocuments(of: manifest.digest)
-                throw error
-            }
+        _ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts
+    ) async throws -> Bool {
+        let work: @Sendable () async throws -> Void = { [self] in
+            try await holding(manifest.digest) { try await self.openAsPlanned(manifest, name: name, facts) }
         }
-        let ready = try await keepingLayers(of: manifest) { await indexed(manifest) }
-        guard ready.missingLayers.isEmpty else {
+        do {
+            if facts.mayWait { return try await pull(manifest, work) }
+            try await work()
+            return true
+        } catch {
             await forgetDocuments(of: manifest.digest)
-            return .incomplete
+            throw error
+        }
+    }
+
+    private func openAsPlanned(_ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts) async throws {
+        let ready: ImageManifest = try await keepingLayers(of: manifest) {
+            try await withLayersAsPlanned(manifest, name: name, facts)
         }
         _ = try await open(ready, name: name, mount: true)
-        return .mounted
+    }
+
+    private func withLayersAsPlanned(
+        _ manifest: ImageManifest, name: String, _ known: PullPlan.Facts
+    ) async throws -> ImageManifest {
+        let indexed: ImageManifest = await indexed(manifest)
+        var facts: PullPlan.Facts = known
+        facts.missingLayers = indexed.missingLayers.count
+        let plan: PullPlan = PullPlan(facts)
+        guard plan.method != .containerd else { throw LeftToContainerd(plan) }
+        // The pull may have ended between two requests.
+        if !isMounted(manifest.digest) { log(plan, name, manifest.digest) }
+        return try await pull(indexed, progress: { _, _ in })
     }
 
     /// Removes the documents of an image that containerd unpacks.

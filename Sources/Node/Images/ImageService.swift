@@ -30,12 +30,14 @@ package actor ImageService {
         /// Nil without peers.
         var exchange: LayerExchange?
         var sharing = SharingPolicy()
+        /// Nil unless the cluster's indexer receives layers from nodes.
+        var offers: IndexOffers?
 
         package init(
             gate: GateClient, pipeline: FetchPipeline, catalogue: Catalogue, content: ContentStore,
             loader: PartsLoader, puller: LayerPuller, disk: WorkQueue, metrics: AgentMetrics, logger: Logger,
             cluster: ClusterNode? = nil, exchange: LayerExchange? = nil,
-            sharing: SharingPolicy = SharingPolicy()
+            sharing: SharingPolicy = SharingPolicy(), offers: IndexOffers? = nil
         ) {
             self.gate = gate
             self.pipeline = pipeline
@@ -49,6 +51,7 @@ package actor ImageService {
             self.cluster = cluster
             self.exchange = exchange
             self.sharing = sharing
+            self.offers = offers
         }
     }
 

@@ -28,17 +28,20 @@ package final class LayerExchange: PieceSupplier {
     private let parts: SharedPull.Dependencies
     private let directory: String
     private let logger: Logger
+    /// Whether layers are kept for the indexer, even if no peer can use them.
+    private let keepsAll: Bool
     private let pulls = Mutex(Pulls())
     private let fileCount = Atomic(0)
 
     package init(
         cluster: ClusterNode, registry: RegistryClient, directory: String, work: WorkQueue, metrics: AgentMetrics,
-        logger: Logger, pipeline: FetchPipeline? = nil
+        logger: Logger, pipeline: FetchPipeline? = nil, keepsAll: Bool = false
     ) {
         parts = SharedPull.Dependencies(
             cluster: cluster, registry: registry, work: work, metrics: metrics, pipeline: pipeline)
         self.directory = directory
         self.logger = logger
+        self.keepsAll = keepsAll
         cluster.pieceSupplier.withLock { $0 = self }
     }
 
@@ -51,10 +54,10 @@ package final class LayerExchange: PieceSupplier {
     func join(
         _ manifest: Digest, _ layers: [Descriptor], missing: [Digest], of origin: Reference, key: ManifestKey?
     ) async -> SharedPull? {
-        guard !parts.cluster.isAlone, let pieces = LayerPieces(layers, limit: Self.maxBytes),
-            // A single piece comes from the registry sooner than peers are found.
-            pieces.all.count(where: { missing.contains($0.layer) }) > 1
-        else { return nil }
+        guard let pieces = LayerPieces(layers, limit: Self.maxBytes) else { return nil }
+        // A single piece comes from the registry sooner than peers are found.
+        let isShared: Bool = !parts.cluster.isAlone && pieces.all.count(where: { missing.contains($0.layer) }) > 1
+        guard isShared || keepsAll else { return nil }
         let image = WholeImage(manifest, pieces, key: key)
         var pull = use(image.id, for: missing)
         if pull == nil, reserve(pieces.totalSize) {
@@ -65,7 +68,14 @@ package final class LayerExchange: PieceSupplier {
             }
             pulls.withLock { $0.reserved -= pieces.totalSize }
         }
-        if pull != nil { await parts.cluster.join(image) }
+        if pull != nil, isShared { await parts.cluster.join(image) }
+        return pull
+    }
+
+    /// The pieces of an image, which are then kept for longer; nil when they are gone.
+    func keep(_ manifest: Digest) -> SharedPull? {
+        let pull: SharedPull? = pulls.withLock { $0.all.values.first { $0.origin.digest == manifest } }
+        pull?.touch()
         return pull
     }
 

@@ -12,6 +12,15 @@ import Telemetry
 
 /// Lazy indexes of ordinary images: docs/formats/lazy.md, "On a node".
 extension PartsLoader {
+    /// A place that may have an image's index.
+    private enum IndexPlace: CustomStringConvertible {
+        /// `image` is an `IndexProtocol.imageID`.
+        case indexer(IndexerClient, image: Digest)
+        case repository(Reference)
+
+        var description: String { if case .repository(let reference) = self { "\(reference)" } else { "indexer" } }
+    }
+
     /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
     /// - Parameter join: tells peers of the image, once it is known which blobs it has.
@@ -20,13 +29,12 @@ extension PartsLoader {
     ) async -> ImageManifest {
         var manifest = manifest
         for place in indexPlaces(of: manifest) where !Task.isCancelled {
-            let index = try? await registry.lazyIndex(of: manifest.digest, in: place)
-            guard let index else { continue }
+            guard let index = await index(of: manifest, in: place) else { continue }
             if manifest.found == nil, let found = manifest.found(by: index) {
                 manifest.found = found
                 await join(manifest)
             }
-            let (image, missing) = (manifest.digest, manifest.missingLayers.filter(Self.mayBeLazy))
+            let (image, missing) = (manifest.digest, manifest.missingLayers.filter(\.mayBeLazy))
             let taken = await withTaskGroup(of: Bool.self) { group in
                 for layer in missing {
                     guard let parts = index.layers[layer.archive] else { continue }
@@ -35,24 +43,34 @@ extension PartsLoader {
                 return await group.reduce(0) { $0 + ($1 ? 1 : 0) }
             }
             if taken > 0 { manifest = await located(manifest) }
-            if !manifest.missingLayers.contains(where: Self.mayBeLazy) { return manifest }
+            if !manifest.missingLayers.contains(where: \.mayBeLazy) { return manifest }
         }
         onMissingIndex(manifest.reference)
         return manifest
     }
 
-    /// A zstd layer is read from its beginning, and a read of its end must not pass its deadline: 256 MiB take 30 s at
-    /// 72 Mbit/s.
-    private static func mayBeLazy(_ layer: OrdinaryImage.Layer) -> Bool {
-        layer.compression != .zstd || layer.descriptor.size <= 256 << 20
+    /// Nil when the place has no index, or is unavailable.
+    private func index(of manifest: ImageManifest, in place: IndexPlace) async -> LazyIndex? {
+        switch place {
+        case .repository(let repository): return try? await registry.lazyIndex(of: manifest.digest, in: repository)
+        case .indexer(let indexer, let id):
+            guard case .ordinary(let image, _, _) = manifest.content else { return nil }
+            do { return try await indexer.index(of: id, layers: image.layers) } catch {
+                logger.warning(
+                    "the indexer is unavailable", metadata: ["image": "\(manifest.reference)", "error": "\(error)"])
+                return nil
+            }
+        }
     }
 
-    /// The repositories that may have an image's index.
-    private func indexPlaces(of manifest: ImageManifest) -> [Reference] {
+    /// The places that may have an image's index, in the order in which they are asked.
+    private func indexPlaces(of manifest: ImageManifest) -> [IndexPlace] {
         let origins = manifest.origins.map { origin in
             manifest.imageIndex?.name == origin.reference.name ? manifest.imageIndex : origin.reference
         }
-        return ([indexPlace] + origins).compactMap(\.self)
+        let repositories: [IndexPlace] = ([indexPlace] + origins).compactMap { $0.map { .repository($0) } }
+        guard let indexer else { return repositories }
+        return [.indexer(indexer, image: IndexProtocol.imageID(manifest: manifest.bytes))] + repositories
     }
 
     /// Fetches the places of layers that came with another image, in another compression. Without them, such a layer
@@ -63,18 +81,19 @@ extension PartsLoader {
             if await layers.places(of: layer.descriptor.digest) == nil { lacking.append(layer) }
         }
         for place in indexPlaces(of: manifest) where !lacking.isEmpty {
-            guard let index = try? await registry.lazyIndex(of: manifest.digest, in: place) else { continue }
+            guard let index = await index(of: manifest, in: place) else { continue }
             for layer in lacking {
                 try? await keepPlaces(index.layers[layer.archive]?.places, of: layer, manifest.digest, in: place)
             }
-            return
+            lacking.removeAll { index.layers[$0.archive] != nil }
         }
     }
 
     private func keepPlaces(
-        _ places: Descriptor?, of layer: OrdinaryImage.Layer, _ image: Digest, in place: Reference
+        _ places: Descriptor?, of layer: OrdinaryImage.Layer, _ image: Digest, in place: IndexPlace
     ) async throws {
-        guard let bytes = try await part(places, of: image, in: place, limit: LazyIndex.maxPlacesSize) else { return }
+        guard let bytes = try await part(places, of: layer.archive, image, in: place, limit: LazyIndex.maxPlacesSize)
+        else { return }
         try await disk.run { [content] () throws(SystemError) in
             try content.write(.places, layer.descriptor.digest, bytes)
         }
@@ -82,17 +101,19 @@ extension PartsLoader {
 
     /// False when the layer has to be fetched as a whole.
     private func offer(
-        _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, of image: Digest, in place: Reference
+        _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, of image: Digest, in place: IndexPlace
     ) async -> Bool {
         do {
-            async let voucher = part(parts.voucher, of: image, in: place, limit: LayerVoucher.maxBytes)
-            async let headers = part(parts.headers, of: image, in: place, limit: Limits.maxBootstrapSize)
+            async let voucher = part(parts.voucher, of: layer.archive, image, in: place, limit: LayerVoucher.maxBytes)
+            async let headers = part(parts.headers, of: layer.archive, image, in: place, limit: Limits.maxBootstrapSize)
             async let places: Void = keepPlaces(parts.places, of: layer, image, in: place)
             var files = [
                 try ImageService.sealed("headers", await headers ?? []),
                 try ImageService.sealed("voucher", try await voucher ?? []),
             ]
-            if let chunks = try await part(parts.chunks, of: image, in: place, limit: Limits.maxChunkIndexSize) {
+            if let chunks = try await part(
+                parts.chunks, of: layer.archive, image, in: place, limit: Limits.maxChunkIndexSize)
+            {
                 files.append(try ImageService.sealed("index", chunks))
             }
             try await places
@@ -112,15 +133,22 @@ extension PartsLoader {
 
     /// Gets a part of an index, from peers first.
     private func part(
-        _ part: Descriptor?, of image: Digest, in place: Reference, limit: Int
+        _ part: Descriptor?, of layer: Digest, _ image: Digest, in place: IndexPlace, limit: Int
     ) async throws -> [UInt8]? {
         guard let part else { return nil }
         if part.size <= limit, let file = await cluster?.fetchPart(part.digest, size: part.size, of: image, .first) {
             return try file.contents(limit: limit)
         }
-        let bytes = try await registry.blob(part, of: place, limit: limit)
-        metrics.imageParts["registry"].increment(by: part.size)
-        return bytes
+        switch place {
+        case .indexer(let indexer, let id):
+            let bytes: [UInt8] = try await indexer.part(part, of: layer, in: id, limit: limit)
+            metrics.imageParts["indexer"].increment(by: part.size)
+            return bytes
+        case .repository(let repository):
+            let bytes: [UInt8] = try await registry.blob(part, of: repository, limit: limit)
+            metrics.imageParts["registry"].increment(by: part.size)
+            return bytes
+        }
     }
 
     /// Offers the parts of a layer's index to peers, who verify them.

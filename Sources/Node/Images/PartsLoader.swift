@@ -5,6 +5,7 @@ import Cluster
 import Fetching
 import HTTPTransfer
 import Integrity
+import LazyIndex
 import LinuxSystem
 import Logging
 import NodeBase
@@ -24,6 +25,8 @@ package struct PartsLoader: Sendable {
     /// Nil without peers.
     let cluster: ClusterNode?
     let logger: Logger
+    /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
+    let indexer: IndexerClient?
     /// The repository where lazy indexes are looked for first.
     let indexPlace: Reference?
     /// Called with ordinary images that have no lazy index.
@@ -31,7 +34,8 @@ package struct PartsLoader: Sendable {
 
     package init(
         registry: RegistryClient, content: ContentStore, disk: WorkQueue, metrics: AgentMetrics, gate: GateClient,
-        layers: KnownLayers, logger: Logger, cluster: ClusterNode? = nil, indexPlace: Reference? = nil,
+        layers: KnownLayers, logger: Logger, cluster: ClusterNode? = nil, indexer: IndexerClient? = nil,
+        indexPlace: Reference? = nil,
         onMissingIndex: @escaping @Sendable (Reference) -> Void = { _ in }
     ) {
         self.registry = registry
@@ -42,31 +46,36 @@ package struct PartsLoader: Sendable {
         self.layers = layers
         self.cluster = cluster
         self.logger = logger
+        self.indexer = indexer
         self.indexPlace = indexPlace
         self.onMissingIndex = onMissingIndex
     }
 
-    /// The manifest with this digest, from disk or from the first repository that gives it. With `onlyOurs`, an ordinary
-    /// image is an error (`ordinaryImage`), and nothing more of it is fetched.
-    func manifest(_ digest: Digest, _ origins: [ImageOrigin], onlyOurs: Bool = false) async throws -> ImageManifest {
+    /// The manifest with this digest, from disk or from the first repository that gives it.
+    /// - Parameter ifOrdinary: called before anything more of an ordinary image is fetched. It throws to prevent that.
+    func manifest(
+        _ digest: Digest, _ origins: [ImageOrigin], ifOrdinary: @Sendable () throws -> Void = {}
+    ) async throws -> ImageManifest {
         let content = self.content
         if let bytes = await disk.run({ content.verified(.manifest, digest, limit: Limits.maxManifestSize) }) {
-            return try await checked(digest, bytes, origins, onlyOurs: onlyOurs)
+            return try await checked(digest, bytes, origins, ifOrdinary: ifOrdinary)
         }
         return try await asking(origins) { reference in
             try await fetchManifest(
                 try Reference(registry: reference.registry, repository: reference.repository, digest: digest),
-                onlyOurs: onlyOurs)
+                ifOrdinary: ifOrdinary)
         }.adding(origins)
     }
 
     /// The manifest that a reference stands for now. An index leads to this platform's image. The manifest always comes
     /// from the registry, because getting it there proves the right to pull the image.
-    func fetchManifest(_ reference: Reference, onlyOurs: Bool = false) async throws -> ImageManifest {
+    func fetchManifest(_ reference: Reference, ifOrdinary: @Sendable () throws -> Void = {}) async throws
+        -> ImageManifest
+    {
         let found = try await registry.imageManifest(reference, platform: .current)
         let manifest = try await checked(
             found.descriptor.digest, found.bytes, [ImageOrigin(reference: reference, provenAt: WallClock.seconds)],
-            onlyOurs: onlyOurs)
+            ifOrdinary: ifOrdinary)
         let content = self.content
         try await disk.run { () throws(SystemError) in try content.write(.manifest, manifest.digest, manifest.bytes) }
         return manifest
@@ -74,12 +83,12 @@ package struct PartsLoader: Sendable {
 
     /// Checks a manifest. For an ordinary image, this fetches its config, and asks the gate which layers it has.
     private func checked(
-        _ digest: Digest, _ bytes: [UInt8], _ origins: [ImageOrigin], onlyOurs: Bool
+        _ digest: Digest, _ bytes: [UInt8], _ origins: [ImageOrigin], ifOrdinary: @Sendable () throws -> Void
     ) async throws -> ImageManifest {
         guard let document = try? OCIJSON.decode(Manifest.self, from: bytes), ImageManifest.isOrdinary(document) else {
             return try ImageManifest(digest: digest, bytes: bytes, origins: origins)
         }
-        guard !onlyOurs else { throw AgentError(.ordinaryImage, "image \(digest) is no chunkd image") }
+        try ifOrdinary()
         let config = try await config(document.config, origins)
         return await located(try ImageManifest(digest: digest, bytes: bytes, origins: origins, config: config))
     }

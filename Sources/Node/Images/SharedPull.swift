@@ -40,6 +40,8 @@ final class SharedPull: Sendable {
         var doubts: [Digest: Int] = [:]
         /// Peers that gave other bytes than the registry, until the layer turns out to be right.
         var suspects: [Digest: Set<NodeName>] = [:]
+        /// Layers that chunkgate has verified.
+        var confirmed: Set<Digest> = []
         /// Pieces that no peer gave in time.
         var late = 0
         /// The file cannot be written.
@@ -59,7 +61,8 @@ final class SharedPull: Sendable {
     private let pieces: LayerPieces
     /// All pieces, one after the other.
     private let file: File
-    private let origin: Reference
+    /// The repository, with the digest of the manifest.
+    let origin: Reference
     private let parts: Dependencies
     private let state: Mutex<State>
     private let news = Signal()
@@ -171,9 +174,25 @@ final class SharedPull: Sendable {
 
     /// Notes that a layer is what its digest says. So peers that gave other bytes were wrong, and not the registry.
     func confirm(_ layer: Digest) {
-        let liars = state.withLock { $0.suspects.removeValue(forKey: layer) } ?? []
+        let liars = state.withLock { state in
+            state.confirmed.insert(layer)
+            return state.suspects.removeValue(forKey: layer) ?? []
+        }
         for peer in liars { parts.cluster.noteWrongPiece(of: peer, in: image.id) }
     }
+
+    // MARK: - For the indexer
+
+    /// Whether the file has all of a layer, verified.
+    func has(_ layer: Digest) -> Bool { state.withLock { $0.confirmed.contains(layer) && !$0.isBroken } }
+
+    /// The piece that begins at a place of a layer; nil unless the file has the whole layer.
+    func storedPiece(of layer: Digest, at begin: UInt64) async throws -> [UInt8]? {
+        has(layer) ? try await bytes(of: layer, at: begin, from: origin) : nil
+    }
+
+    /// Counts as a use, without protecting the file when its space is needed.
+    func touch() { state.withLock { $0.lastUse = .now } }
 
     // MARK: - For peers
 

@@ -91,6 +91,10 @@ package enum LazyIndexError: Error, CustomStringConvertible {
     case wrongArchive(layer: Digest, expected: Digest, found: Digest)
     case cannotSign
     case noIndex(String)
+    case wrongLayer(expected: Digest, found: Digest)
+    case exceedsCache(size: UInt64, limit: UInt64)
+    /// The indexer's answer is unusable.
+    case indexer(String)
 
     package var description: String {
         switch self {
@@ -98,6 +102,10 @@ package enum LazyIndexError: Error, CustomStringConvertible {
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
         case .noIndex(let image): "\(image) has no lazy index to reuse: make that first"
+        case .wrongLayer(let expected, let found): "layer \(expected) hashes to \(found)"
+        case .exceedsCache(let size, let limit):
+            "the index of a layer needs \(size) bytes, but indexer.cacheSize is \(limit)"
+        case .indexer(let answer): "unusable answer from the indexer: \(answer)"
         case .cannotSign:
             "signing needs the certificate of an indexer and its own key, in PEM: see chunkctl pki issue --indexer"
         }

@@ -14,7 +14,7 @@ package struct LazyIndex: Sendable, Equatable {
     static let imageAnnotation = "dev.chunkd.lazy-index.of"
 
     /// The parts of one layer.
-    package struct Layer: Sendable, Equatable {
+    package struct Layer: Sendable, Equatable, Codable {
         package var voucher: Descriptor
         package var headers: Descriptor
         /// Nil for a layer without file data.

@@ -36,6 +36,8 @@ package final class AgentMetrics: Sendable {
     package let imageParts: MetricFamily<Counter>
     package let layers: MetricFamily<Counter>
     package let indexes: MetricFamily<Counter>
+    package let indexerReceivedBytes: Counter
+    package let indexerCacheBytes: Gauge
     package let containerImages: MetricFamily<Counter>
     package let traces: TraceMetrics
     package let serving: ServingMetrics
@@ -95,7 +97,7 @@ package final class AgentMetrics: Sendable {
             "chunkd_catalogue_errors_total", "Catalogue operations that failed.", labels: [reasons])
         imageParts = registry.counters(
             "chunkd_image_part_bytes_total", "Bytes of bootstraps, chunk indexes and seek tables fetched for mounts.",
-            labels: [MetricLabel("source", values: ["peer", "registry"])])
+            labels: [MetricLabel("source", values: ["peer", "registry", "indexer"])])
         containerImages = registry.counters(
             "chunkd_container_images_total",
             "Images that containerd's snapshots asked for and that were not on the node.",
@@ -106,6 +108,9 @@ package final class AgentMetrics: Sendable {
         indexes = registry.counters(
             "chunkd_lazy_indexes_total", "Lazy indexes of ordinary images that this process asked for or made.",
             labels: [MetricLabel("result", values: IndexResult.allCases.map(\.rawValue))])
+        indexerReceivedBytes = registry.counter(
+            "chunkd_indexer_received_bytes_total", "Bytes of compressed layers that nodes uploaded to this indexer.")
+        indexerCacheBytes = registry.gauge("chunkd_indexer_cache_bytes", "Size of this indexer's cache of indexes.")
         traces = TraceMetrics(registry)
         serving = ServingMetrics(registry)
         var counters: [GateProtocol.Counter: Counter] = [:]

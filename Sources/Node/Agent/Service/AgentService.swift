@@ -33,6 +33,8 @@ package final class AgentService: ControlService {
     let cluster: ClusterNode?
     /// The images that are known to be chunkd's or ordinary, from the mirror or from earlier requests.
     let manifests: ManifestNotes
+    /// The end of the pause after Docker Hub's last 429.
+    let dockerHubLimitedUntil: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     /// Access traces being recorded, by image.
     let recordings = Mutex<[Digest: Recording]>([:])
 

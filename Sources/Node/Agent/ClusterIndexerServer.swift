@@ -1,0 +1,16 @@
+import LazyIndex
+import PeerTransport
+
+/// The routes of an indexer with `indexer.store: cluster`.
+struct ClusterIndexerServer: PeerRequestHandler {
+    let indexer: ClusterIndexer
+
+    func bodyLimit(method: String, target: String) -> Int { IndexProtocol.bodyLimit(of: target) }
+
+    func respond(to request: PeerRequest) async -> PeerResponse {
+        guard request.method == "POST" else { return PeerResponse(405) }
+        let answer: (status: Int, body: [UInt8]) = await indexer.respond(
+            to: request.peer, target: request.target, body: request.body)
+        return PeerResponse(answer.status, body: .bytes(answer.body))
+    }
+}

@@ -1,0 +1,92 @@
+import ChunkModel
+import Cluster
+import HTTPTransfer
+import LazyIndex
+import NodeBase
+import PeerTransport
+import Settings
+import Synchronization
+
+/// A node's connection to the indexer, over mutual TLS. Thread-safe.
+final class IndexerHTTP: IndexerConnection {
+    private struct State {
+        /// The name in the indexer's certificate. Connections are reused once it is known.
+        var name: NodeName?
+        /// Until then, urgent requests fail at once.
+        var unavailableUntil: ContinuousClock.Instant?
+    }
+
+    /// Time limit of a request that a pull waits for, and of any other.
+    private static let urgentLimit: Duration = .seconds(3)
+    private static let backgroundLimit: Duration = .seconds(20)
+    /// Time after a failure for which pulls do without the indexer, so that one pull waits for it only once.
+    private static let failurePause: Duration = .seconds(10)
+    /// Pause before another handshake when the indexer has too many at once.
+    private static let crowdedPause: Duration = .milliseconds(400)
+
+    private let address: PeerAddress
+    private let http: PeerHTTP
+    private let state: Mutex<State> = Mutex(State())
+
+    init(_ address: PeerAddress, store: IdentityStore) {
+        self.address = address
+        http = PeerHTTP(store: store)
+    }
+
+    /// Nil unless the settings name an indexer that keeps the cluster's indexes.
+    convenience init?(_ settings: AgentSettings.Indexer, _ cluster: ClusterNode?) throws(AgentError) {
+        guard settings.store == .cluster, let address = settings.address else { return nil }
+        guard let cluster else {
+            throw AgentError(
+                .cluster, "indexer.address: the indexer knows nodes by their certificates: set cluster.certFile")
+        }
+        self.init(PeerAddress(configuredHost: address.host, port: address.port), store: cluster.store)
+    }
+
+    func stop() async { await http.shutDown() }
+
+    func post(
+        _ target: String, _ body: [UInt8], limit: Int, isUrgent: Bool
+    ) async throws -> (status: Int, body: [UInt8]) {
+        if isUrgent, let end = state.withLock({ $0.unavailableUntil }), .now < end {
+            throw PeerError(.unreachable, "the indexer at \(address) was unavailable a moment ago")
+        }
+        let end: ContinuousClock.Instant = .now + (isUrgent ? Self.urgentLimit : Self.backgroundLimit)
+        var call: PeerHTTP.Call = PeerHTTP.Call(.post, target)
+        call.body = body
+        call.priority = isUrgent ? .onDemand : .bulk
+        while true {
+            let name: NodeName? = state.withLock { $0.name }
+            let left: Duration = max(end - .now, Self.crowdedPause)
+            call.timeouts = PeerHTTP.timeouts(firstByte: left, total: left)
+            do throws(PeerError) {
+                let (found, result): (NodeName, TransferResult) = try await perform(call, name, limit: limit)
+                state.withLock { $0 = State(name: found) }
+                return (result.head.status, result.body)
+            } catch {
+                // After a restart of the indexer, an idle connection is broken, and its name may have changed.
+                if [.broken, .untrusted].contains(error.code), name != nil, .now < end {
+                    state.withLock { $0.name = nil }
+                } else if error.code == .crowded, .now + Self.crowdedPause < end {
+                    try await Task.sleep(for: Self.crowdedPause * Double.random(in: 0.5...1))
+                } else {
+                    if isUrgent, ![.cancelled, .noIdentity].contains(error.code) {
+                        state.withLock { $0.unavailableUntil = .now + Self.failurePause }
+                    }
+                    throw error
+                }
+            }
+        }
+    }
+
+    private func perform(
+        _ call: PeerHTTP.Call, _ name: NodeName?, limit: Int
+    ) async throws(PeerError) -> (NodeName, TransferResult) {
+        let handle: PeerHTTP.Handle = try http.begin()
+        guard let name else {
+            return try await http.perform(call, at: address, handle, sink: .collecting(limit: limit))
+        }
+        let endpoint: PeerEndpoint = PeerEndpoint(name: name, address: address)
+        return (name, try await http.perform(call, to: endpoint, handle, sink: .collecting(limit: limit)))
+    }
+}

@@ -1,0 +1,166 @@
+import ChunkModel
+import Cluster
+import Fetching
+import LazyIndex
+import LinuxSystem
+import Logging
+import NodeBase
+import OCISpec
+import RegistryClient
+import Synchronization
+import Telemetry
+
+/// Offers images that this node has pulled in full to the cluster's indexer, and uploads the layers that it asks for:
+/// docs/formats/lazy.md, "The cluster store". No pull waits for this. Thread-safe.
+package final class IndexOffers: Sendable {
+    /// One offer's knowledge of a layer.
+    private struct Progress {
+        let layer: OrdinaryImage.Layer
+        var proof: Digest?
+        /// Proofs and uploads that were begun.
+        var attempts: Int = 0
+
+        var isAbandoned: Bool { attempts >= IndexOffers.maxAttempts }
+    }
+
+    private enum Outcome { case finished, advanced, waiting }
+
+    /// Time for which an image is offered: the indexer, or this node's certificate, may come late.
+    private static let lifetime: Duration = .seconds(1800)
+    /// The pause between two offers doubles within this range while nothing advances.
+    private static let pauses: ClosedRange<Duration> = Duration.milliseconds(250)...Duration.seconds(15)
+    /// Time for which nodes that still have a compressed layer go before those that would have to download it again.
+    private static let downloadDelay: Duration = .seconds(5)
+    private static let maxAttempts: Int = 4
+    /// Limit of images that are offered at once. Further ones are left to later pulls.
+    private static let maxOffers: Int = 256
+
+    private let indexer: IndexerClient
+    private let exchange: LayerExchange
+    private let puller: LayerPuller
+    private let logger: Logger
+    /// By manifest digest; nil after `stop`.
+    private let running: Mutex<[Digest: Task<Void, Never>]?> = Mutex([:])
+
+    package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, logger: Logger) {
+        (self.indexer, self.exchange, self.puller, self.logger) = (indexer, exchange, puller, logger)
+    }
+
+    /// Begins to offer an image whose layers chunkgate has, unless that is under way.
+    func begin(_ manifest: ImageManifest) {
+        guard case .ordinary(let image, _, _) = manifest.content else { return }
+        var seen: Set<Digest> = []
+        let layers: [OrdinaryImage.Layer] = image.layers.filter { $0.mayBeLazy && seen.insert($0.archive).inserted }
+        running.withLock { tasks in
+            guard let count = tasks?.count, count < Self.maxOffers, tasks?[manifest.digest] == nil, !layers.isEmpty
+            else { return }
+            tasks?[manifest.digest] = Task {
+                await self.run(manifest.reference.byDigest(manifest.digest), manifest, layers)
+            }
+        }
+    }
+
+    package func stop() {
+        for task in running.withLock({ $0.take() })?.values.map(\.self) ?? [] { task.cancel() }
+    }
+
+    private func run(_ reference: Reference, _ manifest: ImageManifest, _ layers: [OrdinaryImage.Layer]) async {
+        defer { running.withLock { $0?[manifest.digest] = nil } }
+        let image: Digest = IndexProtocol.imageID(manifest: manifest.bytes)
+        let start: ContinuousClock.Instant = .now
+        var progress: [Progress] = layers.map { Progress(layer: $0) }
+        var pause: Duration = Self.pauses.lowerBound
+        var firstAnswer: ContinuousClock.Instant?
+        var hasFailed: Bool = false
+        while .now < start + Self.lifetime, !Task.isCancelled {
+            do {
+                let mayDownload: Bool = firstAnswer.map { .now > $0 + Self.downloadDelay } ?? false
+                let outcome: Outcome = try await offer(
+                    &progress, of: image, reference, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)
+                if firstAnswer == nil {
+                    firstAnswer = .now
+                    puller.metrics.indexes["asked"].increment()
+                }
+                if outcome == .finished { return }
+                if outcome == .advanced {
+                    pause = Self.pauses.lowerBound
+                    continue
+                }
+            } catch {
+                if !hasFailed, !Task.isCancelled {
+                    puller.metrics.indexes["unasked"].increment()
+                    logger.warning(
+                        "offering an image to the indexer failed, and is retried",
+                        metadata: ["image": "\(reference)", "error": "\(error)"])
+                }
+                hasFailed = true
+            }
+            // The jitter spreads out nodes that pulled at the same moment. Cancellation ends the loop.
+            try? await Task.sleep(for: pause * Double.random(in: 0.5...1))
+            pause = min(pause * 2, Self.pauses.upperBound)
+        }
+    }
+
+    /// Sends one offer, and does what the answer asks for.
+    private func offer(
+        _ progress: inout [Progress], of image: Digest, _ reference: Reference, pieces: SharedPull?, mayDownload: Bool
+    ) async throws -> Outcome {
+        let offered: [IndexProtocol.OfferedLayer] = progress.map { entry in
+            let hasBytes: Bool = mayDownload || pieces?.has(entry.layer.descriptor.digest) == true
+            return IndexProtocol.OfferedLayer(
+                entry.layer, proof: entry.proof, canUpload: hasBytes && !entry.isAbandoned)
+        }
+        let states: [IndexProtocol.LayerState] = try await indexer.offer(offered, of: image, named: reference)
+        // The right to upload expires, so it is used first.
+        if let number = states.firstIndex(of: .upload), !progress[number].isAbandoned {
+            progress[number].attempts += 1
+            try await upload(progress[number].layer.descriptor, from: pieces, orElse: reference)
+            return .advanced
+        }
+        var outcome: Outcome = .finished
+        for (number, state) in states.enumerated() where !progress[number].isAbandoned {
+            if state == .wait, outcome == .finished { outcome = .waiting }
+            guard state == .prove else { continue }
+            progress[number].attempts += 1
+            progress[number].proof = try await secret(of: progress[number].layer, in: reference, pieces)
+                .proof(for: image)
+            outcome = .advanced
+        }
+        return outcome
+    }
+
+    private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse reference: Reference) async throws {
+        for offset in stride(from: 0, to: layer.size, by: Int(LayerPieces.size)) {
+            if let bytes = try await pieces?.storedPiece(of: layer.digest, at: offset) {
+                try await indexer.upload(bytes, of: layer.digest, at: offset)
+                continue
+            }
+            let range: Range<UInt64> = offset..<min(layer.size, offset + LayerPieces.size)
+            try await puller.pipeline?.pay(range.count)
+            try await indexer.upload(try await download(range, of: layer, reference), of: layer.digest, at: offset)
+        }
+    }
+
+    private func secret(
+        of layer: OrdinaryImage.Layer, in reference: Reference, _ pieces: SharedPull?
+    ) async throws -> LayerSecret {
+        // A layer that came with another image may be private, and this manifest may only name its digest. So the
+        // repository has to show that it has the layer.
+        if pieces?.has(layer.descriptor.digest) != true {
+            _ = try await download(0..<1, of: layer.descriptor, reference)
+        }
+        let headers: File = try await puller.gate.layerHeaders(layer.archive)
+        let chunks: File? = try await puller.gate.layerIndex(layer.archive)
+        return try await puller.work.run {
+            try LayerSecret(
+                headers: try headers.contents(limit: Limits.maxBootstrapSize),
+                chunks: try chunks?.contents(limit: Limits.maxChunkIndexSize))
+        }
+    }
+
+    private func download(_ range: Range<UInt64>, of layer: Descriptor, _ reference: Reference) async throws -> [UInt8]
+    {
+        try await puller.registry.piece(
+            range, of: layer.digest, size: layer.size, in: reference, bypassingCaches: false, metrics: puller.metrics)
+    }
+}

@@ -1,0 +1,104 @@
+internal import ChunkModel
+internal import Integrity
+internal import LayerFormat
+internal import OCISpec
+internal import RegistryClient
+
+/// The indexes of layers, and the images that have proven to contain them. Every call blocks on the disk.
+///
+/// The cache has three kinds of files: a part of an index, a record for each layer, and a list of links for each image.
+/// Each can be evicted by itself; a layer that lacks one counts as not indexed.
+struct ClusterIndexStore: Sendable {
+    struct Record: Codable, Sendable {
+        let parts: LazyIndex.Layer
+        let secret: LayerSecret
+    }
+
+    private struct Link: Codable, Equatable {
+        let record: Digest
+        let layer: IndexProtocol.Layer
+    }
+
+    /// Limit of links of an image; the oldest are dropped. An image has up to 127 layers.
+    private static let maxLinks: Int = 256
+    /// Limit of a record, and of a list of links, which have less than 400 bytes each.
+    private static let maxFileSize: Int = 128 << 10
+
+    private var cache: IndexCache
+
+    init(_ cache: IndexCache) { self.cache = cache }
+
+    var size: UInt64 { cache.size }
+
+    /// The name of a layer's record. Each registry has its own, since a registry can claim to have any layer.
+    static func name(of layer: IndexProtocol.Layer, registry: String) -> Digest {
+        let text: String = "layer \(registry) \(layer.digest) \(layer.size) \(layer.compression) \(layer.archive)"
+        return SHA256.hash(Array(text.utf8))
+    }
+
+    /// Nil unless the record and all parts are in the cache.
+    mutating func record(_ name: Digest) -> Record? {
+        guard let record: Record = read(name), record.parts.parts.allSatisfy({ cache.use($0.digest) }) else {
+            return nil
+        }
+        return record
+    }
+
+    /// Signs the index of a layer and stores it.
+    mutating func add(
+        _ parts: LayerParts, _ secret: LayerSecret, of archive: Digest, as name: Digest, signer: IndexMaker.Signer
+    ) throws {
+        let unsigned: LayerVoucher = LayerVoucher(
+            archive: archive, headers: SHA256.hash(parts.headers), index: parts.chunks.map { SHA256.hash($0) })
+        guard let voucher = unsigned.signed(by: signer.certificate, key: signer.key)?.encoded() else {
+            throw LazyIndexError.cannotSign
+        }
+        // Four parts, the record and the image's links must fit together.
+        let size: UInt64 = [voucher, parts.headers, parts.chunks ?? [], parts.places ?? []]
+            .reduce(6 * IndexCache.overhead + UInt64(Self.maxFileSize)) { $0 + UInt64($1.count) }
+        guard size <= cache.limit else { throw LazyIndexError.exceedsCache(size: size, limit: cache.limit) }
+        let stored: LazyIndex.Layer = LazyIndex.Layer(
+            voucher: try write(voucher, LayerVoucher.mediaType),
+            headers: try write(parts.headers, LazyIndex.headersType),
+            chunks: try parts.chunks.map { try write($0, MediaTypes.chunkIndex) },
+            places: try parts.places.map { try write($0, LayerPlaces.mediaType) })
+        try cache.write(try OCIJSON.encode(Record(parts: stored, secret: secret)), as: name)
+    }
+
+    /// Lets everyone who has the image's manifest read a layer's index.
+    mutating func link(_ layer: IndexProtocol.Layer, record: Digest, to image: Digest) throws {
+        let links: [Link] = links(of: image).filter { $0.layer != layer } + [Link(record: record, layer: layer)]
+        try cache.write(try OCIJSON.encode(Array(links.suffix(Self.maxLinks))), as: Self.name(ofImage: image))
+    }
+
+    mutating func layers(of image: Digest) -> [IndexProtocol.IndexedLayer] {
+        links(of: image).compactMap { link in
+            record(link.record).map { IndexProtocol.IndexedLayer(layer: link.layer, parts: $0.parts) }
+        }
+    }
+
+    /// Nil unless the part belongs to a layer that is linked to the image.
+    mutating func piece(_ query: IndexProtocol.PartQuery) -> [UInt8]? {
+        for link in links(of: query.image) where link.layer.archive == query.archive {
+            guard record(link.record)?.parts.parts.contains(where: { $0.digest == query.part }) == true else {
+                continue
+            }
+            return cache.piece(of: query.part, at: query.offset, count: IndexProtocol.pieceSize)
+        }
+        return nil
+    }
+
+    private static func name(ofImage image: Digest) -> Digest { SHA256.hash(Array("image \(image)".utf8)) }
+
+    private mutating func links(of image: Digest) -> [Link] { read(Self.name(ofImage: image)) ?? [] }
+
+    private mutating func read<Value: Decodable>(_ name: Digest) -> Value? {
+        cache.contents(of: name, limit: Self.maxFileSize).flatMap { try? OCIJSON.decode(Value.self, from: $0) }
+    }
+
+    private mutating func write(_ part: [UInt8], _ mediaType: String) throws -> Descriptor {
+        let digest: Digest = SHA256.hash(part)
+        try cache.write(part, as: digest)
+        return Descriptor(mediaType: mediaType, digest: digest, size: UInt64(part.count))
+    }
+}

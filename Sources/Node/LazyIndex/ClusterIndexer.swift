@@ -1,0 +1,253 @@
+package import ChunkModel
+internal import Glibc
+internal import LinuxSystem
+package import NodeBase
+internal import OCISpec
+internal import RegistryClient
+internal import Synchronization
+internal import Telemetry
+
+/// An indexer that receives layers from nodes and serves their indexes: docs/formats/lazy.md, "The cluster store". It
+/// never opens a connection. Thread-safe.
+package final class ClusterIndexer: Sendable {
+    package enum Event: Equatable, Sendable {
+        /// All layers of an image are indexed.
+        case made(image: String, layers: Int, indexBytes: UInt64)
+        case failed(image: String, error: String)
+    }
+
+    package struct Dependencies: Sendable {
+        /// Reads the current signing certificate and key.
+        let signer: @Sendable () throws -> IndexMaker.Signer
+        /// The thread for requests, and the one that reads layers.
+        let disk: WorkQueue
+        let work: WorkQueue
+        let metrics: AgentMetrics
+        let now: @Sendable () -> ContinuousClock.Instant
+        let report: @Sendable (Event) -> Void
+
+        package init(
+            signer: @escaping @Sendable () throws -> IndexMaker.Signer, disk: WorkQueue, work: WorkQueue,
+            metrics: AgentMetrics, now: @escaping @Sendable () -> ContinuousClock.Instant = { .now },
+            report: @escaping @Sendable (Event) -> Void
+        ) {
+            (self.signer, self.disk, self.work, self.metrics) = (signer, disk, work, metrics)
+            (self.now, self.report) = (now, report)
+        }
+    }
+
+    /// A layer that one node has the exclusive right to upload.
+    private struct Upload: Sendable {
+        let peer: NodeName
+        let offer: IndexProtocol.Offer
+        let layer: IndexProtocol.Layer
+        let record: Digest
+        let signer: IndexMaker.Signer
+        let file: File
+        var received: UInt64 = 0
+        var lastPiece: ContinuousClock.Instant
+
+        var isComplete: Bool { received == layer.size }
+    }
+
+    private struct State {
+        var store: ClusterIndexStore
+        /// By the digest of the compressed layer. An entry stays until the layer is indexed.
+        var uploads: [Digest: Upload] = [:]
+        /// Layers that could not be indexed, by the names of their records.
+        var failures: [Digest: ContinuousClock.Instant] = [:]
+    }
+
+    private struct Refusal: Error {
+        let status: Int
+    }
+
+    /// Limit of layers on the disk that are being uploaded or wait to be indexed.
+    static let maxUploads: Int = 4
+    /// Time without a piece after which another node may upload the layer.
+    static let uploadTimeout: Duration = .seconds(30)
+    /// Time for which a layer that could not be indexed is not requested again.
+    static let failurePause: Duration = .seconds(600)
+    /// Limit of remembered failures. When it is reached, all are forgotten.
+    private static let maxFailures: Int = 4096
+    /// Bytes that uploads leave free on the disk.
+    private static let reserve: UInt64 = 256 << 20
+
+    private let directory: String
+    private let parts: Dependencies
+    private let state: Mutex<State>
+
+    /// Reads the cache's directory, so it blocks.
+    package init(directory: String, cacheBytes: UInt64, _ parts: Dependencies) throws {
+        (self.directory, self.parts) = (directory, parts)
+        let cache: IndexCache = try IndexCache(directory: directory, limit: cacheBytes)
+        parts.metrics.indexerCacheBytes.set(cache.size)
+        state = Mutex(State(store: ClusterIndexStore(cache)))
+    }
+
+    /// Answers a POST of a node whose name the handshake has proven.
+    package func respond(to peer: NodeName, target: String, body: [UInt8]) async -> (status: Int, body: [UInt8]) {
+        await parts.disk.run { [self] () -> (status: Int, body: [UInt8]) in
+            do { return (200, try state.withLock { try answer(peer, target, body, &$0) }) } catch let error as Refusal {
+                return (error.status, [])
+            } catch { return (503, Array("\(error)".utf8.prefix(IndexProtocol.maxQuerySize))) }
+        }
+    }
+
+    private func answer(_ peer: NodeName, _ target: String, _ body: [UInt8], _ state: inout State) throws -> [UInt8] {
+        func decoded<Value: Decodable>(_ type: Value.Type) throws -> Value {
+            guard body.count <= IndexProtocol.bodyLimit(of: target), let value = try? OCIJSON.decode(type, from: body)
+            else { throw Refusal(status: 400) }
+            return value
+        }
+        let now: ContinuousClock.Instant = parts.now()
+        state.uploads = state.uploads.filter { $0.value.isComplete || now - $0.value.lastPiece < Self.uploadTimeout }
+        defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
+        switch target {
+        case IndexProtocol.lookupPath:
+            return try OCIJSON.encode(state.store.layers(of: try decoded(IndexProtocol.Lookup.self).image))
+        case IndexProtocol.partPath:
+            guard let piece = state.store.piece(try decoded(IndexProtocol.PartQuery.self)) else {
+                throw Refusal(status: 404)
+            }
+            return piece
+        case IndexProtocol.offerPath:
+            return try OCIJSON.encode(try consider(try decoded(IndexProtocol.Offer.self), of: peer, &state))
+        default:
+            guard target.hasPrefix(IndexProtocol.uploadPath) else { throw Refusal(status: 404) }
+            let words: [Substring] = target.dropFirst(IndexProtocol.uploadPath.count).split(separator: "/")
+            guard words.count == 2, let layer = Digest(hex: words[0]), let offset = UInt64(words[1]) else {
+                throw Refusal(status: 400)
+            }
+            try receive(body, of: layer, at: offset, from: peer, &state)
+            return []
+        }
+    }
+
+    // MARK: - Offers
+
+    private func consider(
+        _ offered: IndexProtocol.Offer, of peer: NodeName, _ state: inout State
+    ) throws -> [IndexProtocol.LayerState] {
+        guard let reference = try? Reference(offered.reference), reference.digest != nil,
+            offered.layers.count <= Limits.maxBlobsPerImage
+        else { throw Refusal(status: 400) }
+        // A node uploads between its offers, so what it has left unfinished is abandoned.
+        state.uploads = state.uploads.filter {
+            $0.value.isComplete || $0.value.peer != peer || $0.value.offer.image != offered.image
+        }
+        var indexed: Set<IndexProtocol.Layer> = Set(state.store.layers(of: offered.image).map(\.layer))
+        var states: [IndexProtocol.LayerState] = []
+        for entry in offered.layers {
+            let name: Digest = ClusterIndexStore.name(of: entry.layer, registry: reference.registry)
+            let record: ClusterIndexStore.Record? = indexed.contains(entry.layer) ? nil : state.store.record(name)
+            if let record, entry.proof == record.secret.proof(for: offered.image) {
+                try link(entry.layer, record: name, to: offered, &state)
+                indexed.insert(entry.layer)
+            }
+            if indexed.contains(entry.layer) {
+                states.append(.indexed)
+            } else if record != nil, entry.proof == nil {
+                states.append(.prove)
+            } else if !(1...IndexProtocol.maxLayerSize).contains(entry.layer.size)
+                || state.failures[name].map({ parts.now() - $0 < Self.failurePause }) == true
+            {
+                states.append(.failed)
+            } else {
+                // After a wrong proof, the layer's bytes are the proof.
+                let isGranted: Bool =
+                    try entry.canUpload && !states.contains(.upload)
+                    && beginUpload(entry.layer, record: name, of: offered, by: peer, &state)
+                states.append(isGranted ? .upload : .wait)
+            }
+        }
+        return states
+    }
+
+    private func link(
+        _ layer: IndexProtocol.Layer, record: Digest, to offer: IndexProtocol.Offer, _ state: inout State
+    ) throws {
+        try state.store.link(layer, record: record, to: offer.image)
+        let indexed: [IndexProtocol.IndexedLayer] = state.store.layers(of: offer.image)
+        guard Set(indexed.map(\.layer)).isSuperset(of: offer.layers.map(\.layer)) else { return }
+        parts.metrics.indexes["made"].increment()
+        parts.report(
+            .made(image: offer.reference, layers: indexed.count, indexBytes: indexed.reduce(0) { $0 + $1.parts.size }))
+    }
+
+    // MARK: - Uploads
+
+    /// False when the node has to wait.
+    private func beginUpload(
+        _ layer: IndexProtocol.Layer, record: Digest, of offer: IndexProtocol.Offer, by peer: NodeName,
+        _ state: inout State
+    ) throws -> Bool {
+        guard state.uploads[layer.digest] == nil, state.uploads.count < Self.maxUploads else { return false }
+        let needed: UInt64 = state.uploads.values.reduce(layer.size) { $0 + $1.layer.size - $1.received }
+        guard try FileSystemSpace(at: directory).free > needed + Self.reserve else {
+            throw SystemError(ENOSPC, "upload", "\(directory) has no room for a layer of \(layer.size) bytes")
+        }
+        let signer: IndexMaker.Signer = try parts.signer()
+        let path: String = directory + "/upload"
+        let file: File = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
+        // The file is gone when it is closed, however this ends.
+        unlink(path)
+        state.uploads[layer.digest] = Upload(
+            peer: peer, offer: offer, layer: layer, record: record, signer: signer, file: file, lastPiece: parts.now())
+        return true
+    }
+
+    private func receive(
+        _ piece: [UInt8], of layer: Digest, at offset: UInt64, from peer: NodeName, _ state: inout State
+    ) throws {
+        guard var upload = state.uploads[layer], upload.peer == peer, upload.received == offset, !upload.isComplete
+        else { throw Refusal(status: 409) }
+        // Short pieces would let a node hold on to a layer without uploading it.
+        guard UInt64(piece.count) == min(UInt64(IndexProtocol.pieceSize), upload.layer.size - offset) else {
+            throw Refusal(status: 400)
+        }
+        try upload.file.writeAll(piece, at: offset)
+        parts.metrics.indexerReceivedBytes.increment(by: UInt64(piece.count))
+        upload.received += UInt64(piece.count)
+        upload.lastPiece = parts.now()
+        state.uploads[layer] = upload
+        if upload.isComplete { parts.work.post { [self, upload] in finish(upload) } }
+    }
+
+    /// Verifies, indexes and signs an uploaded layer. This blocks for as long as it takes to decompress it.
+    private func finish(_ upload: Upload) {
+        let layer: IndexProtocol.Layer = upload.layer
+        // One node's wrong bytes must not keep other nodes from uploading the layer.
+        var isAuthentic: Bool = false
+        do {
+            let found: Digest = try upload.file.sha256()
+            guard found == layer.digest else { throw LazyIndexError.wrongLayer(expected: layer.digest, found: found) }
+            isAuthentic = true
+            if state.withLock({ $0.store.record(upload.record) }) == nil { try index(upload) }
+            try state.withLock { state in
+                state.uploads[layer.digest] = nil
+                defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
+                try link(layer, record: upload.record, to: upload.offer, &state)
+            }
+        } catch {
+            state.withLock { state in
+                state.uploads[layer.digest] = nil
+                if state.failures.count >= Self.maxFailures { state.failures = [:] }
+                if isAuthentic { state.failures[upload.record] = parts.now() }
+            }
+            parts.metrics.indexes["failed"].increment()
+            parts.report(.failed(image: upload.offer.reference, error: "upload of \(upload.peer): \(error)"))
+        }
+    }
+
+    private func index(_ upload: Upload) throws {
+        let layer: OrdinaryImage.Layer = OrdinaryImage.Layer(
+            descriptor: Descriptor(mediaType: "", digest: upload.layer.digest, size: upload.layer.size),
+            compression: upload.layer.compression, archive: upload.layer.archive)
+        let made: LayerParts = try LayerParts(layer, upload.file) { _ in }
+        let secret: LayerSecret = try LayerSecret(headers: made.headers, chunks: made.chunks)
+        try state.withLock {
+            try $0.store.add(made, secret, of: layer.archive, as: upload.record, signer: upload.signer)
+        }
+    }
+}

@@ -1,0 +1,105 @@
+package import ChunkModel
+internal import Integrity
+package import OCISpec
+
+/// The messages between nodes and an indexer that keeps the cluster's indexes: docs/formats/lazy.md, "The cluster
+/// store".
+package enum IndexProtocol {
+    static let lookupPath: String = "/v1/index-lookups"
+    static let partPath: String = "/v1/index-parts"
+    static let offerPath: String = "/v1/index-offers"
+    /// Followed by `HEX/OFFSET`: the digest of the compressed layer, and the position of the body in it.
+    static let uploadPath: String = "/v1/index-uploads/"
+
+    /// Bytes of a layer or of an index in one message. The server allows 10 s for a request, which makes 1 Mbit/s.
+    static let pieceSize: Int = 1 << 20
+    /// Limit of an offer: 127 layers of less than 400 bytes each, and a reference.
+    static let maxOfferSize: Int = 64 << 10
+    /// Limit of a lookup and of a request for a part.
+    static let maxQuerySize: Int = 1024
+    /// Limit of a compressed layer. A node keeps no more than this for its peers either.
+    static let maxLayerSize: UInt64 = 16 << 30
+
+    /// The name of an image in requests. Only the manifest's bytes lead to it, not its digest, so it proves that the
+    /// sender has the manifest.
+    package static func imageID(manifest: [UInt8]) -> Digest {
+        SHA256.hash(Array("chunkd index 1\0".utf8) + manifest)
+    }
+
+    /// The largest body of a request; 0 for an unknown route.
+    package static func bodyLimit(of target: String) -> Int {
+        switch target {
+        case lookupPath, partPath: maxQuerySize
+        case offerPath: maxOfferSize
+        default: target.hasPrefix(uploadPath) ? pieceSize : 0
+        }
+    }
+
+    /// Everything that determines the index of a layer.
+    struct Layer: Hashable, Codable, Sendable {
+        var digest: Digest
+        var size: UInt64
+        var compression: MediaTypes.LayerCompression
+        var archive: Digest
+
+        init(_ layer: OrdinaryImage.Layer) {
+            (digest, size) = (layer.descriptor.digest, layer.descriptor.size)
+            (compression, archive) = (layer.compression, layer.archive)
+        }
+    }
+
+    struct Lookup: Codable, Sendable {
+        var image: Digest
+    }
+
+    /// An element of the answer to a lookup.
+    struct IndexedLayer: Codable, Sendable {
+        var layer: Layer
+        var parts: LazyIndex.Layer
+    }
+
+    struct PartQuery: Codable, Sendable {
+        var image: Digest
+        var archive: Digest
+        var part: Digest
+        var offset: UInt64
+    }
+
+    struct Offer: Codable, Sendable {
+        var image: Digest
+        /// `HOST[:PORT]/NAME@sha256:HEX`.
+        var reference: String
+        var layers: [OfferedLayer]
+    }
+
+    package struct OfferedLayer: Codable, Sendable {
+        var layer: Layer
+        /// See `LayerSecret`; nil until the indexer has asked for it.
+        var proof: Digest?
+        var canUpload: Bool
+
+        package init(_ layer: OrdinaryImage.Layer, proof: Digest?, canUpload: Bool) {
+            (self.layer, self.proof, self.canUpload) = (Layer(layer), proof, canUpload)
+        }
+    }
+
+    /// The answer to an offer has one for each layer.
+    package enum LayerState: String, Codable, Sendable {
+        /// Lookups of the image return this layer.
+        case indexed
+        /// The indexer has the layer from another image. The node has to prove that it has the layer too.
+        case prove
+        /// This node, and no other, has to upload the layer.
+        case upload
+        /// Another node is uploading the layer, it is being indexed, or the indexer is busy.
+        case wait
+        /// The layer cannot be indexed.
+        case failed
+    }
+}
+
+extension OrdinaryImage.Layer {
+    /// Whether an index lets a node start without this layer. A zstd layer is read from its beginning, and a read of
+    /// its end must not pass its deadline: 256 MiB take 30 s at 72 Mbit/s.
+    package var mayBeLazy: Bool { compression != .zstd || descriptor.size <= 256 << 20 }
+}

@@ -1,0 +1,81 @@
+package import ChunkModel
+internal import Integrity
+package import OCISpec
+internal import RegistryClient
+
+/// Carries requests to the indexer.
+package protocol IndexerConnection: Sendable {
+    /// Sends a POST and returns an answer of at most `limit` bytes.
+    /// - Parameter isUrgent: a pull waits for it, so it fails within seconds when the indexer is unavailable.
+    func post(
+        _ target: String, _ body: [UInt8], limit: Int, isUrgent: Bool
+    ) async throws -> (status: Int, body: [UInt8])
+}
+
+/// A node's side of `IndexProtocol`. `image` is always an `IndexProtocol.imageID`.
+package struct IndexerClient: Sendable {
+    private let connection: any IndexerConnection
+
+    package init(_ connection: any IndexerConnection) { self.connection = connection }
+
+    /// The index of those layers that the indexer has for the image; nil when it has none.
+    package func index(of image: Digest, layers: [OrdinaryImage.Layer]) async throws -> LazyIndex? {
+        let answer: [UInt8] = try await post(
+            IndexProtocol.lookupPath, try OCIJSON.encode(IndexProtocol.Lookup(image: image)), isUrgent: true)
+        let wanted: Set<IndexProtocol.Layer> = Set(layers.map { IndexProtocol.Layer($0) })
+        var found: [Digest: LazyIndex.Layer] = [:]
+        for entry in try OCIJSON.decode([IndexProtocol.IndexedLayer].self, from: answer)
+        where wanted.contains(entry.layer) {
+            found[entry.layer.archive] = entry.parts
+        }
+        return found.isEmpty ? nil : LazyIndex(layers: found)
+    }
+
+    /// Downloads a part of a layer's index and verifies it.
+    package func part(_ part: Descriptor, of archive: Digest, in image: Digest, limit: Int) async throws -> [UInt8] {
+        guard part.size <= limit else { throw LazyIndexError.indexer("a part has \(part.size) bytes, limit \(limit)") }
+        var bytes: [UInt8] = []
+        while bytes.count < part.size {
+            let query: IndexProtocol.PartQuery = IndexProtocol.PartQuery(
+                image: image, archive: archive, part: part.digest, offset: UInt64(bytes.count))
+            let piece: [UInt8] = try await post(IndexProtocol.partPath, try OCIJSON.encode(query), isUrgent: true)
+            bytes += piece
+            if piece.count < IndexProtocol.pieceSize { break }
+        }
+        let found: Digest = SHA256.hash(bytes)
+        guard found == part.digest else { throw LazyIndexError.indexer("part \(part.digest) hashes to \(found)") }
+        return bytes
+    }
+
+    /// Offers the layers of an image. Returns a state for each.
+    package func offer(
+        _ layers: [IndexProtocol.OfferedLayer], of image: Digest, named reference: Reference
+    ) async throws -> [IndexProtocol.LayerState] {
+        let offer: IndexProtocol.Offer = IndexProtocol.Offer(image: image, reference: "\(reference)", layers: layers)
+        let answer: [UInt8] = try await post(IndexProtocol.offerPath, try OCIJSON.encode(offer), isUrgent: false)
+        let states: [IndexProtocol.LayerState] = try OCIJSON.decode([IndexProtocol.LayerState].self, from: answer)
+        guard states.count == layers.count else {
+            throw LazyIndexError.indexer("\(states.count) states for \(layers.count) layers")
+        }
+        return states
+    }
+
+    /// Uploads the next bytes of a compressed layer: a multiple of 1 MiB, or all that is left.
+    package func upload(_ bytes: [UInt8], of layer: Digest, at offset: UInt64) async throws {
+        for start in stride(from: 0, to: bytes.count, by: IndexProtocol.pieceSize) {
+            _ = try await post(
+                "\(IndexProtocol.uploadPath)\(layer.hex)/\(offset + UInt64(start))",
+                Array(bytes[start...].prefix(IndexProtocol.pieceSize)), isUrgent: false)
+        }
+    }
+
+    private func post(_ target: String, _ body: [UInt8], isUrgent: Bool) async throws -> [UInt8] {
+        let answer: (status: Int, body: [UInt8]) = try await connection.post(
+            target, body, limit: IndexProtocol.pieceSize, isUrgent: isUrgent)
+        guard answer.status == 200 else {
+            let reason: [UInt8] = answer.body.prefix(256).filter { (32..<127).contains($0) }
+            throw LazyIndexError.indexer("status \(answer.status) \(String(decoding: reason, as: UTF8.self))")
+        }
+        return answer.body
+    }
+}

@@ -1,0 +1,127 @@
+import ChunkModel
+import Integrity
+import NodeBase
+import OCISpec
+import RegistryClient
+import TestSupport
+import Testing
+
+@testable import Agent
+@testable import ControlAPI
+
+@Suite("Pulls that chunkd cannot serve", .timeLimit(.minutes(2)))
+struct PullFallbackTests {
+    enum Fault: CaseIterable { case tooManyLayers, foreignLayer, unknownLayer, unusableConfig, refusedByGate }
+
+    /// Pushes an ordinary image whose layers are never read, and returns a request for it.
+    private func push(_ fault: Fault, to host: String) async throws -> ContainerImageRequest {
+        let client: RegistryClient = RegistryClient(
+            configuration: RegistryConfiguration(hosts: [host: HostConfiguration(usesPlainHTTP: true)]))
+        let target: Reference = try Reference("\(host)/test/odd:1")
+        func put(_ text: String, _ type: String) async throws -> Descriptor {
+            let bytes: [UInt8] = Array(text.utf8)
+            _ = try await client.push(.bytes(bytes), digest: SHA256.hash(bytes), to: target)
+            return Descriptor(mediaType: type, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
+        }
+        let types: [Fault: String] = [
+            .foreignLayer: "application/vnd.docker.image.rootfs.foreign.diff.tar.gzip",
+            .unknownLayer: "application/vnd.oci.image.layer.v1.tar+gzip+encrypted",
+        ]
+        let layer: Descriptor = try await put("layer", types[fault] ?? MediaTypes.ociLayerGzip)
+        let layers: [Descriptor] = Array(repeating: layer, count: fault == .tooManyLayers ? 128 : 1)
+        let ids: String = layers.map { "\"\($0.digest)\"" }.joined(separator: ",")
+        let config: Descriptor = try await put(
+            fault == .unusableConfig ? "{}" : "{\"rootfs\":{\"diff_ids\":[\(ids)]}}", MediaTypes.ociConfig)
+        let digest: Digest = try await client.pushManifest(
+            try OCIJSON.encode(Manifest(config: config, layers: layers)), mediaType: MediaTypes.ociManifest, to: target)
+        await client.shutDown()
+        var request: ContainerImageRequest = ContainerImageRequest(manifestDigest: digest, reference: "\(target)")
+        request.repeats = true
+        return request
+    }
+
+    private func refusal(_ agent: AgentRuntime, _ request: ContainerImageRequest) async -> ControlError? {
+        await #expect(throws: ControlError.self) { try await agent.service.containerImage(request) }
+    }
+
+    @Test("an ordinary image that chunkd cannot use is left to containerd", arguments: Fault.allCases)
+    func ordinary(_ fault: Fault) async throws {
+        let workshop: Workshop = try Workshop()
+        let request: ContainerImageRequest = try await push(fault, to: workshop.host)
+        workshop.gate.setIndexerAuthorities(1)
+        try await workshop.run { agent in
+            let error: ControlError? = await refusal(agent, request)
+            #expect(error?.code.httpStatus == 422 && error?.message.contains("chunkd cannot pull it") == true)
+            workshop.registry.stop()
+            #expect(await refusal(agent, request)?.code.httpStatus == 422, "it is known to be ordinary")
+        }
+    }
+
+    /// A registry that answers requests for manifests with the status that is the repository's name, or closes the
+    /// connection for 0. Its layers begin like gzip.
+    private static let failing: String = """
+        import http.server, sys
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def log_message(self, *a): pass
+            def do_GET(self):
+                print(self.path, flush=True)
+                if "/manifests/" in self.path:
+                    status = int(self.path.split("/v2/")[1].split("/")[0])
+                    if status: self.send_response(status); self.send_header("Content-Length", "0"); self.end_headers()
+                    return
+                self.send_response(206); self.send_header("Content-Range", "bytes 0-0/2")
+                self.send_header("Content-Length", "1"); self.end_headers(); self.wfile.write(b"\\x1f")
+        http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
+        """
+
+    private func request(_ reference: String) -> ContainerImageRequest {
+        ContainerImageRequest(
+            manifestDigest: SHA256.hash(Array(reference.utf8)), reference: reference, firstLayer: SHA256.hash([1]))
+    }
+
+    @Test("without a manifest, the first layer shows that containerd can pull an image")
+    func withoutManifest() async throws {
+        let workshop: Workshop = try Workshop()
+        let registry: PythonServer = try PythonServer.start(Self.failing)
+        workshop.gate.setIndexerAuthorities(1)
+        try await workshop.run(others: [registry.host]) { agent in
+            for status in [503, 429, 0] {
+                let error: ControlError? = await refusal(agent, request("\(registry.host)/\(status)/app:1"))
+                #expect(error?.code.httpStatus == 422, "\(status)")
+            }
+        }
+    }
+
+    @Test("Docker Hub is asked for a manifest once the node trusts an indexer, and not after a 429")
+    func dockerHub() async throws {
+        let workshop: Workshop = try Workshop()
+        let registry: PythonServer = try PythonServer.start(Self.failing)
+        try await workshop.run(dockerHub: registry.host) { agent in
+            func asksForManifest(_ name: String) async -> Bool {
+                #expect(await refusal(agent, request("docker.io/429/\(name):1"))?.code.httpStatus == 422)
+                return registry.log.contains("/429/\(name)/manifests/")
+            }
+            #expect(await !asksForManifest("untrusting"))
+            workshop.gate.setIndexerAuthorities(1)
+            #expect(await asksForManifest("trusting"))
+            #expect(await !asksForManifest("limited"))
+        }
+    }
+
+    @Test("refused credentials and an unknown authority are named in one event, with their cure")
+    func causes() async throws {
+        let workshop: Workshop = try Workshop()
+        let closed: RegistryFixture = try RegistryFixture.start(auth: .password)
+        let unknown: RegistryFixture = try RegistryFixture.start(tls: true)
+        try await workshop.run(others: [closed.host]) { agent in
+            for (host, cure) in [(closed.host, "imagePullSecrets"), (unknown.host, "caFile")] {
+                let reference: String = "\(host)/test/app:1"
+                #expect(await refusal(agent, request(reference))?.code.httpStatus == 502)
+                let events: [NodeEvent] = agent.metrics.events.events(after: 0).events.filter {
+                    $0.subject == reference
+                }
+                #expect(events.map(\.kind) == [.mountFailed] && events[0].detail.contains(cure), "\(events)")
+            }
+        }
+    }
+}

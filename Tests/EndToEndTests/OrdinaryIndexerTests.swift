@@ -1,0 +1,115 @@
+import ControlAPI
+import TestSupport
+import Testing
+
+extension EndToEnd {
+    @Suite("The cluster keeps its own indexes")
+    struct ClusterIndexes {
+        private static let settings: [String] = ["indexer: {address: \"10.77.0.2:4713\", store: cluster}"]
+
+        private func log(_ cluster: Cluster) -> String {
+            TemporaryDirectory.text(of: cluster.directory + "/indexer.log")
+        }
+
+        private func waitForIndexes(_ count: Int, _ cluster: Cluster) throws {
+            let isMade: Bool = Wait.until(.seconds(40)) { log(cluster).ranges(of: "index made").count == count }
+            try #require(isMade, "\(log(cluster))\(TemporaryDirectory.text(of: cluster.path(1, "agent.log")))")
+        }
+
+        private func uploadedBytes(_ cluster: Cluster) throws -> Double {
+            let page: PrometheusText = try PrometheusText(
+                try cluster.exec(1, "--", "curl", "-sf", "-m", "5", "http://10.77.0.2:4711/metrics"))
+            return try #require(
+                page.families.flatMap(\.samples).first { $0.name == "chunkd_indexer_received_bytes_total" }
+            ).value
+        }
+
+        private func registryBytes(_ cluster: Cluster, _ image: ContainerImage) -> Double {
+            Double(cluster.downloads(of: image.repository).reduce(0) { $0 + $1.bytes })
+        }
+
+        /// Mounts an image, and tells whether that downloaded no file data.
+        private func mountsLazily(_ reference: String, on node: Int, _ cluster: Cluster) throws -> Bool {
+            try cluster.mount(node, reference)
+            return try cluster.images(node).flatMap(\.blobs).allSatisfy { $0.residentChunks == 0 }
+        }
+
+        private func remove(_ reference: String, _ cluster: Cluster) throws {
+            try cluster.exec(1, "umount", cluster.path(1, "mnt"))
+            try cluster.exec(1, "image", "rm", reference)
+        }
+
+        private func expectFiles(of image: ContainerImage, on node: Int, _ cluster: Cluster) throws {
+            let script: String = """
+                cd \(cluster.path(node, "mnt")) && find . -type f | xargs cat >/dev/null &&
+                    find data -type f | LC_ALL=C sort | xargs sha256sum
+                """
+            #expect(try Command.run("sh", "-c", script).replacing("  data", with: "  /data") == image.sums)
+        }
+
+        @Test(
+            "nodes that start an image at once cost the registry one copy, and a later node reads it lazily from peers",
+            arguments: [false, true])
+        func together(isPrivate: Bool) throws {
+            let cluster: Cluster = try Cluster(nodes: 4, settings: Self.settings, hasPrivateRegistry: isPrivate)
+            let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 20)
+            // Building the converted form has downloaded the image once.
+            let copy: Double = registryBytes(cluster, image)
+            try #require((20...24).contains(copy / Double(1 << 20)))
+            try cluster.script("indexer", ["start", "cluster"])
+
+            let mounts: [ProcessFixture] = try (1...3).map { try cluster.tryToMount($0, image.ordinary) }
+            for mount in mounts { try #require(mount.wait(atMost: .seconds(60)) == 0, "\(mount.log)") }
+            try waitForIndexes(1, cluster)
+            #expect(log(cluster).contains("\(Cluster.registry)/\(image.repository)@sha256:"))
+            let first: Double = registryBytes(cluster, image) / copy - 1
+            #expect(first <= 1.1)
+            #expect(try uploadedBytes(cluster) <= copy)
+
+            #expect(try mountsLazily(image.ordinary, on: 4, cluster))
+            try expectFiles(of: image, on: 4, cluster)
+            let later: Double = registryBytes(cluster, image) / copy - 1 - first
+            #expect(later <= 0.02)
+            print("copies from the registry: \(first) for three nodes at once, \(later) for a later node")
+        }
+
+        @Test("one node feeds an indexer that comes late, shares base layers, restarts and loses its cache")
+        func alone() throws {
+            let cluster: Cluster = try Cluster(nodes: 1, settings: Self.settings)
+            let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 6)
+            let copy: Double = registryBytes(cluster, image)
+            #expect(try !mountsLazily(image.base, on: 1, cluster))
+            try cluster.script("indexer", ["start", "cluster"])
+            try waitForIndexes(1, cluster)
+            #expect(registryBytes(cluster, image) <= 2.02 * copy, "layers were downloaded again")
+
+            // The base layers are only lazily on the node, which proves that it has them and uploads the others.
+            try remove(image.base, cluster)
+            #expect(try mountsLazily(image.base, on: 1, cluster))
+            try cluster.exec(1, "umount", cluster.path(1, "mnt"))
+            try cluster.mount(1, image.ordinary)
+            try waitForIndexes(2, cluster)
+            #expect(try uploadedBytes(cluster) <= copy)
+            try remove(image.ordinary, cluster)
+            try cluster.exec(1, "image", "rm", image.base)
+
+            try cluster.script("indexer", ["stop"])
+            try cluster.script("indexer", ["start", "cluster"])
+            #expect(try mountsLazily(image.ordinary, on: 1, cluster))
+            try expectFiles(of: image, on: 1, cluster)
+            try remove(image.ordinary, cluster)
+
+            // The base layers stay on the node without their compressed form, so they are downloaded for the indexer.
+            try cluster.exec(1, "prefetch", image.base)
+            try cluster.script("indexer", ["stop"])
+            try Command.run("rm", "-r", cluster.directory + "/indexer/state/agent/indexes")
+            try cluster.script("indexer", ["start", "cluster"])
+            try cluster.scenario("restart", "1")
+            try cluster.mount(1, image.ordinary)
+            try waitForIndexes(1, cluster)
+            try remove(image.ordinary, cluster)
+            try cluster.exec(1, "image", "rm", image.base)
+            #expect(try mountsLazily(image.ordinary, on: 1, cluster))
+        }
+    }
+}

@@ -1,0 +1,39 @@
+import OCISpec
+import Testing
+
+@Suite("How an image is pulled for containers")
+struct PullPlanTests {
+    private func plan(_ change: (inout PullPlan.Facts) -> Void) -> PullPlan {
+        var facts: PullPlan.Facts = PullPlan.Facts()
+        facts.trustsIndexer = true
+        change(&facts)
+        return PullPlan(facts)
+    }
+
+    @Test("an ordinary image is lazy with an index for every layer, and is otherwise pulled in full")
+    func chunkd() {
+        #expect(plan { _ in }.method == .lazy)
+        #expect(plan { $0.mayWait = false }.method == .lazy)
+        #expect(plan { $0.missingLayers = 2 }.method == .full)
+    }
+
+    @Test("each reason to leave an image to containerd is named, and none applies to a chunkd image")
+    func containerd() {
+        let cases: [(word: String, change: (inout PullPlan.Facts) -> Void)] = [
+            ("disk is full", { $0.obstacle = "the disk is full" }),
+            ("snapshotter.unpacked", { $0.isExcluded = true }),
+            ("trusts no indexer", { $0.trustsIndexer = false }),
+            ("429", { $0.isRateLimited = true }),
+            ("cannot wait", { ($0.missingLayers, $0.mayWait) = (1, false) }),
+        ]
+        for (word, change) in cases {
+            let ordinary: PullPlan = plan(change)
+            #expect(ordinary.method == .containerd && ordinary.reason.contains(word), "\(ordinary)")
+            let native: PullPlan = plan { facts in
+                change(&facts)
+                facts.isNative = true
+            }
+            #expect(native.method == .lazy, "\(word)")
+        }
+    }
+}
