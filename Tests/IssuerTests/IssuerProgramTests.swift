@@ -75,9 +75,11 @@ import Testing
                 ])
         }
 
-        func startClient(_ name: String, account: String, _ arguments: [String] = []) throws -> Pod {
+        func startClient(_ node: String, account: String, _ arguments: [String] = []) throws -> Pod {
+            // The path of a unix socket is limited to 107 bytes.
+            let name: String = String(node.prefix(16))
             let identity: String = "\(directory.path)/\(name)/agent/identity"
-            let token: String = try directory.write(name + ".token", api.token(account: account, node: name))
+            let token: String = try directory.write(name + ".token", api.token(account: account, node: node))
             let settings: [String] = [
                 "--issuer-address", address(issuerPort), "--issuer-token-file", token, "--cluster-ca-file",
                 directory.path + "/ca.crt", "--cluster-cert-file", identity + "/tls.crt", "--cluster-key-file",

@@ -12,7 +12,8 @@ import Testing
         return configuration
     }
 
-    /// Starts nodes together and delivers frames at once. Returns whether all know each other after six seconds.
+    /// Starts nodes together and delivers frames at once. For 1.5 s the seed happens to pair them up, and then it
+    /// chooses at random. Returns whether all know each other after six seconds.
     private func converges(nodes count: Int, settlingRounds: Int, run: UInt64) throws -> Bool {
         var random: SplitMix64 = SplitMix64(seed: run)
         var nodes: [Membership] = try (0..<count).map {
@@ -27,8 +28,8 @@ import Testing
             while !events.isEmpty {
                 let (node, event): (Int, Membership.Event) = events.removeFirst()
                 for case .send(let frame, let to) in nodes[node].handle(event, now: .milliseconds(100 * step)) {
-                    let target: Int =
-                        nodes.firstIndex { $0.own.name == to.name } ?? Int.random(in: nodes.indices, using: &random)
+                    let balanced: Int = step < 15 ? node ^ 1 : Int.random(in: nodes.indices, using: &random)
+                    let target: Int = nodes.firstIndex { $0.own.name == to.name } ?? balanced
                     events.append((target, .received(frame, from: nodes[node].own.name)))
                 }
             }
