@@ -12,6 +12,8 @@ struct MirrorAccess: Sendable, CustomStringConvertible {
     let isAnonymous: Bool
     /// Whether this node's own credentials are used, if it has any.
     let isNode: Bool
+    /// The credentials that the caller sent.
+    var credential: RegistryCredential?
 
     var description: String { isAnonymous ? "anonymous" : "with credentials" }
 }
@@ -69,7 +71,8 @@ final class MirrorAccesses: Sendable {
             let client =
                 isNode ? base : RegistryClient(base, showing: .given(credential, registry: registry))
             let access = MirrorAccess(
-                id: id, client: client, isAnonymous: credential == nil && !isNode, isNode: isNode)
+                id: id, client: client, isAnonymous: credential == nil && !isNode, isNode: isNode,
+                credential: credential)
             kept[id] = Kept(access: access, lastUsed: now)
             return access
         }

@@ -41,6 +41,8 @@ struct MirrorBook {
     private var images: [Digest: Image] = [:]
     private var grants: [Grant: Duration] = [:]
     private var places: Set<Place> = []
+    /// The repositories that were refused to an anonymous caller, and the time until which that counts.
+    private var restricted: [String: Duration] = [:]
 
     func has(_ manifest: Digest) -> Bool { images[manifest] != nil }
 
@@ -74,6 +76,7 @@ struct MirrorBook {
             if grants.count >= Self.maxGrants { grants = [:] }
         }
         grants[Grant(access: access.id, repository: repository.name)] = now + Self.trusted
+        if access.isAnonymous { restricted[repository.name] = nil }
     }
 
     func isGranted(_ access: MirrorAccess, _ repository: Reference, now: Duration) -> Bool {
@@ -83,6 +86,16 @@ struct MirrorBook {
     /// Notes that the registry now refuses the repository to these credentials.
     mutating func revoke(_ access: MirrorAccess, _ repository: Reference) {
         grants[Grant(access: access.id, repository: repository.name)] = nil
+    }
+
+    /// Notes that the registry has refused the repository to a caller without credentials.
+    mutating func restrict(_ repository: Reference, now: Duration) {
+        if restricted.count >= Self.maxGrants { restricted = [:] }
+        restricted[repository.name] = now + Self.trusted
+    }
+
+    func isRestricted(_ repository: Reference, now: Duration) -> Bool {
+        restricted[repository.name].map { now < $0 } ?? false
     }
 
     /// Notes that the repository has the blob: the blob came from there, or the registry has confirmed it.

@@ -1,8 +1,10 @@
 import Cluster
 import ControlAPI
 import HTTPServing
+import HTTPTransfer
 import Logging
 import NodeBase
+import OCISpec
 import RegistryClient
 import Settings
 import Synchronization
@@ -54,6 +56,7 @@ package final class MirrorEndpoint: Sendable {
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger))
         cluster?.wholeSupplier.withLock { $0 = service }
+        limitRegistries(configuration)
     }
 
     /// The images that the mirror has seen, and whether each is chunkd's.
@@ -63,12 +66,24 @@ package final class MirrorEndpoint: Sendable {
 
     private static func impatient(_ configuration: RegistryConfiguration) -> RegistryConfiguration {
         var configuration = configuration
+        configuration.servesOthers = true
         configuration.retry.maxAttempts = min(attempts, configuration.retry.maxAttempts)
         return configuration
     }
 
+    /// A caller that may name any registry could use the proxy with the node's
+    /// credentials for it, so `*` has no effect behind a proxy that needs credentials.
+    private func limitRegistries(_ configuration: RegistryConfiguration) {
+        var names: Set<String> = Set(settings.registries)
+        if configuration.proxy.hasCredentials, names.remove(MirrorRequest.everyRegistry) != nil {
+            logger.warning("the proxy URL has credentials, so mirror.registries ignores *: name each registry")
+        }
+        service.served.withLock { [names] in $0 = names }
+    }
+
     /// Uses this configuration to reach registries from now on.
     package func reconfigure(_ configuration: RegistryConfiguration) {
+        limitRegistries(configuration)
         registry.reconfigure(Self.impatient(configuration))
         accesses.forget()
     }

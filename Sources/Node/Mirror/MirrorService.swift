@@ -28,6 +28,8 @@ final class MirrorService: MirrorResponder {
     }
 
     let parts: Dependencies
+    /// The part of `parts.registries` that callers may name.
+    let served: Mutex<Set<String>> = Mutex([])
     let book = Mutex(MirrorBook())
     let flights = Mutex(MirrorFlights())
     /// Notes on manifests, for the container images that chunksnap asks for.
@@ -47,7 +49,7 @@ final class MirrorService: MirrorResponder {
     func respond(to call: MirrorCall) async -> MirrorAnswer {
         let request: MirrorRequest
         do throws(MirrorRefusal) {
-            request = try MirrorRequest(method: call.method, target: call.target, registries: parts.registries)
+            request = try MirrorRequest(method: call.method, target: call.target, registries: served.withLock { $0 })
         } catch {
             return refuse(.other, error.rawValue, status: error.status)
         }
@@ -88,6 +90,7 @@ final class MirrorService: MirrorResponder {
             return refuse(.manifest, error, reference, caller)
         }
         book.withLock { $0.grant(caller.access, reference, now: now) }
+        await record(caller.access, found, reference)
         manifests.note(found)
         if case .manifest(let manifest) = found.document { await note(manifest, found, reference, caller.access) }
         count(.manifest, .ok)
@@ -97,6 +100,16 @@ final class MirrorService: MirrorResponder {
                 ("Content-Type", found.descriptor.mediaType),
                 ("Docker-Content-Digest", found.descriptor.digest.description),
             ], body: .bytes(found.bytes))
+    }
+
+    /// Passes on to the agent what its own requests for the image need: the caller's credentials, and whether the image
+    /// is private. This precedes the answer, since containerd calls the snapshotter next.
+    private func record(_ access: MirrorAccess, _ found: FetchedManifest, _ reference: Reference) async {
+        if let credential = access.credential { await access.client.pullCredentials?.store(credential, for: reference) }
+        guard case .manifest = found.document, !access.isNode else { return }
+        let isRestricted: Bool = book.withLock { $0.isRestricted(reference, now: now) }
+        await access.client.visibility?.note(
+            access.isAnonymous ? .anonymous : isRestricted ? .restricted : .untested, on: reference)
     }
 
     /// Takes in an image. Returns once there was time to find peers that pull it as well.
@@ -148,7 +161,12 @@ final class MirrorService: MirrorResponder {
         case .manifest: return SharingKey(value: ManifestKey(manifest: found.bytes))
         case .byCredentials:
             var isPublic = access.isAnonymous
-            if !isPublic, access.isNode { isPublic = await access.client.isAnonymous(reference) }
+            if access.isNode {
+                isPublic = await access.client.isAnonymous(reference)
+            } else if !isPublic, access.client.visibility != nil {
+                // Credentials may have been sent although none are needed.
+                isPublic = await access.client.isServedAnonymously(reference)
+            }
             return SharingKey(value: isPublic ? nil : ManifestKey(manifest: found.bytes))
         }
     }
@@ -281,11 +299,10 @@ final class MirrorService: MirrorResponder {
         case .unauthorized:
             book.withLock { $0.revoke(caller.access, reference) }
             guard !caller.hasShown else { return refuse(kind, .denied) }
-            count(kind, .challenged)
-            var answer = Self.error(401, "UNAUTHORIZED", "\(reference.registry) wants credentials")
-            // The registry's name was validated, so it holds no quotes.
-            answer.headers.append(("WWW-Authenticate", "Basic realm=\"\(reference.registry)\""))
-            return answer
+            book.withLock { $0.restrict(reference, now: now) }
+            return challenge(kind, reference)
+        // Registries allow accounts more requests than anonymous clients.
+        case .rateLimited where !caller.hasShown: return challenge(kind, reference)
         case .notFound: return refuse(kind, .notFound)
         case .cancelled: return refuse(kind, MirrorFlight.Failure.stopping.rawValue, status: 502)
         default:
@@ -294,6 +311,15 @@ final class MirrorService: MirrorResponder {
                 metadata: ["repository": "\(reference.name)", "kind": "\(kind.rawValue)", "error": "\(error)"])
             return refuse(kind, MirrorFlight.Failure.registry.rawValue, status: 502)
         }
+    }
+
+    /// Asks containerd for the pull's credentials. If it has none, it goes on to its next host.
+    private func challenge(_ kind: MirrorMetrics.Kind, _ reference: Reference) -> MirrorAnswer {
+        count(kind, .challenged)
+        var answer: MirrorAnswer = Self.error(401, "UNAUTHORIZED", "\(reference.registry) wants credentials")
+        // The registry's name was validated, so it holds no quotes.
+        answer.headers.append(("WWW-Authenticate", "Basic realm=\"\(reference.registry)\""))
+        return answer
     }
 
     private func refuse(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) -> MirrorAnswer {

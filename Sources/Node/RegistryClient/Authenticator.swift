@@ -35,12 +35,16 @@ struct TokenKey: Hashable, Sendable {
     let endpoint: Endpoint
     /// Sorted.
     let scopes: [String]
+    /// The credentials that `CredentialFallback` has chosen; nil for the configured ones.
+    var chosen: Login?
 
     /// The key to look for the login. If a blob is mounted from one repository into another, the key names the
     /// repository that is written to.
     var login: Logins.Key {
         let parts = (scopes.first { $0.hasSuffix(",push") } ?? scopes.first)?.split(separator: ":") ?? []
-        return Logins.Key(registry: endpoint.key, repository: parts.count == 3 ? String(parts[1]) : "")
+        return Logins.Key(
+            registry: endpoint.key, repository: parts.count == 3 ? String(parts[1]) : "",
+            routedFrom: endpoint.route?.registry, usesConfigured: endpoint.mayHaveLogin)
     }
 }
 
@@ -80,7 +84,7 @@ final class Authenticator: Sendable {
         let (scheme, token) = state.withLock { ($0.schemes[key.endpoint], $0.tokens[key]) }
         switch scheme {
         case nil: return nil
-        case .basic: return try await logins.login(key.login)?.basic
+        case .basic: return try await self.login(key)?.basic
         case .bearer(let realm, let service):
             let now = ContinuousClock.now
             if let token, now < token.renewAt { return "Bearer " + token.value }
@@ -124,13 +128,13 @@ final class Authenticator: Sendable {
                     throw error
                 }
             case .basic:
-                var login = try await logins.login(key.login)
+                var login = try await self.login(key)
                 // The login may have changed since it was read.
                 if rejected != nil, login?.basic == rejected {
-                    login = try await logins.login(key.login, isRefused: true)
+                    login = try await self.login(key, isRefused: true)
                 }
                 guard let login, let value = login.basic else { continue }
-                guard value != rejected else { throw logins.refuse(login, key.login) }
+                guard value != rejected else { throw refuse(login, key) }
                 state.withLock { $0.schemes[key.endpoint] = .basic }
                 return value
             }
@@ -141,6 +145,29 @@ final class Authenticator: Sendable {
             status: 401)
     }
 
+    /// The Authorization value that replaces a password after a 403; nil when there is no other one. ECR reports an
+    /// expired password by a 403 without a challenge.
+    func renewed(after rejected: String, _ key: TokenKey) async -> String? {
+        guard let value = try? await login(key, isRefused: true)?.basic, value != rejected else { return nil }
+        return value
+    }
+
+    /// Whether the endpoint has accepted the configured credentials before.
+    func hasAccepted(_ key: TokenKey) -> Bool { key.chosen == nil && logins.hasAccepted(key.login) }
+
+    private func login(_ key: TokenKey, isRefused: Bool = false) async throws(RegistryError) -> Login? {
+        if let chosen = key.chosen { return chosen }
+        return try await logins.login(key.login, isRefused: isRefused)
+    }
+
+    /// `CredentialFallback` keeps the history of chosen credentials, per repository.
+    private func accept(_ login: Login, _ key: TokenKey) { if key.chosen == nil { logins.accept(login, key.login) } }
+
+    private func refuse(_ login: Login, _ key: TokenKey) -> RegistryError {
+        guard key.chosen != nil else { return logins.refuse(login, key.login) }
+        return RegistryError(.unauthorized, "\(key.endpoint.key) refuses the credentials", status: 401)
+    }
+
     /// Forgets the endpoint's authentication scheme, so that the next call asks for it again.
     private func forget(_ endpoint: Endpoint) { state.withLock { $0.schemes[endpoint] = nil } }
 
@@ -148,22 +175,22 @@ final class Authenticator: Sendable {
     /// login is not used again for a while. If it was a token made for a login, returns nil: the login is valid but
     /// does not permit the request.
     func refused(_ authorization: String?, _ key: TokenKey) async throws(RegistryError) -> RegistryError? {
-        guard let authorization, let login = try await logins.login(key.login),
+        guard let authorization, let login = try await self.login(key),
             authorization == login.basic || authorization == login.bearer
         else { return nil }
-        return logins.refuse(login, key.login)
+        return refuse(login, key)
     }
 
     /// Notes that the answer to a challenge was accepted.
     func accepted(_ authorization: String?, _ key: TokenKey) async {
-        guard let login = try? await logins.login(key.login), authorization == login.basic else { return }
-        logins.accept(login, key.login)
+        guard let login = try? await self.login(key), authorization == login.basic else { return }
+        accept(login, key)
     }
 
     /// Whether an endpoint has asked for authentication, and the login that is configured for it.
     func shown(_ key: TokenKey) async throws(RegistryError) -> (isAsked: Bool, login: Login?) {
         let isAsked = state.withLock { $0.schemes[key.endpoint] != nil }
-        return (isAsked, try await logins.login(key.login))
+        return (isAsked, try await self.login(key))
     }
 
     /// Whether no credential is configured for a repository at an endpoint; false when that cannot be read. Blocks.
@@ -191,15 +218,15 @@ final class Authenticator: Sendable {
     ) async -> Result<BearerToken, RegistryError> {
         var result: Result<BearerToken, RegistryError>
         do throws(RegistryError) {
-            let login = try await logins.login(key.login)
+            let login = try await self.login(key)
             result = await token(key, realm, service, login, fetch)
             // The password may have changed since it was read.
             if Self.isRefusal(result), let login {
-                let other = try await logins.login(key.login, isRefused: true)
+                let other = try await self.login(key, isRefused: true)
                 if let other, other != login { result = await token(key, realm, service, other, fetch) }
-                if Self.isRefusal(result) { throw logins.refuse(other ?? login, key.login) }
+                if Self.isRefusal(result) { throw refuse(other ?? login, key) }
             }
-            if case .success = result, let login { logins.accept(login, key.login) }
+            if case .success = result, let login { accept(login, key) }
         } catch {
             result = .failure(error)
         }
@@ -233,7 +260,8 @@ final class Authenticator: Sendable {
             return await fetch(
                 try TokenRequest(
                     key, realm: realm, service: service, credential: login?.credential,
-                    host: store.configuration.host(key.endpoint.key), hosts: store.configuration.hosts))
+                    host: store.configuration.host(key.endpoint.key), hosts: store.configuration.hosts,
+                    followsContainerd: login?.isFromKubelet == true && key.endpoint.route != nil))
         } catch { return .failure(error) }
     }
 }
@@ -248,10 +276,11 @@ struct TokenRequest: Sendable {
     let body: TransferRequest.Body
 
     /// The realm is foreign input: credentials go only to the registry's own host or to a configured token server, and
-    /// over http only when the registry itself is plain http or the server is configured so.
+    /// over http only when the registry itself is plain http or the server is configured so. With `followsContainerd`
+    /// they go to any server that the registry names, as they did during the pull.
     init(
         _ key: TokenKey, realm: String, service: String?, credential: RegistryCredential?, host: HostConfiguration,
-        hosts: [String: HostConfiguration]
+        hosts: [String: HostConfiguration], followsContainerd: Bool = false
     ) throws(RegistryError) {
         endpoint = key.endpoint
         let url: HTTPURL
@@ -268,7 +297,7 @@ struct TokenRequest: Sendable {
         let isTrusted =
             url.origin.host == key.endpoint.origin.host
             || host.tokenServers.contains { $0.lowercased() == authority || $0.lowercased() == url.origin.host }
-        guard credential == nil || isTrusted else {
+        guard credential == nil || isTrusted || followsContainerd else {
             throw RegistryError(
                 .realmRefused,
                 "\(key.endpoint.key) sends us to the token server \(authority), which is not among its configured "

@@ -1,8 +1,9 @@
 import FoundationEssentials
 
 extension RegistryCredential {
-    /// Limit of an Authorization value in bytes. A user and a password of 1 KiB each fit.
-    private static let maxLength = 4096
+    /// Limit of an Authorization value in bytes. The tokens of cloud registries and the JSON keys of service accounts
+    /// have up to 4 KiB before encoding.
+    private static let maxLength: Int = 8000
 
     /// The user and password of an `Authorization: Basic` value (RFC 7617); nil for any other, for an empty half, and
     /// for a value that could not be sent on unchanged.

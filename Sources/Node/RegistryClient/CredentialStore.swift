@@ -3,10 +3,12 @@ import Glibc
 import LinuxSystem
 
 /// A credential and its place.
-struct Login: Sendable, Equatable {
+struct Login: Sendable, Hashable {
     let credential: RegistryCredential
     /// For people: a file, a setting or a helper.
     let place: String
+    /// Whether it comes from a pull or a plugin. On a route it is sent wherever containerd would send it.
+    var isFromKubelet: Bool = false
 
     /// The Authorization value for the registry itself; nil for a credential that is not a password.
     var basic: String? {
@@ -58,7 +60,8 @@ struct CredentialStore: Sendable {
     /// The login that was given to this client (`Credentials.given`); nil when the client has to look for logins.
     func given(for key: String) -> Given? {
         guard case .given(let credential, let registry) = configuration.credentials else { return nil }
-        return Given(login: key == registry ? credential.map { Login(credential: $0, place: "the pull") } : nil)
+        let login: Login? = credential.map { Login(credential: $0, place: "the pull", isFromKubelet: true) }
+        return Given(login: key == registry ? login : nil)
     }
 
     /// Nil when this user may not read the file. The password that it had at the start is used then.

@@ -5,18 +5,25 @@ import OCISpec
 struct Endpoint: Hashable, Sendable {
     /// `HOST[:PORT]` as configuration and credentials name it.
     let key: String
-    let origin: HTTPURL.Origin
+    var origin: HTTPURL.Origin
     /// The prefix of the repository: a mirror `https://HOST/PREFIX` keeps `REPO` as `PREFIX/REPO`.
     let prefix: String
     let isMirror: Bool
     /// Whether it may get a login. False for a registry that was found to speak plain HTTP: see LocalRegistries.swift.
     var mayHaveLogin = true
+    /// Nil unless it comes from `hostsDir`.
+    var route: Route?
 
     /// The repository's name at this endpoint.
     func repository(_ name: String) -> String { prefix.isEmpty ? name : prefix + "/" + name }
 
     /// The URL of `/v2/<target>`; nil when the target has a character that is not allowed in a URL.
-    func url(_ target: String) -> HTTPURL? { HTTPURL(origin: origin, target: "/v2/" + target) }
+    func url(_ target: String) -> HTTPURL? {
+        guard let route else { return HTTPURL(origin: origin, target: "/v2/" + target) }
+        // A cache of several registries tells them apart by `ns`.
+        let namespace: String = (target.contains("?") ? "&ns=" : "?ns=") + HTTPURL.encodeQueryValue(route.registry)
+        return HTTPURL(origin: origin, target: route.apiPath + "/" + target + (isMirror ? namespace : ""))
+    }
 }
 
 /// Docker Hub is the only registry whose name in references is neither the host that serves it nor the host that gives
@@ -67,11 +74,16 @@ extension RegistryConfiguration {
         return Endpoint(key: registry, origin: origin, prefix: "", isMirror: false)
     }
 
-    /// The endpoints for pulls, in order: the mirrors, then the registry.
+    /// The endpoints for pulls, in order: the mirrors, then the registry. chunkd's own `mirrors` replace those of
+    /// `hostsDir`. Never empty.
     func pullEndpoints(of registry: String) throws(RegistryError) -> [Endpoint] {
         var out: [Endpoint] = []
         for mirror in hosts[registry]?.mirrors ?? [] { out.append(try self.mirror(mirror, of: registry)) }
-        out.append(try origin(of: registry))
+        guard let routed = try routedEndpoints(of: registry, for: "pull") else {
+            return out + [try origin(of: registry)]
+        }
+        out += out.isEmpty ? routed : Array(routed.suffix(1))
+        guard !out.isEmpty else { throw RegistryError(.configuration, "hostsDir has no host to pull \(registry) from") }
         return out
     }
 

@@ -1,3 +1,4 @@
+import HTTPTransfer
 import LinuxSystem
 import OCISpec
 
@@ -10,6 +11,8 @@ package struct RegistryExamination: Sendable {
         case anonymous
         /// The accepted login and the place where it is configured; never the secret.
         case accepted(String)
+        /// The registry asks for credentials, and none are configured. They come with each pull or from a plugin.
+        case fromKubelet
     }
 
     package struct Answer: Sendable, Equatable {
@@ -52,11 +55,18 @@ extension RegistryClient {
     }
 
     private func examine(_ endpoint: Endpoint) async throws(RegistryError) -> RegistryExamination.Answer {
-        try await ping(endpoint)
-        let (isAsked, login) = try await authenticator.shown(TokenKey(endpoint: endpoint, scopes: []))
-        let isTLS = endpoint.origin.scheme == .https
+        let key: TokenKey = TokenKey(endpoint: endpoint, scopes: [])
+        let isTLS: Bool = endpoint.origin.scheme == .https
+        let isVerified: Bool = isTLS && configuration.security(endpoint.key, route: endpoint.route).isVerified
+        do throws(RegistryError) { try await ping(endpoint) } catch {
+            guard error.code == .unauthorized, configuration.hasKubeletCredentials,
+                try await authenticator.shown(key).login == nil
+            else { throw error }
+            return RegistryExamination.Answer(isTLS: isTLS, isVerified: isVerified, login: .fromKubelet)
+        }
+        let (isAsked, login) = try await authenticator.shown(key)
         return RegistryExamination.Answer(
-            isTLS: isTLS, isVerified: isTLS && !configuration.host(endpoint.key).skipsTLSVerification,
+            isTLS: isTLS, isVerified: isVerified,
             login: !isAsked ? .notAsked : login.map { .accepted("\($0.credential) from \($0.place)") } ?? .anonymous)
     }
 
@@ -67,6 +77,14 @@ extension RegistryClient {
             endpoint: endpoint, chain: RedirectPolicy(start: url, endpoint: endpoint.origin), scopes: [],
             operation: .ping, total: Self.pingTime)
         _ = try await document(call, attempts: 1, limit: 65_536)
+    }
+
+    /// The files of `hostsDir`, plugins and state files that could not be used, with the reasons.
+    package func problems() async -> [String] {
+        let configuration: RegistryConfiguration = configuration
+        let stores: [String?] = [configuration.pullCredentials?.problem, configuration.visibility?.problem]
+        let providers: [String] = await configuration.providers?.problems() ?? []
+        return (configuration.routes?.problems ?? []) + providers + stores.compactMap { $0 }
     }
 
     /// Registries that the configuration, its files or its logins name, sorted.

@@ -123,12 +123,20 @@ extension RegistryClient {
     /// expired. `sink` gets only the final response. Statuses of 429 and 5xx, and failures of the transfer, are
     /// retriable failures; other statuses are results.
     func perform(_ call: RegistryCall, sink: TransferSink) async throws(CallFailure) -> CallResult {
+        guard var fallback = CredentialFallback(self, call, sink: sink) else {
+            return try await perform(call, as: nil, sink: sink)
+        }
+        return try await fallback.perform()
+    }
+
+    /// Performs a call with one choice of credentials; nil for the configured ones.
+    func perform(_ call: RegistryCall, as login: Login?, sink: TransferSink) async throws(CallFailure) -> CallResult {
         var chain = call.chain
         var isRemembered = false
         if let key = call.redirectKey, let known = redirects.withLock({ $0.find(key, now: .now) }) {
             (chain, isRemembered) = (known, true)
         }
-        let tokenKey = TokenKey(endpoint: call.endpoint, scopes: call.scopes)
+        let tokenKey = TokenKey(endpoint: call.endpoint, scopes: call.scopes, chosen: login)
         var authorization = try await authorization(call, chain, tokenKey)
         var hasAnswered = false
         for exchange in 1...Self.maxExchanges {
@@ -159,6 +167,15 @@ extension RegistryClient {
                     try await authenticator.answer(challenges, tokenKey, rejected: rejected, fetch: fetchToken)
                 }
                 hasAnswered = true
+            case 403 where chain.keepsCredentials && !hasAnswered && authorization?.hasPrefix("Basic ") == true:
+                guard let renewed = await authenticator.renewed(after: authorization ?? "", tokenKey) else {
+                    // Reads wait for the password to be replaced, as after a 401.
+                    guard call.operation == .range, authenticator.hasAccepted(tokenKey) else { return done }
+                    var error: RegistryError = statusError(call, done)
+                    error.mayPass = true
+                    throw failure(call, error)
+                }
+                (authorization, hasAnswered) = (renewed, true)
             case 400..<500 where isRemembered && result.head.status != 416 && result.head.status != 429:
                 // A presigned URL that has expired: start at the registry again.
                 if let key = call.redirectKey { redirects.withLock { $0.remove(key) } }
@@ -210,9 +227,16 @@ extension RegistryClient {
         if let repository = call.repository { try admit(call, origin, repository) }
         var headers = call.headers + [("User-Agent", configuration.userAgent), ("Accept-Encoding", "identity")]
         if let authorization { headers.append(("Authorization", authorization)) }
+        if origin == call.endpoint.origin, let configured = call.endpoint.route?.headers {
+            let added: [(name: String, value: String)] = configured.flatMap { name, values in values.map { (name, $0) }
+            }
+            // As in containerd, an answer to a challenge replaces a configured Authorization.
+            headers += added.filter { authorization == nil || $0.name.lowercased() != "authorization" }
+        }
         var timeouts = configuration.timeouts
         timeouts.total = call.total
-        if call.endpoint.isMirror { timeouts.beImpatient() }
+        // One of containerd's hosts may be the only source that is reachable.
+        if call.endpoint.isMirror, call.endpoint.route == nil { timeouts.beImpatient() }
         // The target of a redirect has its own TLS settings. If it has none and is on the registry's host, it uses the
         // registry's settings.
         let isConfigured = configuration.hosts[origin.authority] != nil
@@ -220,9 +244,10 @@ extension RegistryClient {
         var request = TransferRequest(
             call.method, url: chain.current.description, headers: headers, body: call.body, range: call.range,
             priority: call.priority,
-            security: configuration.security(sharesHost ? call.endpoint.key : origin.authority),
+            security: configuration.security(
+                sharesHost ? call.endpoint.key : origin.authority, route: call.endpoint.route),
             proxy: configuration.proxy.proxy(forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port),
-            timeouts: timeouts, addressPolicy: chain.addressPolicy, bufferSize: call.bufferSize)
+            timeouts: timeouts, addressPolicy: addressPolicy(chain), bufferSize: call.bufferSize)
         request.usesNewConnection = call.usesNewConnection
         let filtered = TransferSink(
             head: { head in
@@ -256,6 +281,19 @@ extension RegistryClient {
                 isRetriable: error.isTransient)
         }
         return try judge(call, origin, result, ContinuousClock.now - started)
+    }
+
+    /// The addresses that a request may reach. One for another process never reaches the mirror itself, where it could
+    /// recurse, or an instance metadata service.
+    private func addressPolicy(_ chain: RedirectPolicy) -> AddressPolicy {
+        guard configuration.servesOthers else { return chain.addressPolicy }
+        let isMirrorPort: Bool = Int(chain.current.origin.port) == configuration.mirrorPort
+        return .only { [policy = chain.addressPolicy] address in
+            let scope: IPAddress.Scope? = IPAddress(address)?.scope
+            if scope == .metadata || scope == .loopback && isMirrorPort { return false }
+            if case .only(let allows) = policy { return allows(address) }
+            return true
+        }
     }
 
     /// Fails the call at once while its host, or its repository there, keeps failing.

@@ -54,10 +54,10 @@ enum LocalFile {
 }
 
 /// Runs a blocking call on a thread of its own. For rare calls, such as reading credentials or running a helper.
-func onOwnThread<T: Sendable>(_ body: @escaping @Sendable () -> T) async -> T {
+func onOwnThread<T: Sendable>(stackSize: Int = 512 << 10, _ body: @escaping @Sendable () -> T) async -> T {
     await withCheckedContinuation { continuation in
         do throws(SystemError) {
-            try Thread.start("credentials", stackSize: 512 << 10) { continuation.resume(returning: body()) }.detach()
+            try Thread.start("credentials", stackSize: stackSize) { continuation.resume(returning: body()) }.detach()
         } catch {
             // No thread can be started. Blocking here once is better than failing.
             continuation.resume(returning: body())

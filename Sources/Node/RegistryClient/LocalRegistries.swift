@@ -15,9 +15,11 @@ extension RegistryConfiguration {
 }
 
 extension RegistryClient {
-    /// The registry's own endpoint.
+    /// The registry's own endpoint, with the settings that `hostsDir` has for it.
     func origin(of registry: String) async throws(RegistryError) -> Endpoint {
-        await asSpoken(try configuration.origin(of: registry))
+        let routed: Endpoint? = try configuration.routedEndpoints(of: registry, for: "push")?.first { !$0.isMirror }
+        if let routed { return await asSpoken(routed) }
+        return await asSpoken(try configuration.origin(of: registry))
     }
 
     /// The endpoints for pulls, in order: the mirrors, then the registry.
@@ -30,7 +32,7 @@ extension RegistryClient {
     /// The endpoint as it is, or with plain HTTP if it is on this machine and speaks no TLS.
     private func asSpoken(_ endpoint: Endpoint) async -> Endpoint {
         let key = endpoint.key
-        guard endpoint.origin.scheme == .https, configuration.mayBePlain(key),
+        guard endpoint.origin.scheme == .https, endpoint.route?.isImplicit != false, configuration.mayBePlain(key),
             let plain = HTTPURL.origin(.http, authority: key)
         else { return endpoint }
         var isPlain = localRegistries.withLock { $0[key] }
@@ -38,12 +40,19 @@ extension RegistryClient {
             // A failing mirror is not asked, because readers would wait for the answer.
             if endpoint.isMirror, withHealth(endpoint.origin, nil, { $0.isOpen }) { return endpoint }
             isPlain = await isPlainHTTP(endpoint.origin, plain)
-            localRegistries.withLock { $0[key] = isPlain }
+            localRegistries.withLock { known in
+                if known.count >= Self.maxLocalRegistries { known = [:] }
+                known[key] = isPlain
+            }
         }
         guard isPlain == true else { return endpoint }
-        return Endpoint(
-            key: key, origin: plain, prefix: endpoint.prefix, isMirror: endpoint.isMirror, mayHaveLogin: false)
+        var detected: Endpoint = endpoint
+        (detected.origin, detected.mayHaveLogin) = (plain, false)
+        return detected
     }
+
+    /// Limit of remembered local registries. Callers of the mirror can name any port.
+    private static var maxLocalRegistries: Int { 256 }
 
     /// Whether the server refuses TLS and answers plain HTTP as a registry does; nil while it does not answer at all.
     private func isPlainHTTP(_ secure: HTTPURL.Origin, _ plain: HTTPURL.Origin) async -> Bool? {
@@ -66,9 +75,10 @@ extension RegistryClient {
         return try await transfers.perform(request, sink: sink).head.status
     }
 
-    /// Fails a call when the endpoint asks for a login but may not get one.
+    /// Fails a call when the endpoint asks for a login but may not get one. On a route it gets the credentials of
+    /// the pull, which containerd has sent it already, and never the configured ones.
     func refuseLogin(_ call: RegistryCall, _ result: TransferResult) throws(CallFailure) {
-        guard result.head.status == 401, !call.endpoint.mayHaveLogin else { return }
+        guard result.head.status == 401, !call.endpoint.mayHaveLogin, call.endpoint.route == nil else { return }
         let key = call.endpoint.key
         throw failure(
             call,

@@ -12,6 +12,10 @@ final class Logins: Sendable {
     struct Key: Hashable, Sendable {
         let registry: String
         let repository: String
+        /// The registry that the image names, if the endpoint is one of containerd's hosts for it.
+        var routedFrom: String?
+        /// False for an endpoint that must not get the configured credentials.
+        var usesConfigured: Bool = true
     }
 
     private struct Kept {
@@ -76,7 +80,8 @@ final class Logins: Sendable {
 
     private func read(_ key: Key, anew: Bool) async throws(RegistryError) -> Login? {
         // A given login is not read from a file and cannot change.
-        if let given = store.given(for: key.registry) { return given.login }
+        if let given = store.given(for: key.routedFrom ?? key.registry) { return given.login }
+        guard key.usesConfigured else { return nil }
         let (kept, flight) = state.withLock { state -> (Kept?, Flight?) in
             let kept = state.kept[key]
             if let kept, !anew, ContinuousClock.now - kept.checked < Self.checkInterval { return (kept, nil) }
@@ -152,6 +157,9 @@ final class Logins: Sendable {
         }
     }
 
+    /// Whether the registry has accepted any configured credentials.
+    func hasAccepted(_ key: Key) -> Bool { state.withLock { $0.accepted.contains { $0.registry == key.registry } } }
+
     /// The refusal that keeps a login from being used now.
     private func refusal(of login: Login, _ key: Key) -> Refusal? {
         state.withLock { state in
@@ -164,9 +172,11 @@ final class Logins: Sendable {
     }
 
     private static func error(_ login: Login, _ registry: String, _ pause: Duration) -> RegistryError {
+        // The user name of a pull is part of a secret.
+        let what: String = login.isFromKubelet ? "credentials" : "\(login.credential)"
         var error = RegistryError(
             .unauthorized,
-            "\(registry) refuses the \(login.credential) from \(login.place): correct it there. It is tried again "
+            "\(registry) refuses the \(what) from \(login.place): correct it there. It is tried again "
                 + "when it changes, or after \(pause.components.seconds) s", status: 401)
         error.mayPass = pause < refusalTime
         return error

@@ -15,7 +15,8 @@ extension RegistryClient {
     /// The descriptor that the registry gives for the reference now. The request is HEAD, and GET if the answer to HEAD
     /// is incomplete.
     package func resolve(_ reference: Reference) async throws(RegistryError) -> Descriptor {
-        try await overEndpoints(reference.registry) { (endpoint, attempts) throws(RegistryError) in
+        try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
+            (endpoint, attempts) throws(RegistryError) in
             if let found = try await head(reference, endpoint, attempts: attempts) { return found }
             return try await fetchManifest(reference, endpoint, attempts: attempts).descriptor
         }
@@ -46,7 +47,8 @@ extension RegistryClient {
 
     /// The manifest or index that a reference stands for, verified.
     package func manifest(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
-        try await overEndpoints(reference.registry) { (endpoint, attempts) throws(RegistryError) in
+        try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
+            (endpoint, attempts) throws(RegistryError) in
             try await fetchManifest(reference, endpoint, attempts: attempts)
         }
     }

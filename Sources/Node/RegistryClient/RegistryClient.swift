@@ -31,6 +31,7 @@ package final class RegistryClient: Sendable {
     let localRegistries = Mutex<[String: Bool]>([:])
     /// Repositories whose endpoint has no referrers API, and the time when this was found.
     let withoutReferrers = Mutex<[RedirectCache.Key: ContinuousClock.Instant]>([:])
+    let history: Mutex<CredentialHistory> = Mutex(CredentialHistory())
     let started = ContinuousClock.now
 
     /// Starts the client's transfer thread. The observer is called on any thread and must not block.
@@ -59,23 +60,15 @@ package final class RegistryClient: Sendable {
         redirects.withLock { $0 = RedirectCache() }
         localRegistries.withLock { $0 = [:] }
         withoutReferrers.withLock { $0 = [:] }
+        history.withLock { $0 = CredentialHistory() }
     }
 
     /// Makes a control that resumes or cancels a `blobRange`.
     package func makeControl() -> TransferControl { transfers.makeControl() }
 
-    /// Whether pulls from a registry use no credential of any kind: no password, token or client certificate is
-    /// configured for it or for a mirror of it. False when this cannot be found out.
-    package func isAnonymous(_ reference: Reference) async -> Bool {
-        let (configuration, authenticator) = (configuration, authenticator)
-        return await onOwnThread {
-            guard let endpoints = try? configuration.pullEndpoints(of: reference.registry) else { return false }
-            return endpoints.allSatisfy { endpoint in
-                configuration.host(endpoint.key).clientCertificateFile == nil
-                    && authenticator.hasNone(endpoint, reference.repository)
-            }
-        }
-    }
+    /// The stores of the agent; nil in other programs.
+    package var pullCredentials: PullCredentialStore? { configuration.pullCredentials }
+    package var visibility: ImageVisibility? { configuration.visibility }
 
     /// Ends the transfer thread. Running operations fail.
     package func shutDown() async { await transfers.shutDown() }

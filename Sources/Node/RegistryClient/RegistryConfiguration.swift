@@ -23,6 +23,21 @@ package struct RegistryConfiguration: Sendable {
     package var retry: RetryPolicy
     /// The credentials that may be sent to registries.
     package var credentials = Credentials.configured
+    /// containerd's hosts for each registry; nil without `hostsDir`.
+    package var routes: HostRoutes?
+    /// The loopback port of chunkd's own mirror, which is never used as an endpoint.
+    package var mirrorPort: Int?
+    /// The agent's stores. They are references, shared by the agent and its mirror, and by successive configurations.
+    package var pullCredentials: PullCredentialStore?
+    package var providers: CredentialProviders?
+    package var visibility: ImageVisibility?
+    /// Whether requests are made for other processes, as the mirror's are. They never carry credentials of pulls, of
+    /// plugins or of `routes`.
+    package var servesOthers: Bool = false
+
+    /// Whether requests may carry everything with which containerd and the kubelet authenticate.
+    var actsForNode: Bool { !servesOthers && credentials == .configured }
+    var hasKubeletCredentials: Bool { providers != nil || (pullCredentials?.storage ?? .off) != .off }
 
     /// The source of credentials.
     package enum Credentials: Sendable, Equatable {

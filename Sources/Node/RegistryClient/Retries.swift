@@ -38,22 +38,32 @@ extension RegistryClient {
     }
 
     /// Asks the endpoints of a registry in order until one answers. All but the last get one attempt. The error of the
-    /// last is thrown. `bypassingCaches` leaves the mirrors out.
+    /// last is thrown. `bypassingCaches` leaves the mirrors out. With `hostsDir` it asks them last, since the
+    /// registry itself may be unreachable. `resolving` leaves out the hosts that are not trusted with tags.
     func overEndpoints<T: Sendable>(
-        _ registry: String, bypassingCaches: Bool = false,
+        _ registry: String, bypassingCaches: Bool = false, resolving: Bool = false,
         _ body: (Endpoint, _ attempts: Int) async throws(RegistryError) -> T
     ) async throws(RegistryError) -> T {
-        let endpoints =
-            bypassingCaches
-            ? [try await origin(of: registry)] : try await pullEndpoints(of: registry)
+        var endpoints: [Endpoint] = try await pullEndpoints(of: registry)
+        if bypassingCaches { endpoints = endpoints.reversed().filter { !$0.isMirror || $0.route != nil } }
+        if resolving { endpoints.removeAll { $0.route?.resolves == false } }
+        guard let last = endpoints.last else {
+            throw RegistryError(.configuration, "hostsDir has no host for this request to \(registry)")
+        }
+        var refusal: RegistryError?
         for endpoint in endpoints.dropLast() {
             do throws(RegistryError) {
                 return try await body(endpoint, 1)
             } catch {
                 if error.code == .cancelled || error.code == .localFile { throw error }
+                if error.code == .unauthorized, endpoint.route != nil { refusal = error }
             }
         }
-        return try await body(endpoints[endpoints.count - 1], max(1, configuration.retry.maxAttempts))
+        do throws(RegistryError) { return try await body(last, max(1, configuration.retry.maxAttempts)) } catch {
+            // An anonymous caller has to learn that credentials would help at one of the hosts.
+            let isAnonymous: Bool = configuration.credentials == .given(nil, registry: registry)
+            throw isAnonymous && error.code != .cancelled ? refusal ?? error : error
+        }
     }
 
     /// Performs a call with its retries and collects the response. A status that is not in `expected` is an error.

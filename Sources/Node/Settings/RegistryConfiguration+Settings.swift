@@ -3,11 +3,42 @@ import HTTPTransfer
 import RegistryClient
 
 extension AgentSettings {
-    /// The configuration of a `RegistryClient`. Passwords are read from their files (blocking, at most 64 KiB each). At
-    /// a reload, a registry whose password file only root can read keeps its password from `old`.
+    /// The configuration of a command's `RegistryClient`. Passwords are read from their files (blocking, at most 64 KiB
+    /// each).
     /// - Throws: `unreadable` with the key of a password file that cannot be read.
+    package func registryConfiguration(userAgent: String) throws(SettingsError) -> RegistryConfiguration {
+        try configuration(userAgent: userAgent, old: nil)
+    }
+
+    /// The configuration of the agent's `RegistryClient`, which also has the kubelet's credentials and the agent's
+    /// records. At a reload these are taken from `old`, and so is a password whose file only root can read.
     package func registryConfiguration(
-        userAgent: String, keeping old: RegistryConfiguration? = nil
+        userAgent: String, keeping old: RegistryConfiguration?
+    ) throws(SettingsError) -> RegistryConfiguration {
+        var result: RegistryConfiguration = try configuration(userAgent: userAgent, old: old)
+        if let old, old.visibility != nil {
+            (result.pullCredentials, result.providers) = (old.pullCredentials, old.providers)
+            result.visibility = old.visibility
+            return result
+        }
+        let directory: String = stateDirectory + "/agent"
+        let storage: PullCredentialStore.Storage =
+            switch credentials.fromPulls {
+            case .off: .off
+            case .memory: .memory
+            case .disk: .disk
+            }
+        result.pullCredentials = PullCredentialStore(storage, directory: directory)
+        result.visibility = ImageVisibility(directory: directory)
+        if !credentials.providerConfig.isEmpty, !credentials.providerBinDirectory.isEmpty {
+            result.providers = CredentialProviders(
+                configPath: credentials.providerConfig, binDirectory: credentials.providerBinDirectory)
+        }
+        return result
+    }
+
+    private func configuration(
+        userAgent: String, old: RegistryConfiguration?
     ) throws(SettingsError) -> RegistryConfiguration {
         var hosts: [String: HostConfiguration] = [:]
         for registry in registries {
@@ -29,7 +60,7 @@ extension AgentSettings {
             }
             hosts[registry.host.lowercased()] = host
         }
-        return RegistryConfiguration(
+        var result: RegistryConfiguration = RegistryConfiguration(
             hosts: hosts, loginFiles: dockerConfig.isEmpty ? [] : [dockerConfig],
             registriesDirectory: registriesDirectory.isEmpty ? nil : registriesDirectory, userAgent: userAgent,
             // The eight additional connections are for manifests, while readers use all of theirs. Readers of other nodes
@@ -40,6 +71,9 @@ extension AgentSettings {
             proxy: ProxySettings(
                 http: proxy.http.isEmpty ? nil : proxy.http, https: proxy.https.isEmpty ? nil : proxy.https,
                 noProxy: proxy.noProxy.split(separator: ",").map { $0.filter { $0 != " " } }))
+        if !hostsDirectory.isEmpty { result.routes = HostRoutes(path: hostsDirectory) }
+        result.mirrorPort = mirror.listen.port
+        return result
     }
 
     private static func password(of registry: RegistrySettings) throws(SettingsError) -> String {

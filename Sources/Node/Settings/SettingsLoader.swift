@@ -47,9 +47,12 @@ package struct SettingsLoader: Sendable {
         return settings
     }
 
-    /// Uses the variables that every HTTP client knows for proxies that are not configured, lower case first.
+    /// Uses the variables that every HTTP client knows for proxies that are not configured, lower case first. An
+    /// empty variable counts as unset.
     private func useProxyVariables(_ proxy: inout AgentSettings.Proxy) {
-        func variable(_ name: String) -> String { environment[name.lowercased()] ?? environment[name] ?? "" }
+        func variable(_ name: String) -> String {
+            [name.lowercased(), name].compactMap { environment[$0] }.first { !$0.isEmpty } ?? ""
+        }
         if proxy.http.isEmpty { proxy.http = variable("HTTP_PROXY") }
         if proxy.https.isEmpty { proxy.https = variable("HTTPS_PROXY") }
         if proxy.noProxy.isEmpty { proxy.noProxy = variable("NO_PROXY") }

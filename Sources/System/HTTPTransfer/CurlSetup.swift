@@ -117,7 +117,20 @@ struct CurlSetup {
         long(CURLOPT_SSLVERSION, Int(CURL_SSLVERSION_TLSv1_2))
         long(CURLOPT_SSL_VERIFYPEER, security.isVerified ? 1 : 0)
         long(CURLOPT_SSL_VERIFYHOST, security.isVerified ? 2 : 0)
-        if let file = security.caFile ?? SystemAuthorities.file { string(CURLOPT_CAINFO, file) }
+        if let file = security.caFile {
+            string(CURLOPT_CAINFO, file)
+            // libcurl's built-in directory of CAs would be trusted as well.
+            pointer(CURLOPT_CAPATH, nil)
+        } else if let authorities = security.authorities {
+            authorities.pem.withUnsafeBytes { bytes in
+                var blob: curl_blob = curl_blob(
+                    data: UnsafeMutableRawPointer(mutating: bytes.baseAddress), len: bytes.count,
+                    flags: UInt32(CURL_BLOB_COPY))
+                withUnsafeMutablePointer(to: &blob) { pointer(CURLOPT_CAINFO_BLOB, $0) }
+            }
+        } else if let file = SystemAuthorities.file {
+            string(CURLOPT_CAINFO, file)
+        }
         if let file = security.clientCertificateFile { string(CURLOPT_SSLCERT, file) }
         if let file = security.clientKeyFile { string(CURLOPT_SSLKEY, file) }
     }

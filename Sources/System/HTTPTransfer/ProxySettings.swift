@@ -6,7 +6,7 @@ package struct ProxySettings: Sendable, Equatable {
     /// Proxy URL for http and for https requests; nil connects directly.
     package var http: String?
     package var https: String?
-    /// `*`, host names (the name itself and everything below it, a leading dot is ignored), IPv4 or IPv6 addresses, or
+    /// `*`, host names (the name itself and everything below it, a leading `.` or `*.` is ignored), IPv4 or IPv6 addresses, or
     /// IPv4 CIDR blocks; each with an optional `:PORT`.
     package var noProxy: [String]
 
@@ -15,6 +15,9 @@ package struct ProxySettings: Sendable, Equatable {
         self.https = https
         self.noProxy = noProxy
     }
+
+    /// Whether a proxy's URL has a user name or a password.
+    package var hasCredentials: Bool { [http, https].contains { $0?.contains("@") == true } }
 
     /// The proxy for a host (an IPv6 literal with its brackets) and port; nil connects directly. Loopback literals and
     /// `localhost` are always direct.
@@ -39,6 +42,7 @@ package struct ProxySettings: Sendable, Equatable {
             else { return false }
             return bits == 0 || network >> UInt32(32 - bits) == address >> UInt32(32 - bits)
         }
+        if name.hasPrefix("*.") { name = name.dropFirst() }
         while name.hasPrefix(".") { name = name.dropFirst() }
         let bare = host.hasPrefix("[") ? String(host.dropFirst().dropLast()) : host
         if name.hasPrefix("[") { name = name.dropFirst().dropLast() }

@@ -1,18 +1,32 @@
 import Glibc
+import LinuxSystem
 
 /// Finds the file with the authorities that the system trusts. libcurl knows the file's path only for the distribution
 /// that it was built for, and packages of chunkd for other distributions contain the same libcurl.
 enum SystemAuthorities {
+    /// The path that is built into libcurl.
+    static let defaultFile: String = "/etc/ssl/certs/ca-certificates.crt"
+    /// libcurl itself ignores this variable.
+    private static let named: String? = Environment.all["SSL_CERT_FILE"]
+    private static let installed: String? = find { access($0, R_OK) == 0 }
+
     /// The file's path; nil where libcurl finds it by itself.
-    static let file = find { access($0, R_OK) == 0 }
+    static var file: String? { usable(named) ?? installed }
+
+    /// The path, if it has a readable file that is not empty. It is checked at each use, since it may appear later.
+    static func usable(_ path: String?) -> String? {
+        guard let path, let first = try? File(path: path, flags: O_RDONLY | O_NONBLOCK).bytes(at: 0, count: 1) else {
+            return nil
+        }
+        return first.isEmpty ? nil : path
+    }
 
     static func find(_ isThere: (String) -> Bool) -> String? {
-        let debian = "/etc/ssl/certs/ca-certificates.crt"
         let others = [
             "/etc/pki/tls/certs/ca-bundle.crt",  // Fedora, RHEL
             "/etc/ssl/ca-bundle.pem",  // openSUSE
             "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
         ]
-        return isThere(debian) ? nil : others.first(where: isThere)
+        return isThere(defaultFile) ? nil : others.first(where: isThere)
     }
 }

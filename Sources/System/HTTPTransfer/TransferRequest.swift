@@ -123,6 +123,8 @@ package struct TransferSecurity: Sendable, Hashable {
     package var isVerified: Bool
     /// PEM bundle that replaces the system's roots for this host.
     package var caFile: String?
+    /// The system's roots with additional ones. `caFile` takes precedence.
+    package var authorities: ExtendedAuthorities?
     /// PEM client certificate and key for mutual TLS.
     package var clientCertificateFile: String?
     package var clientKeyFile: String?

@@ -41,6 +41,13 @@ extension AgentService {
             checks.append(
                 DoctorCheck(name: "registries", status: .ok, found: "not asked, since there are many: \(rest)"))
         }
+        let problems: [String] = await registry.problems()
+        if !problems.isEmpty {
+            checks.append(
+                DoctorCheck(
+                    name: "registry settings", status: .warn, found: problems.joined(separator: "; "),
+                    advice: "correct the file or plugin; chunkd notices the change by itself (docs/registries.md)"))
+        }
         return checks
     }
 
@@ -61,6 +68,7 @@ extension AgentService {
                 switch answer.login {
                 case .notAsked: "asks for no login"
                 case .anonymous: "allows anonymous access; no login is configured"
+                case .fromKubelet: "asks for credentials, which come from pulls or credential providers"
                 case .accepted(let login): "accepts the \(login)"
                 }
             return DoctorCheck(name: name, status: .ok, found: "answers (\(transport)), \(login)")

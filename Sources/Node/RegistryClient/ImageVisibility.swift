@@ -1,0 +1,106 @@
+import LinuxSystem
+import OCISpec
+
+/// Records whether each image can be pulled without credentials. That decides how it is shared with peers, so the
+/// record outlives restarts and the credentials themselves. Thread-safe.
+package final class ImageVisibility: Sendable {
+    package enum Verdict: String, Codable, Sendable {
+        /// The registry served the manifest without credentials.
+        case anonymous
+        /// The registry refused a request without credentials.
+        case restricted
+        /// Credentials were used. Whether they were needed is not known.
+        case untested
+    }
+
+    private struct Record: Codable, Equatable {
+        var verdict: Verdict
+        /// Unix time in seconds.
+        var notedAt: Double
+    }
+
+    /// Limit of records. The oldest is dropped, and the registry is asked again if it is needed.
+    static let maxRecords: Int = 2048
+
+    private let file: StateFile<[String: Record]>
+
+    /// `directory` is the agent's state directory. No file is opened yet.
+    package init(directory: String) {
+        file = StateFile(path: directory + "/visibility.json", isPersistent: true, empty: [:])
+    }
+
+    var problem: String? { file.problem }
+
+    /// Records are per manifest: a repository that was public may have become private before its next image.
+    private static func key(_ image: Reference) -> String? { image.digest.map { "\(image.name)@\($0)" } }
+
+    func verdict(on image: Reference) async -> Verdict? {
+        guard let key = Self.key(image) else { return nil }
+        return await file.read()[key]?.verdict
+    }
+
+    /// Records a verdict on an image that is named by its digest. `untested` never replaces another verdict.
+    package func note(_ verdict: Verdict, on image: Reference) async {
+        guard let key = Self.key(image) else { return }
+        await file.update { records in
+            if let old = records[key], old.verdict == verdict || verdict == .untested { return }
+            if records[key] == nil, records.count >= Self.maxRecords,
+                let oldest = records.min(by: { $0.value.notedAt < $1.value.notedAt })
+            {
+                records[oldest.key] = nil
+            }
+            records[key] = Record(verdict: verdict, notedAt: WallClock.seconds)
+        }
+    }
+}
+
+extension RegistryClient {
+    /// Whether an image is known to be available without credentials, so that peers may know it by its digest. False
+    /// whenever that is in doubt.
+    ///
+    /// Credentials in the node's configuration make an image private, since all nodes have them. Those from pulls and
+    /// plugins differ between nodes and over time, so there the registry's answer to an anonymous request decides.
+    package func isAnonymous(_ reference: Reference) async -> Bool {
+        let configuration: RegistryConfiguration = configuration
+        guard await hasNoConfiguredCredentials(reference) else {
+            await configuration.visibility?.note(.untested, on: reference)
+            return false
+        }
+        if !configuration.hasKubeletCredentials, configuration.routes == nil,
+            await configuration.visibility?.verdict(on: reference) == nil
+        {
+            return true
+        }
+        return await isServedAnonymously(reference)
+    }
+
+    /// The recorded verdict, or else the answer to a HEAD request without any credentials.
+    package func isServedAnonymously(_ reference: Reference) async -> Bool {
+        let visibility: ImageVisibility? = configuration.visibility
+        if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
+        let anonymous: RegistryClient = RegistryClient(self, showing: .given(nil, registry: reference.registry))
+        do {
+            // A container waits for the answer, so the request is not retried.
+            _ = try await Self.$retriesEnd.withValue(.now) { try await anonymous.resolve(reference) }
+        } catch {
+            let code: RegistryError.Code? = (error as? RegistryError)?.code
+            await visibility?.note(code == .unauthorized || code == .notFound ? .restricted : .untested, on: reference)
+            return false
+        }
+        await visibility?.note(.anonymous, on: reference)
+        return true
+    }
+
+    /// Whether no password, token or client certificate is configured for a registry or for a mirror of it. False when
+    /// that cannot be determined.
+    private func hasNoConfiguredCredentials(_ reference: Reference) async -> Bool {
+        let (configuration, authenticator): (RegistryConfiguration, Authenticator) = (configuration, authenticator)
+        return await onOwnThread {
+            guard let endpoints = try? configuration.pullEndpoints(of: reference.registry) else { return false }
+            return endpoints.allSatisfy { endpoint in
+                configuration.host(endpoint.key).clientCertificateFile == nil
+                    && authenticator.hasNone(endpoint, reference.repository)
+            }
+        }
+    }
+}

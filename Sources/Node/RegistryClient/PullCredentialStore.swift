@@ -1,0 +1,95 @@
+import LinuxSystem
+import OCISpec
+import Synchronization
+
+/// The credentials with which containerd pulled from each repository, for later reads of that repository:
+/// docs/formats/mirror.md, "Stored credentials". Thread-safe.
+package final class PullCredentialStore: Sendable {
+    package enum Storage: Sendable { case off, memory, disk }
+
+    private struct Password: Codable, Equatable {
+        var username: String
+        var password: String
+    }
+
+    private struct Entry: Codable, Equatable {
+        /// The most recently accepted first.
+        var credentials: [Password]
+        /// Unix time of the last pull, in seconds.
+        var pulledAt: Double
+    }
+
+    private struct Usage {
+        var needed: Set<String> = []
+        var checked: ContinuousClock.Instant?
+    }
+
+    /// Limit of credentials per repository. Tenants use different ones, and one may be revoked.
+    static let maxPerRepository: Int = 4
+    /// Limit of repositories: 256 × 4 credentials × 8 KiB is 8 MiB.
+    static let maxRepositories: Int = 256
+    /// Time in seconds for which credentials are kept after a pull, whether or not an image needs them.
+    static let gracePeriod: Double = 600
+    /// Shortest time between two checks of which credentials are needed.
+    static let checkInterval: Duration = .seconds(10)
+
+    let storage: Storage
+    private let file: StateFile<[String: Entry]>
+    private let usage: Mutex<Usage> = Mutex(Usage())
+
+    /// `directory` is the agent's state directory. No file is opened yet.
+    package init(_ storage: Storage, directory: String) {
+        self.storage = storage
+        file = StateFile(path: directory + "/pull-credentials.json", isPersistent: storage == .disk, empty: [:])
+    }
+
+    var problem: String? { file.problem }
+
+    /// Stores credentials that the registry has just accepted for a manifest of the repository.
+    package func store(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async {
+        guard storage != .off, case .password(let username, let password) = credential else { return }
+        let accepted: Password = Password(username: username, password: password)
+        let needed: Set<String> = usage.withLock { $0.needed }
+        await file.update { entries in
+            let old: Entry? = entries[image.name]
+            // One pull requests several manifests. That is not worth several writes.
+            if let old, old.credentials.first == accepted, abs(now - old.pulledAt) < 10 { return }
+            if old == nil, entries.count >= Self.maxRepositories {
+                // Any local process can add entries, but must not displace those of running images.
+                let spare: [String: Entry] = entries.filter { !needed.contains($0.key) }
+                guard let oldest = spare.min(by: { $0.value.pulledAt < $1.value.pulledAt }) else { return }
+                entries[oldest.key] = nil
+            }
+            let others: [Password] = old?.credentials.filter { $0 != accepted } ?? []
+            entries[image.name] = Entry(
+                credentials: [accepted] + others.prefix(Self.maxPerRepository - 1), pulledAt: now)
+        }
+    }
+
+    /// The credentials for `HOST[:PORT]/REPOSITORY`, the most recent first.
+    func credentials(for repository: String) async -> [RegistryCredential] {
+        let stored: [Password] = await file.read()[repository]?.credentials ?? []
+        return stored.prefix(Self.maxPerRepository).map { .password(username: $0.username, password: $0.password) }
+    }
+
+    /// Whether `keep` should be called now. True at most once per `checkInterval`, and only while anything is stored.
+    package func isCheckDue() async -> Bool {
+        guard !(await file.read().isEmpty) || problem != nil else { return false }
+        return usage.withLock { usage in
+            if let checked = usage.checked, ContinuousClock.now - checked < Self.checkInterval { return false }
+            usage.checked = .now
+            return true
+        }
+    }
+
+    /// Deletes the credentials of all other repositories whose grace period is over.
+    package func keep(only repositories: Set<String>, now: Double = WallClock.seconds) async {
+        usage.withLock { $0.needed = repositories }
+        await file.update { entries in
+            // The distance counts in both directions, since the clock may have been set back.
+            entries = entries.filter {
+                repositories.contains($0.key) || abs(now - $0.value.pulledAt) < Self.gracePeriod
+            }
+        }
+    }
+}
