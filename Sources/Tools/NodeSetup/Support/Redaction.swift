@@ -60,6 +60,8 @@ package enum Redaction {
         guard next < bytes.count, isAssigned || isBearer, !bytes[at..<next].contains(UInt8(ascii: "\n")) else {
             return nil
         }
+        // An empty JSON string: what follows it is syntax, not a value.
+        if endsIn(Array("\"\"".utf8), bytes, before: next), ",}".utf8.contains(bytes[next]) { return nil }
         let isHeader = ["authorization", "cookie"].contains { endsIn(Array($0.utf8), bytes, before: at) }
         let quote = "\"'".utf8.contains(bytes[next - 1]) ? bytes[next - 1] : nil
         let first = next
