@@ -48,6 +48,10 @@ import Testing
         for command in ["mirror install", "mirror status", "mirror remove"] {
             try await check(command, "--certs-dir", files.path + "/certs.d")
         }
+        try await check(
+            "mirror derive", "--root", files.path, "--for-containerd", "/containerd", "--for-agent", "/agent",
+            "--group",
+            "0")
         try await check("pki init", files.path + "/pki", "--trust-domain", "a.example")
         try await check("pki issue", files.path + "/pki", "node-1")
         try await check("pki inspect", files.path + "/pki/node-1.crt", files.path + "/pki/ca.crt")

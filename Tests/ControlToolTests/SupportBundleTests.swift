@@ -13,7 +13,7 @@ import Testing
         static let planted = "pl4nted"
 
         init() throws {
-            for folder in ["registries/r.example", "state", "bin"] {
+            for folder in ["registries/r.example", "state/agent", "bin"] {
                 try FileManager.default.createDirectory(atPath: "\(path)/\(folder)", withIntermediateDirectories: true)
             }
             try write(
@@ -29,6 +29,7 @@ import Testing
                   r.example: {username: \(Self.planted), passwordFile: \(path)/password}
                 """)
             try write("password", Self.planted)
+            try write("state/agent/pull-credentials.json", Self.planted)
             try write("docker.json", #"{"auths": {"r.example": {"auth": "\#(Self.planted)"}}}"#)
             for name in ["auth.json", "password", "username", "client.key"] {
                 try write("registries/r.example/" + name, Self.planted)

@@ -30,9 +30,10 @@ struct TOMLOutline {
     }
 
     /// A line without indentation and comment. Nil if it exceeds a limit, has a control character, has non-ASCII text
-    /// outside a string, or ends inside a string.
+    /// outside a string, has a date or a number other than an unsigned integer, or ends inside a string.
     private mutating func code(of line: ArraySlice<UInt8>) -> ArraySlice<UInt8>? {
         let line: ArraySlice<UInt8> = line.drop { $0 == 32 || $0 == 9 }
+        let isHeader: Bool = depth == 0 && line.first == UInt8(ascii: "[")
         var quote: UInt8?
         var isEscaped: Bool = false
         var dots: Int = 0
@@ -52,6 +53,9 @@ struct TOMLOutline {
             case "[", "{": depth += 1
             case "]", "}": depth -= 1
             case ".": dots += 1
+            case "0"..."9", "+", "-":
+                let continuesKey: Bool = index > line.startIndex && Self.isBareKey(line[index - 1])
+                guard isHeader || continuesKey || Self.startsWithInteger(line[index...]) else { return nil }
             default: if unit > 126 { return nil }
             }
             guard (0...Self.maxDepth).contains(depth), dots <= Self.maxDots else { return nil }
@@ -59,9 +63,16 @@ struct TOMLOutline {
         return quote == nil ? line : nil
     }
 
+    private static func isBareKey(_ unit: UInt8) -> Bool {
+        (48...57).contains(unit) || (65...90).contains(unit) || (97...122).contains(unit) || "_-".utf8.contains(unit)
+    }
+
     private static func startsWithKey(_ text: ArraySlice<UInt8>) -> Bool {
-        guard let first = text.first.map({ Character(Unicode.Scalar($0)) }) else { return false }
-        return first.isLetter || first.isNumber || "\"'_-".contains(first)
+        text.first.map { isBareKey($0) || "\"'".utf8.contains($0) } ?? false
+    }
+
+    private static func startsWithInteger(_ text: ArraySlice<UInt8>) -> Bool {
+        text.prefix { !" \t,]}#".utf8.contains($0) }.allSatisfy { (48...57).contains($0) }
     }
 
     private static func unsupported(line: Int) -> RegistryError {
