@@ -62,6 +62,7 @@ import Testing
             "ca = [1]", "client = [[\"secret\"]]", "skip_verify = \"secret\"", "dial_timeout = \"secret\"",
             "CA = \"a\"",
             "header = { a = 1 }", "a = \"\"\"secret\"\"\"", "a = \"secret", "é = 1", "a = 1979-05-27T:00", "a = 2.5",
+            "a = [1, }",
             "host = { \"secret\" = {} }",
             "#" + String(repeating: "a", count: RegistryHosts.maxBytes),
             (0...RegistryHosts.maxMirrors).map { "[host.\"m\($0).example\"]\n" }.joined(),
@@ -76,7 +77,7 @@ import Testing
 
     @Test("a mutated file is refused, or is written and read again without a change") func mutations() throws {
         var accepted: Int = 0
-        try forEachMutation(of: Self.file) { bytes in
+        try forEachMutation(of: Self.file, count: 10_000) { bytes in
             guard let hosts = try? RegistryHosts(toml: bytes) else { return }
             accepted += 1
             let again: RegistryHosts = try parse(hosts.toml)

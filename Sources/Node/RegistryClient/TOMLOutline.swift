@@ -9,13 +9,14 @@ struct TOMLOutline {
     private(set) var text: String = ""
     /// Each is a complete TOML document, such as `[host."https://a.example".header]`.
     private(set) var headers: [String] = []
-    private var depth: Int = 0
+    /// The closing brackets that are still expected, the innermost last.
+    private var closers: [Unicode.Scalar] = []
 
     init(_ bytes: [UInt8]) throws(RegistryError) {
         let byteOrderMark: [UInt8] = [0xEF, 0xBB, 0xBF]
         let body: ArraySlice<UInt8> = bytes.dropFirst(bytes.starts(with: byteOrderMark) ? byteOrderMark.count : 0)
         for (index, raw) in body.split(separator: 10, omittingEmptySubsequences: false).enumerated() {
-            let isTopLevel: Bool = depth == 0
+            let isTopLevel: Bool = closers.isEmpty
             guard let code = code(of: raw.last == 13 ? raw.dropLast() : raw),
                 let line = String(validating: code, as: UTF8.self)
             else { throw Self.unsupported(line: index + 1) }
@@ -33,7 +34,7 @@ struct TOMLOutline {
     /// outside a string, has a date or a number other than an unsigned integer, or ends inside a string.
     private mutating func code(of line: ArraySlice<UInt8>) -> ArraySlice<UInt8>? {
         let line: ArraySlice<UInt8> = line.drop { $0 == 32 || $0 == 9 }
-        let isHeader: Bool = depth == 0 && line.first == UInt8(ascii: "[")
+        let isHeader: Bool = closers.isEmpty && line.first == UInt8(ascii: "[")
         var quote: UInt8?
         var isEscaped: Bool = false
         var dots: Int = 0
@@ -50,15 +51,16 @@ struct TOMLOutline {
                 // Multi-line strings are not supported.
                 if line[index...].starts(with: [unit, unit, unit]) { return nil }
                 quote = unit
-            case "[", "{": depth += 1
-            case "]", "}": depth -= 1
+            case "[": closers.append("]")
+            case "{": closers.append("}")
+            case "]", "}": if closers.popLast() != Unicode.Scalar(unit) { return nil }
             case ".": dots += 1
             case "0"..."9", "+", "-":
                 let continuesKey: Bool = index > line.startIndex && Self.isBareKey(line[index - 1])
                 guard isHeader || continuesKey || Self.startsWithInteger(line[index...]) else { return nil }
             default: if unit > 126 { return nil }
             }
-            guard (0...Self.maxDepth).contains(depth), dots <= Self.maxDots else { return nil }
+            guard closers.count <= Self.maxDepth, dots <= Self.maxDots else { return nil }
         }
         return quote == nil ? line : nil
     }
