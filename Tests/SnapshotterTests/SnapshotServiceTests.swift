@@ -323,9 +323,7 @@ struct ImageSnapshotTests {
         #expect(try await rig.service.stat("B").parent == top)
     }
 
-    @Test(
-        "after another connection to chunkgate the images of containers are mounted again, however far below, and no others"
-    )
+    @Test("after another connection to chunkgate, all images that containerd has are mounted again, and no others")
     func resume() async throws {
         let rig = try Rig()
         let (image, other) = (rig.addImage(10), rig.addImage(30))
@@ -335,16 +333,14 @@ struct ImageSnapshotTests {
             await rig.service.resume()
             return rig.host.state.withLock { $0.mounts.map(\.manifest) }
         }
-        #expect(await resumed() == [], "images that are only pulled have no container")
+        #expect(await resumed() == [image.manifest, other.manifest], "an unmounted image could be evicted")
         // A layer made on top of the image, and a container of that.
         _ = try await rig.service.prepare("k8s.io/4/layer", parent: top, labels: [:])
         try await rig.service.commit("k8s.io/4/layer", as: "layer", parent: top, labels: [:])
         _ = try await rig.service.prepare("k8s.io/5/d", parent: "layer", labels: [:])
-        #expect(await resumed() == [image.manifest])
-        _ = try await rig.service.view("k8s.io/3/c", parent: otherTop, labels: [:])
         #expect(await resumed() == [image.manifest, other.manifest])
-        for name in ["k8s.io/5/d", "k8s.io/3/c"] { try await rig.service.remove(name) }
-        #expect(await resumed() == [])
+        for name in [otherTop, "sha256:chain30-1", "sha256:chain30-0"] { try await rig.service.remove(name) }
+        #expect(await resumed() == [image.manifest])
     }
 }
 

@@ -22,25 +22,6 @@ extension SnapshotLedger {
         }
     }
 
-    /// The images beneath snapshots of containers (active ones and views), each once.
-    package func imagesOfContainers() async throws -> [SnapshotRecord.Image] {
-        try await read { database in
-            // UNION drops duplicates, so that the query ends even if a damaged ledger has a circle. An image stands for all
-            // that is below it.
-            try Self.images(
-                database,
-                """
-                WITH RECURSIVE below (id) AS (
-                    SELECT id FROM snapshot WHERE kind IN (?, ?)
-                    UNION SELECT snapshot.parent FROM snapshot JOIN below ON snapshot.id = below.id
-                    WHERE snapshot.parent IS NOT NULL AND snapshot.image IS NULL
-                )
-                SELECT image, max(reference) FROM snapshot WHERE id IN below AND image IS NOT NULL
-                GROUP BY image ORDER BY image
-                """, [SnapshotRecord.Kind.active.rawValue, SnapshotRecord.Kind.view.rawValue])
-        }
-    }
-
     /// The images of snapshots that containerd may start containers on: those with no layer above them, and those that
     /// have other snapshots than images above them. Each once.
     package func topImages() async throws -> [SnapshotRecord.Image] {

@@ -248,12 +248,12 @@ package struct SnapshotService: Sendable {
         func end() { isOn.store(false, ordering: .relaxed) }
     }
 
-    /// Mounts the images of all containers, and removes directories that a crash has left of removed snapshots. Call it
+    /// Mounts all images that containerd has, and removes directories that a crash has left of removed snapshots. Call it
     /// for each new connection to chunkgate, since chunkgate may have been replaced or restarted, and the images may
-    /// have been unmounted.
+    /// have been unmounted. chunkd evicts unmounted images, and the kubelet would not pull them again.
     package func resume() async {
         do {
-            for image in try await ledger.imagesOfContainers() {
+            for image in try await ledger.topImages() {
                 do throws(SnapshotError) { try await host.keepMounted(image) } catch {
                     logger.warning(
                         "an image of containers is not mounted",
