@@ -86,6 +86,34 @@ import Testing
         #expect(ratio >= 1 && ratio < 1.3)
     }
 
+    @Test("a node that begins a moment later does not download what another is already downloading")
+    func staggered() async throws {
+        let registry = try RegistryFixture.start()
+        let image = try await OrdinaryImage.push(to: registry, "app", layers: [1_000_000, 1_000_001, 1_000_002])
+        try await with(2, registry) { nodes in
+            func isDownloadingAll(_ node: PullRig) async -> Bool {
+                guard let id = node.cluster.state.withLock({ $0.wholes.keys.first }) else { return false }
+                for number in 0..<3 {
+                    guard case .coming = await node.exchange.piece(number, of: id, mayFetch: false, wait: .zero) else {
+                        return false
+                    }
+                }
+                return true
+            }
+            registry.pause()
+            async let first: Void = nodes[0].pull(image)
+            let isAhead = await Wait.eventually(.seconds(5)) { await isDownloadingAll(nodes[0]) }
+            async let second: Void = nodes[1].pull(image)
+            let hasJoined = await Wait.eventually(.seconds(5)) {
+                nodes[1].cluster.state.withLock { !$0.wholes.isEmpty }
+            }
+            registry.resume()
+            _ = try await (first, second)
+            #expect(isAhead && hasJoined)
+            #expect(nodes[1].bytes(from: "peer") == 3_000_003)
+        }
+    }
+
     @Test("what one node has pulled comes from it alone when the registry is away")
     func registryAway() async throws {
         let registry = try RegistryFixture.start()

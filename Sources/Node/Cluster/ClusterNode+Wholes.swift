@@ -86,7 +86,8 @@ extension ClusterNode {
 
     /// The peers to ask in a round.
     package enum WholeRound: Sendable {
-        /// A peer that surely has the blob, or else the next node above in its fetch tree.
+        /// A peer that surely has the blob, or else the next node above in its fetch tree. The top of a piece's tree asks the
+        /// node right below it once: that node may have begun first, and its record lags behind.
         case first
         /// Any node that is interested in the image, since the registry gave nothing.
         case last
@@ -110,10 +111,11 @@ extension ClusterNode {
         let end = now + time
         // Nodes that are not asked before the given time.
         var resting: [NodeName: Duration] = [:]
+        var mayAskBelow: Bool = image.isInPieces && round == .first
         while now < end, !Task.isCancelled {
             let request: PartRequest
             let endpoint: PeerEndpoint
-            switch wholeSource(id, number, resting, round) {
+            switch wholeSource(id, number, resting, round, mayAskBelow: mayAskBelow) {
             case .nobody: return nil
             case .pause:
                 // If it is cancelled, the loop ends.
@@ -121,6 +123,8 @@ extension ClusterNode {
                 continue
             case .ask(let asked, let place): (request, endpoint) = (asked, place)
             }
+            let isBelow: Bool = request.wait > .zero && !request.fetch
+            if isBelow { mayAskBelow = false }
             let began = now
             let result: PartResult
             do {
@@ -144,6 +148,7 @@ extension ClusterNode {
                 // A node that waited before it answered is fetching the blob. One that did not wait has too many
                 // requests.
                 let hasWaited = now - began >= Self.wholeWait / 2
+                if isBelow { mayAskBelow = hasWaited }
                 resting[endpoint.name] = hasWaited ? .zero : now + min(max(retryAfter, Self.wholePause), .seconds(2))
             }
         }
@@ -193,7 +198,7 @@ extension ClusterNode {
     }
 
     private func wholeSource(
-        _ id: WireID, _ number: Int, _ resting: [NodeName: Duration], _ round: WholeRound
+        _ id: WireID, _ number: Int, _ resting: [NodeName: Duration], _ round: WholeRound, mayAskBelow: Bool
     ) -> WholeSource {
         let time = now
         return state.withLock { state in
@@ -216,13 +221,18 @@ extension ClusterNode {
                     own, id, segment: segment, fanOut: selector.limits.fanOut, where: isUsable
                 ).first
                 : state.index.interested(in: id).first { $0 != own && isUsable($0) }
-            guard let name = holder ?? other else { return .nobody }
+            var below: NodeName?
+            if holder == nil, other == nil, mayAskBelow {
+                below = state.index.interested(in: id).filter { $0 != own && isFree($0) }
+                    .max { ContentIndex.mayAsk($0, $1, id, segment: segment) }
+            }
+            guard let name = holder ?? other ?? below else { return .nobody }
             guard isFree(name) else { return .pause }
             guard let address = state.membership.member(name).flatMap({ PeerAddress($0.record.address) }) else {
                 return .nobody
             }
             var request = image.request(number, asker: own, holder: name)
-            if holder == nil, round == .first { (request.fetch, request.wait) = (true, Self.wholeWait) }
+            if holder == nil, round == .first { (request.fetch, request.wait) = (below == nil, Self.wholeWait) }
             return .ask(request, PeerEndpoint(name: name, address: address))
         }
     }
@@ -243,7 +253,7 @@ extension ClusterNode {
         guard let (image, number, mayFetch) = found else { return nil }
         if state.withLock({ $0.isLeaving }) { return .refused(.leaving) }
         guard let number else { return .absent(nil) }
-        let wait = mayFetch ? min(request.wait, PeerProtocol.maxWait) : .zero
+        let wait = mayFetch || image.isInPieces ? min(request.wait, PeerProtocol.maxWait) : .zero
         let blob = image.blobs[number]
         let answer =
             if image.isInPieces {
@@ -255,7 +265,7 @@ extension ClusterNode {
         case .here(let file, let offset, let ended):
             let range = offset..<offset + blob.size
             return .found([ChunkBytes(file: file, range: range)], residency: nil, ended: ended)
-        case .coming: return mayFetch ? .busy(retryAfter: .zero, holders: []) : .absent(nil)
+        case .coming: return mayFetch || wait > .zero ? .busy(retryAfter: .zero, holders: []) : .absent(nil)
         case .absent: return .absent(nil)
         }
     }

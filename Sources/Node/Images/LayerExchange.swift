@@ -55,8 +55,10 @@ package final class LayerExchange: PieceSupplier {
         _ manifest: Digest, _ layers: [Descriptor], missing: [Digest], of origin: Reference, key: ManifestKey?
     ) async -> SharedPull? {
         guard let pieces = LayerPieces(layers, limit: Self.maxBytes) else { return nil }
-        // A single piece comes from the registry sooner than peers are found.
-        let isShared: Bool = !parts.cluster.isAlone && pieces.all.count(where: { missing.contains($0.layer) }) > 1
+        // A single piece comes from the registry sooner than peers are found. A cluster that indexes every pull shares it
+        // anyway, since its purpose is one copy per image.
+        let isLarge: Bool = pieces.all.count(where: { missing.contains($0.layer) }) > 1
+        let isShared: Bool = !parts.cluster.isAlone && (isLarge || keepsAll)
         guard isShared || keepsAll else { return nil }
         let image = WholeImage(manifest, pieces, key: key)
         var pull = use(image.id, for: missing)

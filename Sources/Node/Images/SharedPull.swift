@@ -33,6 +33,8 @@ final class SharedPull: Sendable {
     private struct State {
         var pieces: [Piece]
         var coming = 0
+        /// Pieces that are being downloaded from the registry, and so wait for no peer.
+        var downloading: Set<Int> = []
         /// Layers that this node needs. It fetches no others for peers.
         var wanted: Set<Digest> = []
         /// Layers that were not what their digests say. 1: peers gave a part, and now all comes from the registry.
@@ -201,11 +203,14 @@ final class SharedPull: Sendable {
         var hasTried = false
         while true {
             let generation = news.generation
-            let (piece, isWanted, isFull) = state.withLock { state in
+            let (piece, isWanted, isFull, isDownloading) = state.withLock { state in
                 let isWanted = state.wanted.contains(pieces.all[number].layer)
                 if case .here = state.pieces[number] { state.lastUse = .now }
                 let piece = state.isBroken ? .missing : state.pieces[number]
-                return (piece, isWanted && !state.isBroken, state.coming >= Self.maxComing)
+                return (
+                    piece, isWanted && !state.isBroken, state.coming >= Self.maxComing,
+                    state.downloading.contains(number)
+                )
             }
             switch piece {
             case .here: return .here(file, from: pieces.all[number].offset) { _ in }
@@ -215,7 +220,9 @@ final class SharedPull: Sendable {
                 hasTried = true
                 _ = fetch(number, from: origin)
                 continue
-            case .coming: break
+            case .coming:
+                // A node that may not have this one fetch could be the very node that this one waits for.
+                guard mayFetch || isDownloading else { return .absent }
             }
             let left = end - .now
             guard left > .zero, !Task.isCancelled else { return .coming }
@@ -269,6 +276,7 @@ final class SharedPull: Sendable {
     private func end(_ number: Int, _ result: Piece, _ doubts: Int) {
         let isHere = state.withLock { state in
             state.coming -= 1
+            state.downloading.remove(number)
             state.pieces[number] = result
             guard case .here(let peer) = result else { return false }
             // The layer may have turned out to be wrong meanwhile.
@@ -286,6 +294,7 @@ final class SharedPull: Sendable {
     ) async throws -> NodeName? {
         let piece = pieces.all[number]
         let peer = try await ask(number, .first)
+        if peer == nil { state.withLock { _ = $0.downloading.insert(number) } }
         try await parts.pipeline?.pay(piece.range.count, isRegistry: peer == nil)
         if let peer { return peer }
         let bytes: [UInt8]
@@ -294,6 +303,7 @@ final class SharedPull: Sendable {
                 piece.range, of: piece.layer, size: piece.layerSize, in: reference, bypassingCaches: isPastCaches,
                 metrics: parts.metrics)
         } catch {
+            state.withLock { _ = $0.downloading.remove(number) }
             guard let peer = try await ask(number, .last) else { throw error }
             return peer
         }
