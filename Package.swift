@@ -209,7 +209,7 @@ let package = Package(
             "LazyIndex",
             [
                 "ChunkModel", "Deflate", "ErofsFormat", "HTTPTransfer", "Integrity", "LayerFormat", "LinuxSystem",
-                "NodeBase", "OCISpec", "RegistryClient", "Zstandard",
+                "NodeBase", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
             ]),
         ours("Stores", ["ChunkModel", "ChunkResolution", "Fetching", "HTTPTransfer", "OCISpec"]),
         ours(
@@ -256,8 +256,8 @@ let package = Package(
         ours(
             "NodeSetup",
             [
-                "ChunkModel", "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
-                "PeerTransport", "PreContent", "RegistryClient", "Settings", "Terminal", argumentParser,
+                "CLinux", "ChunkModel", "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LinuxSystem",
+                "OCISpec", "PeerTransport", "PreContent", "RegistryClient", "Settings", "Terminal", argumentParser,
             ]),
         ours(
             "ControlTool",
@@ -313,7 +313,7 @@ let package = Package(
             "ChunkStoreTests", ["ChunkStore", "ChunkModel", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
         tests(
             "RegistryClientTests",
-            ["RegistryClient", "HTTPTransfer", "OCISpec", "ChunkModel", "Integrity", "TestSupport"]),
+            ["RegistryClient", "HTTPTransfer", "OCISpec", "ChunkModel", "Integrity", "LinuxSystem", "TestSupport"]),
         tests(
             "ImageBuildTests",
             [
@@ -336,7 +336,7 @@ let package = Package(
                 "Issuer", "chunkd", "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", "PeerTestSupport",
                 "PeerTransport", "TestSupport", logging,
             ] + nio),
-        tests("SettingsTests", ["Settings"]),
+        tests("SettingsTests", ["RegistryClient", "Settings"]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging] + nio),
         tests("ControlAPITests", ["ControlAPI", "ChunkModel", logging] + nio),
         tests("GateTests", ["Gate", "Keeping"]),
@@ -344,7 +344,7 @@ let package = Package(
             "AgentTests",
             [
                 "Agent", "Cluster", "Fetching", "Images", "Mirror", "NodeBase", "chunkd", "Catalogue", "ChunkModel",
-                "ControlAPI", "HTTPTransfer", "Integrity",
+                "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LazyIndex",
                 "LinuxSystem", "OCISpec", "PeerTestSupport", "PeerTransport", "RegistryClient", "Settings",
                 "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
@@ -352,7 +352,7 @@ let package = Package(
             "ControlToolTests",
             [
                 "ControlTool", "ControlAPI", "ChunkModel", "ErofsFormat", "ImageFiles", "LayerFormat", "LinuxSystem",
-                "NodeBase", "NodeSetup", "Terminal", "TestSupport", "chunkctl", "chunkd", logging,
+                "NodeBase", "NodeSetup", "RegistryClient", "Terminal", "TestSupport", "chunkctl", "chunkd", logging,
             ] + nio),
         tests("TestSupportTests", ["TestSupport", "LinuxSystem"]),
         tests("RepositoryTests", []),

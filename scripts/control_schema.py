@@ -20,7 +20,8 @@ ANSWERS = {
     "pki inspect": "PKIReports", "prefetch": "PrefetchReply", "verify": "VerifyReply", "pin": "PinReply", "unpin": "PinReply",
     "gc": "GarbageReply", "trace record": "TraceRecordOutput", "trace attach": "TraceAttachOutput",
     "trace show": "TraceShowOutput", "mirror install": "MirrorReply", "mirror remove": "MirrorReply",
-    "mirror status": "MirrorReply", "doctor": "DoctorReply", "support-bundle": "SupportOutput", "version": "VersionOutput",
+    "mirror status": "MirrorReply", "mirror derive": "MirrorReply",
+    "doctor": "DoctorReply", "support-bundle": "SupportOutput", "version": "VersionOutput",
     "gate-options": "OptionsOutput", "snapshot-options": "OptionsOutput", "error": "ErrorOutput",
 }
 # Fields that a command adds to its type.

@@ -87,6 +87,27 @@ struct ContainerImageTests {
         }
     }
 
+    @Test("with the mirror in front of every registry, no pull is postponed: containerd has reached the registry")
+    func neverPostponed() async throws {
+        let workshop = try Workshop()
+        let image = try await image(workshop, "lazy")
+        var settings = workshop.settings()
+        settings.mirror.enabled = true
+        settings.mirror.listen.port = 0
+        settings.mirror.registries = ["*"]
+        try await workshop.run(settings) { agent in
+            _ = try await agent.service.containerImage(
+                ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference))
+            workshop.registry.stop()
+            let error = await #expect(throws: ControlError.self) {
+                try await agent.service.containerImage(
+                    ContainerImageRequest(manifestDigest: SHA256.hash([1]), reference: image.reference))
+            }
+            #expect(error?.code == .unreachable)
+            #expect(count(agent, .postponed) == 0 && count(agent, .undecided) == 1)
+        }
+    }
+
     /// A registry that gives no manifest (429, to be asked again in half a minute), and layers of two bytes.
     private static let limited = """
         import http.server, sys

@@ -71,7 +71,9 @@ enum Rings {
         // Services.
         module(
             "ChunkStore", ["ChunkModel", "Integrity", "LayerFormat", "LinuxSystem", "PreContent", "Zstandard"]),
-        module("RegistryClient", ["ChunkModel", "OCISpec", "Integrity", "HTTPTransfer", "LinuxSystem"], foundation),
+        module(
+            "RegistryClient", ["ChunkModel", "OCISpec", "Integrity", "HTTPTransfer", "LinuxSystem"], foundation,
+            ["TOMLKit", "Yams"]),
         module(
             "ImageBuild",
             [
@@ -87,6 +89,10 @@ enum Rings {
             "ControlAPI", ["ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem"], foundation, nio, ["Logging"]),
         module(
             "PeerExchange", ["CLinux", "ChunkModel", "HTTPTransfer", "LinuxSystem", "PeerTransport"], foundation, nio),
+        module(
+            "Issuer",
+            ["ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "PeerTransport", "Telemetry"],
+            foundation, nio, ["Crypto", "Logging", "NIOSSL", "SwiftASN1", "X509"]),
         module("DevelopmentPKI", ["ChunkModel", "LinuxSystem", "PeerTransport"], foundation),
         module(
             "ClusterSimulator",
@@ -129,7 +135,7 @@ enum Rings {
             "LazyIndex",
             [
                 "ChunkModel", "Deflate", "ErofsFormat", "HTTPTransfer", "Integrity", "LayerFormat", "LinuxSystem",
-                "NodeBase", "OCISpec", "RegistryClient", "Zstandard",
+                "NodeBase", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
             ]),
         module(
             "Images",
@@ -149,8 +155,8 @@ enum Rings {
             "Agent",
             [
                 "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "ControlAPI", "Fetching", "HTTPServing",
-                "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "NodeBase", "OCISpec", "PeerExchange",
-                "PeerTransport",
+                "HTTPTransfer", "Images", "Issuer", "LazyIndex", "LinuxSystem", "Mirror", "NodeBase", "OCISpec",
+                "PeerExchange", "PeerTransport",
                 "RegistryClient", "Settings", "Spans", "Stores", "Telemetry",
             ], ["ArgumentParser", "Logging"]),
         module(
@@ -169,8 +175,8 @@ enum Rings {
         module(
             "NodeSetup",
             [
-                "ChunkModel", "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
-                "PeerTransport", "PreContent", "RegistryClient", "Settings", "Terminal",
+                "CLinux", "ChunkModel", "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LinuxSystem",
+                "OCISpec", "PeerTransport", "PreContent", "RegistryClient", "Settings", "Terminal",
             ], foundation, ["ArgumentParser"]),
         module(
             "ControlTool",

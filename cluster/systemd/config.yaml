@@ -29,6 +29,17 @@
 # # Directory with a directory per registry, `HOST[:PORT]`, that may have `auth.json`, `username`, `password`, `ca.crt`, `client.crt` and `client.key`.
 # registriesDir: /etc/chunkd/registries
 
+# # Directory in the format of containerd's `certs.d`. Its mirrors, path prefixes and certificates apply to chunkd. Empty: none.
+# hostsDir: ""
+
+# credentials:
+#   # Where to keep the credentials that containerd sends to the mirror, for lazy reads of that repository until its images are complete.
+#   fromPulls: off
+#   # The kubelet's credential provider configuration. Its plugins renew expired credentials. Empty: none.
+#   providerConfig: ""
+#   # Directory of the plugins that `credentials.providerConfig` names.
+#   providerBinDir: ""
+
 # proxy:
 #   # Proxy for plain HTTP. Empty: the variable HTTP_PROXY.
 #   http: ""
@@ -100,9 +111,9 @@
 #   denyFile: ""
 #   # Trust domain of the nodes' certificates.
 #   trustDomain: chunkd.local
-#   # Address to serve peers on.
+#   # Address to serve peers on. `0.0.0.0` includes IPv6 if the advertised address is IPv6.
 #   listen: "0.0.0.0:4710"
-#   # Address at which peers reach this node, `ip:port`. Empty: the address that the default route uses.
+#   # Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses.
 #   advertise: ""
 #   # Zone of this node. Peers in the same zone are asked first.
 #   zone: ""
@@ -138,13 +149,35 @@
 #   certFile: ""
 #   # PEM key of `indexer.certFile`.
 #   keyFile: ""
+#   # `registry`: the indexer downloads images and pushes their indexes. `cluster`: it reads layers from the node that pulled them and serves the indexes itself, without registry credentials.
+#   store: registry
+#   # For the indexer itself: maximum size of its indexes with `indexer.store: cluster`. The least recently used are removed first.
+#   cacheSize: 4GiB
+
+# issuer:
+#   # Address of the certificate issuer. chunkd requests `cluster.certFile` from it and renews it.
+#   address: off
+#   # Bound service account token to present to the issuer.
+#   tokenFile: ""
+#   # For the issuer itself: audience of the tokens.
+#   audience: chunkd-issuer
+#   # For the issuer itself: Secret that holds the CA's key and certificate, `NAMESPACE/NAME`.
+#   secret: ""
+#   # For the issuer itself: ConfigMap in which it publishes the CA certificate, `NAMESPACE/NAME`.
+#   configMap: ""
+#   # For the issuer itself: service account of the agents, `NAMESPACE/NAME`.
+#   nodeAccount: ""
+#   # For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer.
+#   indexerAccount: ""
+#   # For the issuer itself: lifetime of a certificate. Clients renew it after two thirds.
+#   validity: 24h
 
 # mirror:
 #   # Serve the layers of ordinary images to containerd, from peers first.
 #   enabled: false
 #   # Loopback address to serve the mirror on.
 #   listen: "127.0.0.1:4712"
-#   # Registries to mirror, `HOST[:PORT]`.
+#   # Registries to mirror, `HOST[:PORT]`, or `*` for all.
 #   registries: []
 #   # Maximum size of the layers on disk. The least recently used are removed first.
 #   quota: 10GiB

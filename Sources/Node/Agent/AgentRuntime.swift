@@ -75,7 +75,8 @@ package final class AgentRuntime: Sendable {
     private let kept = Mutex<(connection: UInt64, files: [File])?>(nil)
 
     /// Opens the files that chunkd needs. This blocks on file I/O, so call it before anything waits for chunkd.
-    package init(_ configuration: Configuration, logger: Logger) throws {
+    /// - Parameter enrolledName: as for `ClusterNode`.
+    package init(_ configuration: Configuration, logger: Logger, enrolledName: NodeName? = nil) throws {
         let settings = configuration.settings
         self.settings = settings
         self.logger = logger
@@ -120,7 +121,7 @@ package final class AgentRuntime: Sendable {
                 ClusterNode.Dependencies(
                     settings: settings.cluster, pipeline: pipeline, gate: gate, metrics: metrics,
                     clusterMetrics: clusterMetrics, logger: logger, disk: disk, spans: spans),
-                advertise: try Self.advertised(settings.cluster)) : nil
+                advertise: try Self.advertised(settings.cluster), enrolledName: enrolledName) : nil
         let sharing = SharingPolicy(
             publicImages: settings.cluster.publicImages, keyedImages: settings.cluster.keyedImages,
             unshared: settings.cluster.unsharedImages)
@@ -371,6 +372,7 @@ package final class AgentRuntime: Sendable {
             try? await Task.sleep(for: Self.maintenanceInterval)
             await keepPorts()
             await images.maintain()
+            await forgetUnneededCredentials()
         }
         return .success(())
     }

@@ -23,7 +23,7 @@ struct NodeEnrollment: Sendable {
 
     /// Creates a runtime that does not need its certificate files yet.
     func makeRuntime(_ configuration: AgentRuntime.Configuration, logger: Logger) throws -> AgentRuntime {
-        try ClusterNode.$enrolledName.withValue(name) { try AgentRuntime(configuration, logger: logger) }
+        try AgentRuntime(configuration, logger: logger, enrolledName: name)
     }
 
     /// Runs until the task is cancelled.

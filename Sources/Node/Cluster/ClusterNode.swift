@@ -74,10 +74,6 @@ package final class ClusterNode: Sendable {
     /// Interval for dropping old records from the index.
     static let sweepInterval = Duration.seconds(60)
 
-    /// Set while a node is created whose certificate comes from the issuer: the name that the certificate will have.
-    /// Such a node starts without certificate files, and neither contacts nor serves peers until they arrive.
-    @TaskLocal package static var enrolledName: NodeName?
-
     let parts: Dependencies
     private let listen: AgentSettings.ListenAddress
     /// Why the certificate cannot be obtained or renewed; nil if it can, or if there is no issuer.
@@ -117,8 +113,10 @@ package final class ClusterNode: Sendable {
 
     /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
     /// not fit together, since that is an error of the installation. A wrong clock or a late renewal is not, and readers
-    /// must be served in spite of it. With `enrolledName` the files may arrive later.
-    package init(_ parts: Dependencies, advertise: PeerAddress) throws {
+    /// must be served in spite of it.
+    /// - Parameter enrolledName: the name that a certificate from the issuer will have. Such a node starts without
+    ///   certificate files, and neither contacts nor serves peers until they arrive.
+    package init(_ parts: Dependencies, advertise: PeerAddress, enrolledName: NodeName? = nil) throws {
         self.parts = parts
         let settings = parts.settings
         guard let domain = TrustDomain(settings.trustDomain) else {
@@ -127,8 +125,8 @@ package final class ClusterNode: Sendable {
         let observer = Self.observer(parts)
         store = IdentityStore(
             files: IdentityFiles(settings), trustDomain: domain, startsOutOfTime: true,
-            enrolledName: Self.enrolledName, observer: observer)
-        if let name: NodeName = Self.enrolledName {
+            enrolledName: enrolledName, observer: observer)
+        if let name: NodeName = enrolledName {
             own = name
         } else {
             do throws(IdentityError) { own = try store.require().name } catch {

@@ -1,7 +1,7 @@
 import OCISpec
 
 /// The hosts from which containerd pulls the images of one registry: the content of a directory in `certs.d`
-/// (github.com/containerd/containerd, docs/hosts.md). Value type without I/O.
+/// (containerd, "Registry Configuration"). Value type without I/O.
 package struct RegistryHosts: Equatable, Sendable {
     /// A `[host."…"]` table, or the top level of the file.
     package struct Host: Equatable, Sendable {

@@ -118,10 +118,12 @@ package enum SettingsTable {
         .path("cluster.denyFile", \.cluster.denyFile, "", "File with the names of blocked nodes, one per line."),
         .trustDomain(
             "cluster.trustDomain", \.cluster.trustDomain, "chunkd.local", "Trust domain of the nodes' certificates."),
-        .listen("cluster.listen", \.cluster.listen, "0.0.0.0:4710", "Address to serve peers on."),
+        .listen(
+            "cluster.listen", \.cluster.listen, "0.0.0.0:4710",
+            "Address to serve peers on. `0.0.0.0` includes IPv6 if the advertised address is IPv6."),
         .text(
             "cluster.advertise", \.cluster.advertise,
-            "Address at which peers reach this node, `ip:port`. Empty: the address that the default route uses."),
+            "Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses."),
         .text("cluster.zone", \.cluster.zone, "Zone of this node. Peers in the same zone are asked first."),
         .text(
             "cluster.seeds", \.cluster.seeds,
@@ -204,7 +206,7 @@ package enum SettingsTable {
             "Serve the layers of ordinary images to containerd, from peers first."),
         .loopback("mirror.listen", \.mirror.listen, "127.0.0.1:4712", "Loopback address to serve the mirror on."),
         .registries(
-            "mirror.registries", \.mirror.registries, "Registries to mirror, `HOST[:PORT]`."),
+            "mirror.registries", \.mirror.registries, "Registries to mirror, `HOST[:PORT]`, or `*` for all."),
         .size(
             "mirror.quota", \.mirror.quotaBytes, "10GiB", mebibytes(64)...(1 << 50),
             "Maximum size of the layers on disk. The least recently used are removed first."),

@@ -159,7 +159,9 @@ extension AgentService {
 
     /// The code for an error that may be gone at the next attempt; nil for other errors.
     private func postponement(_ error: any Error, _ reference: Reference) -> ControlError.Code? {
-        switch (error as? RegistryError)?.code {
+        // containerd has the manifest and did not get it from the mirror, so it reaches a registry that chunkd does not.
+        if doctorParts.mirrored.contains(MirrorRequest.everyRegistry) { return nil }
+        return switch (error as? RegistryError)?.code {
         case .rateLimited: .registryBusy
         case .serverError: .registryFailing
         // If chunkd has never reached a registry, it may never be able to. containerd may reach it, and goes on.
