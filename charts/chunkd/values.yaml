@@ -18,8 +18,8 @@ image:
 imagePullSecrets: []
 
 # -- The agent's configuration, with every key of docs/operations.md. The chart adds what a pod needs:
-# `metrics.address`, `cluster.seeds` and, with certificates, `cluster.certFile`, `keyFile`, `caFile`. Values that
-# are set here count more.
+# addresses, certificate files, and the settings that `containerd` and `indexer` imply. Values that are set here take
+# precedence.
 chunkd: {}
 #   quota: {highWater: 50GiB}
 #   registries:
@@ -47,20 +47,26 @@ gate:
   # -- The gate removes itself from a node when no pod has renewed this lease for so many seconds and no image is in use;
   # 0: never. With a day, a pod that cannot start for some hours costs nothing.
   leaseSeconds: 86400
-  # -- Remove fetched data too when the gate removes itself.
-  removeState: false
+  # -- Remove downloaded data too when the gate removes itself; null: only with `containerd.defaultSnapshotter`.
+  removeState: null
   # -- Requests and limits of the container that keeps the gate on the node.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 128Mi}
 
 containerd:
-  # -- Run pods on chunkd's images: adds the snapshotter and a runtime class to `/etc/containerd/config.toml` of each node
-  # (containerd 1.7 or later), makes the RuntimeClass, and sets `chunkd.snapshotter.enabled`. Pods without the class are not
-  # touched. See docs/kubernetes.md.
+  # -- Make chunkd the snapshotter of all pods, so that unchanged pods start lazily and from peers. This is your consent to
+  # reconfigure and restart containerd (1.7 or later); running containers continue. It implies `restart`, `registryAccess`
+  # and `indexer.enabled`. See docs/kubernetes.md.
+  defaultSnapshotter: false
+  # -- Add a runtime class that uses chunkd to each node's containerd (1.7 or later), and create the RuntimeClass. It has
+  # limits that `defaultSnapshotter` has not: see docs/kubernetes.md.
   register: false
-  # -- Restart containerd when `register` changed its file; containers go on. Otherwise you have to restart it.
+  # -- Restart containerd when `register` changes its configuration; containers continue. Otherwise you must restart it.
   restart: false
+  # -- Let the agent reach registries as containerd does: with the credentials of each pull, the kubelet's credential
+  # providers, and the node's network, resolver, proxy and `hosts.toml`. Needs `register` and `restart`; implies `hostNetwork`.
+  registryAccess: false
   # -- Name of the RuntimeClass.
   runtimeClass: chunkd
   # -- Write `/etc/containerd/certs.d/HOST/hosts.toml` for each of `chunkd.mirror.registries`, so that containerd pulls
@@ -69,10 +75,11 @@ containerd:
   mirror: false
 
 indexer:
-  # -- Make lazy indexes of the ordinary images that nodes pull, so that the next nodes start them before their layers have
-  # come. Needs `certificates.mode` `certManager` or `generated`, and a login that may push: `chunkd.registries`.
-  enabled: false
-  # -- Repository for the indexes, `HOST[:PORT]/NAME`; empty: each beside its image.
+  # -- Index the images that nodes pull, so that later nodes start them before their layers are downloaded; null: only with
+  # `containerd.defaultSnapshotter`. Needs `certificates.mode` `issuer`, `certManager` or `generated`. With
+  # `containerd.registryAccess` the indexer keeps the indexes itself; otherwise it needs credentials that may push (`chunkd.registries`).
+  enabled: null
+  # -- Repository to push the indexes to, `HOST[:PORT]/NAME`; empty: the indexer's cache, or each beside its image.
   repository: ""
   # -- Requests and limits of the indexer.
   resources:
@@ -89,10 +96,17 @@ zone:
   value: ""
 
 certificates:
-  # -- Source of the nodes' certificates, without which they have no peers: `certManager` (its CSI driver), `spire` (its CSI
-  # driver), `none`: no peers, or files of your own named in `chunkd.cluster`; or `generated`, for a trial: every node sees the
-  # key of the authority then.
-  mode: none
+  # -- Source of the nodes' certificates, without which they have no peers: `issuer` (the chart's own), `certManager` (its CSI
+  # driver), `spire` (its CSI driver), `none` (no peers), or `generated` (for trials: every node sees the CA key). Files of
+  # your own in `chunkd.cluster.certFile` replace `issuer` and `none`.
+  mode: issuer
+  issuer:
+    # -- Number of issuer pods. While none runs, nodes keep their certificates and new nodes use the registry.
+    replicas: 1
+    # -- Requests and limits of the issuer.
+    resources:
+      requests: {cpu: 10m, memory: 64Mi}
+      limits: {memory: 512Mi}
   generated:
     # -- Days the authority and certificates are valid. A pod gets a new certificate each time it is made.
     days: 825
@@ -131,14 +145,16 @@ priorityClassName: system-node-critical
 nodeSelector: {kubernetes.io/os: linux}
 # -- Affinity of the pods.
 affinity: {}
-# -- Taints that the pods tolerate. None: no control-plane nodes.
-tolerations: []
+# -- Taints that the pods tolerate; null: the agents tolerate all, and skip a control plane that is tainted.
+tolerations: null
 # -- How pods are replaced. Reads go on: the gate is not in the pod.
 updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
 # -- Time in which the agent can tell its peers that it leaves.
 terminationGracePeriodSeconds: 30
 # -- Use the node's network and address instead of the pod's.
 hostNetwork: false
+# -- Share the node's process namespace. The installer needs it to reach systemd on nodes without D-Bus.
+hostPID: false
 # -- Annotations of the pods.
 podAnnotations: {}
 # -- Labels of the pods.

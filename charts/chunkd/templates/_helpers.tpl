@@ -39,72 +39,6 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end -}}
 
-{{/* Names of the files in the certificate volume. They depend on the program that writes them. */}}
-{{- define "chunkd.certificateFiles" -}}
-{{- if eq .Values.certificates.mode "spire" -}}
-certFile: /etc/chunkd/tls/svid.pem
-keyFile: /etc/chunkd/tls/svid_key.pem
-caFile: /etc/chunkd/tls/bundle.pem
-{{- else -}}
-certFile: /etc/chunkd/tls/tls.crt
-keyFile: /etc/chunkd/tls/tls.key
-caFile: /etc/chunkd/tls/ca.crt
-{{- end -}}
-{{- end -}}
-
-{{/* Whether nodes have peers: only with certificates, made by the chart or not. */}}
-{{- define "chunkd.hasPeers" -}}
-{{- $own := dig "cluster" "certFile" "" .Values.chunkd -}}
-{{- if or (ne .Values.certificates.mode "none") $own -}}
-true
-{{- else if or (dig "cluster" "seeds" "" .Values.chunkd) (dig "cluster" "seedsFile" "" .Values.chunkd) -}}
-{{- fail "chunkd.cluster.seeds needs certificates: set certificates.mode, or chunkd.cluster.certFile" -}}
-{{- end -}}
-{{- end -}}
-
-{{/* Whether containerd is told of chunkd's snapshots. */}}
-{{- define "chunkd.register" -}}
-{{- if and .Values.containerd.restart (not .Values.containerd.register) -}}
-{{- fail "containerd.restart needs containerd.register: nothing else takes a restart" -}}
-{{- end -}}
-{{- if and .Values.containerd.register (not (dig "snapshotter" "enabled" true .Values.chunkd)) -}}
-{{- fail "containerd.register needs chunkd.snapshotter.enabled: containerd would wait for a socket that nothing serves" -}}
-{{- end -}}
-{{- .Values.containerd.register -}}
-{{- end -}}
-
-{{/* The whole configuration: the settings that a pod needs, overridden by the values. */}}
-{{- define "chunkd.configuration" -}}
-{{- $cluster := dict -}}
-{{- if ne .Values.certificates.mode "none" -}}
-{{- $cluster = fromYaml (include "chunkd.certificateFiles" .) -}}
-{{- $_ := set $cluster "seeds" (printf "%s.%s.svc:%s" (include "chunkd.fullname" .) .Release.Namespace (include "chunkd.peerPort" .)) -}}
-{{- end -}}
-{{- if eq .Values.zone.from "value" -}}
-{{- $_ := set $cluster "zone" (required "zone.value is empty, and zone.from is value" .Values.zone.value) -}}
-{{- end -}}
-{{- $needed := dict "metrics" (dict "address" "0.0.0.0:4711") "log" (dict "format" "json") "cluster" $cluster -}}
-{{- if eq (include "chunkd.register" .) "true" -}}
-{{- $_ := set $needed "snapshotter" (dict "enabled" true) -}}
-{{- end -}}
-{{- if .Values.indexer.enabled -}}
-{{- if not (has .Values.certificates.mode (list "certManager" "generated")) -}}
-{{- fail "indexer.enabled needs certificates.mode certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/operations.md" -}}
-{{- end -}}
-{{- $address := printf "%s-indexer.%s.svc:%s" (include "chunkd.fullname" .) .Release.Namespace (include "chunkd.peerPort" .) -}}
-{{- $_ := set $needed "indexer" (dict "address" $address "repository" .Values.indexer.repository) -}}
-{{- end -}}
-{{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
-{{- if dig "snapshotter" "enabled" false $all -}}
-{{- $unpacked := dig "snapshotter" "unpacked" (list "registry.k8s.io/*") $all -}}
-{{- if kindIs "string" $unpacked -}}
-{{- $unpacked = splitList "," $unpacked -}}
-{{- end -}}
-{{- $_ := set $all.snapshotter "unpacked" (append $unpacked (include "chunkd.repository" .)) -}}
-{{- end -}}
-{{- toYaml $all -}}
-{{- end -}}
-
 {{/* The repository of chunkd's own image, with its registry. chunkd must start on a node where nothing serves images yet. */}}
 {{- define "chunkd.repository" -}}
 {{- $name := .Values.image.repository -}}
@@ -148,53 +82,6 @@ capabilities: {drop: [ALL]}
 seccompProfile: {type: RuntimeDefault}
 {{- end -}}
 
-{{/* Whether containerd is told of the mirror: only if it can reach the mirror. */}}
-{{- define "chunkd.mirror" -}}
-{{- if .Values.containerd.mirror -}}
-{{- if not .Values.hostNetwork -}}
-{{- fail "containerd.mirror needs hostNetwork: a pod has a loopback address of its own, which containerd does not reach" -}}
-{{- end -}}
-{{- if not (dig "mirror" "enabled" false .Values.chunkd) -}}
-{{- fail "containerd.mirror needs chunkd.mirror.enabled and chunkd.mirror.registries" -}}
-{{- end -}}
-{{- end -}}
-{{- .Values.containerd.mirror -}}
-{{- end -}}
-
-{{/* The containers that put chunkgate on the host. They open no network sockets. */}}
-{{- define "chunkd.host" -}}
-image: {{ include "chunkd.image" . | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
-env:
-  - {name: HOST_DIR, value: {{ .Values.gate.hostDir | quote }}}
-  - {name: STATE_DIR, value: {{ include "chunkd.stateDir" . | quote }}}
-  - {name: RUN_DIR, value: {{ include "chunkd.runDir" . | quote }}}
-  - {name: AGENT_USER, value: "{{ .Values.agent.uid | int64 }}:{{ .Values.agent.gid | int64 }}"}
-  - {name: LEASE_SECONDS, value: {{ .Values.gate.leaseSeconds | int64 | quote }}}
-  - {name: REMOVE_STATE, value: {{ .Values.gate.removeState | quote }}}
-  - {name: CONTAINERD_REGISTER, value: {{ include "chunkd.register" . | quote }}}
-  - {name: CONTAINERD_RESTART, value: {{ .Values.containerd.restart | quote }}}
-  - {name: CONTAINERD_MIRROR, value: {{ include "chunkd.mirror" . | quote }}}
-  - {name: CHUNKD_CONFIG, value: /etc/chunkd/config.yaml}
-securityContext:
-  privileged: true
-  runAsUser: 0
-  runAsGroup: 0
-  readOnlyRootFilesystem: true
-resources: {{- toYaml .Values.gate.resources | nindent 2 }}
-volumeMounts:
-  - {name: host, mountPath: /host, mountPropagation: HostToContainer}
-  - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
-  {{- if .Values.indexer.enabled }}
-  # The authority whose indexers the gate believes.
-  - {name: {{ ternary "indexers" "tls" (eq .Values.certificates.mode "generated") }}, mountPath: /run/indexers, readOnly: true}
-  {{- end }}
-  {{- if .Values.containerd.mirror }}
-  # containerd gets copies of the authorities that registries.HOST.caFile names.
-  {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
-  {{- end }}
-{{- end -}}
-
 {{/* A certificate of cert-manager's CSI driver for a pod. Argument: root, and kind (`node` or `indexer`). */}}
 {{- define "chunkd.certManagerVolume" -}}
 driver: csi.cert-manager.io
@@ -211,7 +98,155 @@ volumeAttributes:
   csi.cert-manager.io/fs-group: {{ .root.Values.agent.gid | int64 | quote }}
 {{- end -}}
 
-{{- define "chunkd.indexerLabels" -}}
-app.kubernetes.io/name: {{ include "chunkd.name" . }}-indexer
-app.kubernetes.io/instance: {{ .Release.Name }}
+{{/* Selector labels of the pods that are not agents. Argument: root, and role (`indexer`, `issuer`, …). */}}
+{{- define "chunkd.roleLabels" -}}
+app.kubernetes.io/name: {{ include "chunkd.name" .root }}-{{ .role }}
+app.kubernetes.io/instance: {{ .root.Release.Name }}
+{{- end -}}
+
+{{- define "chunkd.imageFields" -}}
+image: {{ include "chunkd.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- end -}}
+
+{{/* The part of a pod's spec that all pods except the agents share. */}}
+{{- define "chunkd.servicePod" -}}
+{{- with .Values.imagePullSecrets -}}
+imagePullSecrets: {{- toYaml . | nindent 2 }}
+{{ end -}}
+nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
+securityContext:
+  fsGroup: {{ .Values.agent.gid | int64 }}
+  seccompProfile: {type: RuntimeDefault}
+{{- end -}}
+
+{{/*
+The nodes of the agents. Tolerations cannot say "all but the control plane's", so by default an affinity excludes it,
+unless its nodes take ordinary pods, as in a cluster of one node.
+*/}}
+{{- define "chunkd.placement" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
+{{- $tolerations := .Values.tolerations -}}
+{{- if kindIs "invalid" $tolerations -}}
+{{- $tolerations = list (dict "operator" "Exists") -}}
+{{- $role := "node-role.kubernetes.io/control-plane" -}}
+{{- $isOpen := false -}}
+{{- range (lookup "v1" "Node" "" "").items -}}
+{{- if and (hasKey (.metadata.labels | default dict) $role) (not (contains "node-role.kubernetes.io/" (toJson .spec.taints))) -}}
+{{- $isOpen = true -}}
+{{- end -}}
+{{- end -}}
+{{- if not $isOpen -}}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $terms := dig "nodeAffinity" $required "nodeSelectorTerms" (list dict) $affinity -}}
+{{- range $terms -}}
+{{- $_ := set . "matchExpressions" (append (.matchExpressions | default list) (dict "key" $role "operator" "DoesNotExist")) -}}
+{{- end -}}
+{{- $affinity = mergeOverwrite $affinity (dict "nodeAffinity" (dict $required (dict "nodeSelectorTerms" $terms))) -}}
+{{- end -}}
+{{- end -}}
+nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
+affinity: {{- toYaml $affinity | nindent 2 }}
+tolerations: {{- toYaml $tolerations | nindent 2 }}
+{{- end -}}
+
+{{/* The containers that put chunkgate on the host. They open no network sockets. */}}
+{{- define "chunkd.host" -}}
+{{- $mode := fromYaml (include "chunkd.mode" .) -}}
+{{ include "chunkd.imageFields" . }}
+env:
+  - {name: HOST_DIR, value: {{ .Values.gate.hostDir | quote }}}
+  - {name: STATE_DIR, value: {{ include "chunkd.stateDir" . | quote }}}
+  - {name: RUN_DIR, value: {{ include "chunkd.runDir" . | quote }}}
+  - {name: SNAPSHOTTER_SOCKET, value: {{ dig "snapshotter" "socket" "" .Values.chunkd | quote }}}
+  - {name: AGENT_USER, value: "{{ .Values.agent.uid | int64 }}:{{ .Values.agent.gid | int64 }}"}
+  - {name: LEASE_SECONDS, value: {{ .Values.gate.leaseSeconds | int64 | quote }}}
+  - {name: REMOVE_STATE, value: {{ $mode.removeState | quote }}}
+  - {name: CONTAINERD_DEFAULT, value: {{ $mode.isDefault | quote }}}
+  - {name: CONTAINERD_REGISTER, value: {{ .Values.containerd.register | quote }}}
+  - {name: CONTAINERD_RESTART, value: {{ or $mode.isDefault .Values.containerd.restart | quote }}}
+  - {name: CONTAINERD_REGISTRY_ACCESS, value: {{ $mode.registryAccess | quote }}}
+  - {name: CONTAINERD_MIRROR, value: {{ .Values.containerd.mirror | quote }}}
+  - {name: CHUNKD_CONFIG, value: /etc/chunkd/config.yaml}
+  - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+securityContext:
+  privileged: true
+  runAsUser: 0
+  runAsGroup: 0
+  readOnlyRootFilesystem: true
+resources: {{- toYaml .Values.gate.resources | nindent 2 }}
+volumeMounts:
+  - {name: host, mountPath: /host, mountPropagation: HostToContainer}
+  - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
+  - {name: run, mountPath: {{ include "chunkd.runDir" . | quote }}, readOnly: true}
+  - {name: host-tmp, mountPath: /tmp}
+  - {name: doctor, mountPath: /run/chunkd-doctor}
+  {{- if $mode.indexer }}
+  # The CA whose indexers the gate trusts.
+  - {name: {{ ternary "tls" "trust" (eq $mode.certificates "certManager") }}, mountPath: /run/indexers, readOnly: true}
+  {{- end }}
+  {{- if .Values.containerd.mirror }}
+  # containerd gets copies of the authorities that registries.HOST.caFile names.
+  {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
+  {{- end }}
+{{- end -}}
+
+{{/* The variables of agent-start that all roles share: the address family is known only in the pod. */}}
+{{- define "chunkd.startEnv" -}}
+- {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+{{- if not (dig "cluster" "listen" "" .Values.chunkd) }}
+- {name: LISTEN_PORT, value: {{ include "chunkd.peerPort" . | quote }}}
+{{- end }}
+{{- if not (dig "metrics" "address" "" .Values.chunkd) }}
+- {name: METRICS_PORT, value: {{ include "chunkd.metricsPort" . | quote }}}
+{{- end }}
+{{- end -}}
+
+{{/* The volumes of a client of the issuer. The pod starts before the issuer has published its CA certificate. */}}
+{{- define "chunkd.issuerVolumes" -}}
+- {name: trust, configMap: {name: {{ include "chunkd.fullname" . }}-trust, optional: true}}
+- name: issuer-token
+  projected:
+    sources:
+      - serviceAccountToken: {path: token, audience: {{ dig "issuer" "audience" "chunkd-issuer" .Values.chunkd }}, expirationSeconds: 600}
+{{- end -}}
+{{- define "chunkd.issuerMounts" -}}
+- {name: trust, mountPath: /etc/chunkd/trust, readOnly: true}
+- {name: issuer-token, mountPath: /etc/chunkd/token, readOnly: true}
+{{- end -}}
+
+{{- define "chunkd.serviceProbes" -}}
+livenessProbe:
+  httpGet: {path: /livez, port: metrics}
+  periodSeconds: 20
+  timeoutSeconds: 5
+  failureThreshold: 6
+readinessProbe:
+  httpGet: {path: /readyz, port: metrics}
+  periodSeconds: 2
+  timeoutSeconds: 5
+{{- end -}}
+
+{{/* A Service with a cluster IP, which pods learn without DNS. Argument: root, role, and selector (YAML). */}}
+{{- define "chunkd.peerService" -}}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "chunkd.fullname" .root }}-{{ .role }}
+  namespace: {{ .root.Release.Namespace }}
+  labels: {{- include "chunkd.labels" .root | nindent 4 }}
+spec:
+  selector: {{- .selector | nindent 4 }}
+  ports:
+    - {name: peers, port: {{ include "chunkd.peerPort" .root }}, targetPort: peers}
+{{- end -}}
+
+{{- define "chunkd.serviceAccount" -}}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ include "chunkd.fullname" .root }}-{{ .role }}
+  namespace: {{ .root.Release.Namespace }}
+  labels: {{- include "chunkd.labels" .root | nindent 4 }}
+automountServiceAccountToken: false
 {{- end -}}

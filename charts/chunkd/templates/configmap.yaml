@@ -7,3 +7,7 @@ metadata:
 data:
   config.yaml: |
     {{- include "chunkd.configuration" . | nindent 4 }}
+  {{- if eq (fromYaml (include "chunkd.mode" .)).certificates "issuer" }}
+  issuer.yaml: |
+    {{- include "chunkd.issuerConfiguration" . | nindent 4 }}
+  {{- end }}

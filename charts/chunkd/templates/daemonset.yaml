@@ -1,5 +1,8 @@
-{{- $mode := .Values.certificates.mode }}
-{{- $fromNode := and (eq .Values.zone.from "nodeLabel") (include "chunkd.hasPeers" .) }}
+{{- $is := fromYaml (include "chunkd.mode" .) }}
+{{- $mode := $is.certificates }}
+{{- $fromNode := $is.zoneFromNode }}
+{{- $name := include "chunkd.fullname" . }}
+{{- $configuration := fromYaml (include "chunkd.configuration" .) }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -23,19 +26,22 @@ spec:
     spec:
       serviceAccountName: {{ include "chunkd.serviceAccountName" . }}
       automountServiceAccountToken: false
-      enableServiceLinks: false
+      # The addresses of the seed, the issuer and the indexer.
+      enableServiceLinks: true
       priorityClassName: {{ .Values.priorityClassName | quote }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | int64 }}
-      {{- if .Values.hostNetwork }}
+      {{- if $is.hostNetwork }}
       hostNetwork: true
-      dnsPolicy: ClusterFirstWithHostNet
+      # The agent may have to serve the images of the cluster's DNS, so it uses the node's resolver as containerd does.
+      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $is.registryAccess }}
+      {{- end }}
+      {{- if .Values.hostPID }}
+      hostPID: true
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
-      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
-      affinity: {{- toYaml .Values.affinity | nindent 8 }}
-      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
+      {{- include "chunkd.placement" . | nindent 6 }}
       securityContext:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
@@ -45,8 +51,7 @@ spec:
         {{- if $fromNode }}
         - name: zone
           command: [/usr/bin/node-zone]
-          image: {{ include "chunkd.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: LABEL, value: {{ .Values.zone.label | quote }}}
@@ -59,8 +64,7 @@ spec:
         {{- if eq $mode "generated" }}
         - name: certificate
           command: [/usr/bin/node-certificate]
-          image: {{ include "chunkd.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: TRUST_DOMAIN, value: {{ include "chunkd.trustDomain" . | quote }}}
@@ -89,14 +93,25 @@ spec:
           command: [/usr/bin/chunkgate-host, supervise]
           {{- include "chunkd.host" . | nindent 10 }}
         - name: agent
-          {{- if $fromNode }}
-          command: [/bin/sh, -c, 'CHUNKD_CLUSTER_ZONE=$(cat /run/zone/zone) exec chunkd --config /etc/chunkd/config.yaml']
-          {{- else }}
-          command: [/usr/bin/chunkd, --config, /etc/chunkd/config.yaml]
-          {{- end }}
-          image: {{ include "chunkd.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [/usr/bin/agent-start]
+          {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
+            {{- include "chunkd.startEnv" . | nindent 12 }}
+            {{- if and $is.peers (not (dig "cluster" "advertise" "" .Values.chunkd)) }}
+            - {name: ADVERTISE_PORT, value: {{ include "chunkd.peerPort" . | quote }}}
+            {{- end }}
+            {{- if and (ne $mode "none") (not (hasKey $configuration.cluster "seeds")) }}
+            - {name: SEED_SERVICE, value: {{ $name }}-seed}
+            {{- end }}
+            {{- if eq $mode "issuer" }}
+            - {name: ISSUER_SERVICE, value: {{ $name }}-issuer}
+            {{- end }}
+            {{- if and $is.indexer (not (dig "indexer" "address" "" .Values.chunkd)) }}
+            - {name: INDEXER_SERVICE, value: {{ $name }}-indexer}
+            {{- end }}
+            {{- if $is.snapshots }}
+            - {name: UNPACKED, value: {{ join "," $configuration.snapshotter.unpacked | quote }}}
+            {{- end }}
             {{- if eq .Values.zone.from "podLabel" }}
             - {name: CHUNKD_CLUSTER_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ .Values.zone.label }}']"}}}
             {{- end }}
@@ -119,11 +134,16 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5
+            timeoutSeconds: 5
           volumeMounts:
             - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
             - {name: run, mountPath: {{ include "chunkd.runDir" . | quote }}}
             - {name: state, mountPath: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}}
-            {{- if ne $mode "none" }}
+            - {name: node, mountPath: /etc/chunkd/node, readOnly: true}
+            - {name: doctor, mountPath: /run/chunkd-doctor, readOnly: true}
+            {{- if eq $mode "issuer" }}
+            {{- include "chunkd.issuerMounts" . | nindent 12 }}
+            {{- else if ne $mode "none" }}
             - {name: tls, mountPath: /etc/chunkd/tls, readOnly: true}
             {{- end }}
             {{- if $fromNode }}
@@ -135,6 +155,10 @@ spec:
         - {name: host, hostPath: {path: /}}
         - {name: run, hostPath: {path: {{ include "chunkd.runDir" . | quote }}, type: DirectoryOrCreate}}
         - {name: state, hostPath: {path: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}, type: DirectoryOrCreate}}
+        # The container `install` creates it, unless the node is not supported.
+        - {name: node, hostPath: {path: {{ printf "%s/node" .Values.gate.hostDir | quote }}}}
+        - {name: host-tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        - {name: doctor, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- if $fromNode }}
         - {name: zone, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - name: api
@@ -146,13 +170,15 @@ spec:
         {{- if eq $mode "generated" }}
         - {name: authority, secret: {secretName: {{ include "chunkd.fullname" . }}-ca, defaultMode: 0444}}
         {{- end }}
-        {{- if and .Values.indexer.enabled (eq $mode "generated") }}
-        - name: indexers
+        {{- if and $is.indexer (eq $mode "generated") }}
+        - name: trust
           secret: {secretName: {{ include "chunkd.fullname" . }}-ca, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
         {{- if eq $mode "certManager" }}
         - name: tls
           csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "node") | nindent 12 }}
+        {{- else if eq $mode "issuer" }}
+        {{- include "chunkd.issuerVolumes" . | nindent 8 }}
         {{- else if ne $mode "none" }}
         - {name: tls, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- end }}

@@ -1,5 +1,8 @@
-{{- if .Values.indexer.enabled }}
-{{- $mode := .Values.certificates.mode }}
+{{- $is := fromYaml (include "chunkd.mode" .) }}
+{{- if $is.indexer }}
+{{- $mode := $is.certificates }}
+{{- $labels := include "chunkd.roleLabels" (dict "root" . "role" "indexer") }}
+{{- $signer := ternary (printf "%s/agent/signer" (include "chunkd.stateDir" .)) "/etc/chunkd/signer" (eq $mode "issuer") }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -10,23 +13,20 @@ spec:
   replicas: 1
   strategy: {type: Recreate}
   selector:
-    matchLabels: {{- include "chunkd.indexerLabels" . | nindent 6 }}
+    matchLabels: {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "chunkd.indexerLabels" . | nindent 8 }}
+      labels: {{- $labels | nindent 8 }}
       annotations:
         checksum/config: {{ include "chunkd.configuration" . | sha256sum }}
     spec:
       automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets: {{- toYaml . | nindent 8 }}
+      {{- if eq $mode "issuer" }}
+      serviceAccountName: {{ include "chunkd.fullname" . }}-indexer
       {{- end }}
-      nodeSelector: {{- toYaml .Values.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml .Values.tolerations | nindent 8 }}
-      securityContext:
-        fsGroup: {{ .Values.agent.gid | int64 }}
-        seccompProfile: {type: RuntimeDefault}
+      enableServiceLinks: {{ eq $mode "issuer" }}
+      tolerations: {{- toYaml (.Values.tolerations | default list) | nindent 8 }}
+      {{- include "chunkd.servicePod" . | nindent 6 }}
       {{- if eq $mode "generated" }}
       initContainers:
         {{- range $kind, $volume := dict "node" "tls" "indexer" "signer" }}
@@ -49,43 +49,43 @@ spec:
       containers:
         - name: indexer
           command:
-            - /usr/bin/chunkd
+            - /usr/bin/agent-start
             - --role=indexer
-            - --config=/etc/chunkd/config.yaml
-            - --indexer-cert-file=/etc/chunkd/signer/tls.crt
-            - --indexer-key-file=/etc/chunkd/signer/tls.key
-          image: {{ include "chunkd.image" . | quote }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- with .Values.agent.extraEnv }}
-          env: {{- toYaml . | nindent 12 }}
-          {{- end }}
+            - --indexer-cert-file={{ $signer }}/tls.crt
+            - --indexer-key-file={{ $signer }}/tls.key
+          {{- include "chunkd.imageFields" . | nindent 10 }}
+          env:
+            {{- include "chunkd.startEnv" . | nindent 12 }}
+            {{- if eq $mode "issuer" }}
+            - {name: ISSUER_SERVICE, value: {{ include "chunkd.fullname" . }}-issuer}
+            {{- end }}
+            {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.indexer.resources | nindent 12 }}
           ports:
             - {name: peers, containerPort: {{ include "chunkd.peerPort" . }}}
             - {name: metrics, containerPort: {{ include "chunkd.metricsPort" . }}}
-          livenessProbe:
-            httpGet: {path: /livez, port: metrics}
-            periodSeconds: 20
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
-            periodSeconds: 5
+          {{- include "chunkd.serviceProbes" . | nindent 10 }}
           volumeMounts:
             - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
+            {{- if eq $mode "issuer" }}
+            {{- include "chunkd.issuerMounts" . | nindent 12 }}
+            {{- else }}
             - {name: tls, mountPath: /etc/chunkd/tls, readOnly: true}
             - {name: signer, mountPath: /etc/chunkd/signer, readOnly: true}
+            {{- end }}
             - {name: state, mountPath: {{ include "chunkd.stateDir" . | quote }}}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
-        # One compressed layer at a time.
+        # The cache of indexes, and the compressed layers that are being indexed.
         - {name: state, emptyDir: {}}
         {{- if eq $mode "generated" }}
         - {name: authority, secret: {secretName: {{ include "chunkd.fullname" . }}-ca, defaultMode: 0444}}
         - {name: tls, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: signer, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- else if eq $mode "issuer" }}
+        {{- include "chunkd.issuerVolumes" . | nindent 8 }}
         {{- else }}
         - name: tls
           csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "node") | nindent 12 }}
@@ -94,14 +94,9 @@ spec:
         {{- end }}
         {{- with .Values.agent.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
-apiVersion: v1
-kind: Service
-metadata:
-  name: {{ include "chunkd.fullname" . }}-indexer
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "chunkd.labels" . | nindent 4 }}
-spec:
-  selector: {{- include "chunkd.indexerLabels" . | nindent 4 }}
-  ports:
-    - {name: peers, port: {{ include "chunkd.peerPort" . }}, targetPort: peers}
+{{ include "chunkd.peerService" (dict "root" . "role" "indexer" "selector" $labels) }}
+{{- if eq $mode "issuer" }}
+---
+{{ include "chunkd.serviceAccount" (dict "root" . "role" "indexer") }}
+{{- end }}
 {{- end }}

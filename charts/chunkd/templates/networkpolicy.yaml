@@ -1,4 +1,5 @@
 {{- if .Values.networkPolicy.enabled }}
+{{- $is := fromYaml (include "chunkd.mode" .) }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -16,7 +17,10 @@ spec:
       ports: [{protocol: TCP, port: peers}]
     - ports: [{protocol: TCP, port: metrics}]
       {{- with .Values.networkPolicy.metricsFrom }}
-      from: {{- toYaml . | nindent 8 }}
+      from:
+        {{- toYaml . | nindent 8 }}
+        - podSelector:
+            matchLabels: {{- include "chunkd.roleLabels" (dict "root" $ "role" "test") | nindent 14 }}
       {{- end }}
   {{- if .Values.networkPolicy.restrictEgress }}
   egress:
@@ -24,11 +28,13 @@ spec:
         - podSelector:
             matchLabels: {{- include "chunkd.selectorLabels" . | nindent 14 }}
       ports: [{protocol: TCP, port: peers}]
-    {{- if .Values.indexer.enabled }}
+    {{- range $role, $isUsed := dict "indexer" $is.indexer "issuer" (eq $is.certificates "issuer") }}
+    {{- if $isUsed }}
     - to:
         - podSelector:
-            matchLabels: {{- include "chunkd.indexerLabels" . | nindent 14 }}
+            matchLabels: {{- include "chunkd.roleLabels" (dict "root" $ "role" $role) | nindent 14 }}
       ports: [{protocol: TCP, port: peers}]
+    {{- end }}
     {{- end }}
     - ports: [{protocol: UDP, port: 53}, {protocol: TCP, port: 53}]
     {{- with .Values.networkPolicy.egress }}{{ toYaml . | nindent 4 }}{{ end }}

@@ -10,7 +10,7 @@ metadata:
   {{- end }}
 automountServiceAccountToken: false
 {{- end }}
-{{- if and (eq .Values.zone.from "nodeLabel") (include "chunkd.hasPeers" .) }}
+{{- if (fromYaml (include "chunkd.mode" .)).zoneFromNode }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

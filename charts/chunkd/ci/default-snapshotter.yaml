@@ -1,0 +1,6 @@
+# The installation of docs/kubernetes.md, restricted to one pool.
+containerd: {defaultSnapshotter: true}
+affinity:
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms: [{matchExpressions: [{key: pool, operator: In, values: [images]}]}]

@@ -1,0 +1,116 @@
+{{/* What the values imply, as YAML. Combinations that cannot work fail here. */}}
+{{- define "chunkd.mode" -}}
+{{- $containerd := .Values.containerd -}}
+{{- $isDefault := eq true ($containerd.defaultSnapshotter | default false) -}}
+{{- $access := or $isDefault ($containerd.registryAccess | default false) -}}
+{{- $snapshots := or $isDefault $containerd.register -}}
+{{- $hostNetwork := or $access .Values.hostNetwork -}}
+{{- $ownFiles := ne "" (dig "cluster" "certFile" "" .Values.chunkd) -}}
+{{- $certificates := ternary "none" .Values.certificates.mode (and $ownFiles (eq .Values.certificates.mode "issuer")) -}}
+{{- $peers := or $ownFiles (ne $certificates "none") -}}
+{{- $canSign := has $certificates (list "issuer" "certManager" "generated") -}}
+{{- $indexer := ternary (and $isDefault $canSign) .Values.indexer.enabled (kindIs "invalid" .Values.indexer.enabled) -}}
+{{- if and (not $peers) (or (dig "cluster" "seeds" "" .Values.chunkd) (dig "cluster" "seedsFile" "" .Values.chunkd)) -}}
+{{- fail "chunkd.cluster.seeds needs certificates: set certificates.mode, or chunkd.cluster.certFile" -}}
+{{- end -}}
+{{- if and $containerd.restart (not $snapshots) -}}
+{{- fail "containerd.restart needs containerd.register: nothing else takes a restart" -}}
+{{- end -}}
+{{- if and $access (not $isDefault) (not (and $containerd.register $containerd.restart)) -}}
+{{- fail "containerd.registryAccess needs containerd.register and containerd.restart" -}}
+{{- end -}}
+{{- if and $snapshots (not (dig "snapshotter" "enabled" true .Values.chunkd)) -}}
+{{- fail "containerd.register and defaultSnapshotter need chunkd.snapshotter.enabled: containerd would wait for a socket that nothing serves" -}}
+{{- end -}}
+{{- if and $access (not (dig "mirror" "enabled" true .Values.chunkd)) -}}
+{{- fail "containerd.defaultSnapshotter and registryAccess need chunkd.mirror.enabled: the credentials of a pull arrive through the mirror" -}}
+{{- end -}}
+{{- if and $containerd.mirror (not $hostNetwork) -}}
+{{- fail "containerd.mirror needs hostNetwork: a pod has a loopback address of its own, which containerd does not reach" -}}
+{{- end -}}
+{{- if and $containerd.mirror (not (dig "mirror" "enabled" false .Values.chunkd)) -}}
+{{- fail "containerd.mirror needs chunkd.mirror.enabled and chunkd.mirror.registries" -}}
+{{- end -}}
+{{- if and $indexer (not $canSign) -}}
+{{- fail "indexer.enabled needs certificates.mode issuer, certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/operations.md" -}}
+{{- end -}}
+isDefault: {{ $isDefault }}
+registryAccess: {{ $access }}
+snapshots: {{ $snapshots }}
+hostNetwork: {{ $hostNetwork }}
+certificates: {{ $certificates }}
+peers: {{ $peers }}
+indexer: {{ $indexer }}
+zoneFromNode: {{ and $peers (eq .Values.zone.from "nodeLabel") }}
+removeState: {{ ternary $isDefault .Values.gate.removeState (kindIs "invalid" .Values.gate.removeState) }}
+{{- end -}}
+
+{{/* The certificate files of a mode. Their names depend on the program that writes them. */}}
+{{- define "chunkd.certificateFiles" -}}
+{{- if eq .Values.certificates.mode "spire" -}}
+certFile: /etc/chunkd/tls/svid.pem
+keyFile: /etc/chunkd/tls/svid_key.pem
+caFile: /etc/chunkd/tls/bundle.pem
+{{- else if eq .Values.certificates.mode "issuer" -}}
+certFile: {{ include "chunkd.stateDir" . }}/agent/identity/tls.crt
+keyFile: {{ include "chunkd.stateDir" . }}/agent/identity/tls.key
+caFile: /etc/chunkd/trust/ca.crt
+{{- else -}}
+certFile: /etc/chunkd/tls/tls.crt
+keyFile: /etc/chunkd/tls/tls.key
+caFile: /etc/chunkd/tls/ca.crt
+{{- end -}}
+{{- end -}}
+
+{{/* The configuration file: the settings that the pods need, overridden by the values. agent-start adds the addresses. */}}
+{{- define "chunkd.configuration" -}}
+{{- $mode := fromYaml (include "chunkd.mode" .) -}}
+{{- $cluster := dict -}}
+{{- if ne $mode.certificates "none" -}}
+{{- $cluster = fromYaml (include "chunkd.certificateFiles" .) -}}
+{{- end -}}
+{{- if eq .Values.zone.from "value" -}}
+{{- $_ := set $cluster "zone" (required "zone.value is empty, and zone.from is value" .Values.zone.value) -}}
+{{- end -}}
+{{- $needed := dict "metrics" (dict "address" "0.0.0.0:4711") "log" (dict "format" "json") "cluster" $cluster -}}
+{{- if eq $mode.certificates "issuer" -}}
+{{- $prefix := printf "%s/%s" .Release.Namespace (include "chunkd.fullname" .) -}}
+{{- $_ := set $needed "issuer" (dict
+    "tokenFile" "/etc/chunkd/token/token" "secret" (printf "%s-issuer" $prefix) "configMap" (printf "%s-trust" $prefix)
+    "nodeAccount" (printf "%s/%s" .Release.Namespace (include "chunkd.serviceAccountName" .))
+    "indexerAccount" (ternary (printf "%s-indexer" $prefix) "" $mode.indexer)) -}}
+{{- end -}}
+{{- if $mode.snapshots -}}
+{{- $_ := set $needed "snapshotter" (dict "enabled" true) -}}
+{{- end -}}
+{{- if $mode.isDefault -}}
+{{- /* A failed read kills a program, so readers outwait a slow restart of the agent's pod. */ -}}
+{{- $_ := set $needed "gate" (dict "agentAwayDeadline" "10m") -}}
+{{- end -}}
+{{- if $mode.registryAccess -}}
+{{- $_ := set $needed "mirror" (dict "enabled" true "registries" "*" "quota" "2GiB") -}}
+{{- $_ := set $needed "hostsDir" "/etc/chunkd/node/certs.d" -}}
+{{- $_ := set $needed "credentials" (dict "fromPulls" "disk"
+    "providerConfig" "/etc/chunkd/node/providers/config" "providerBinDir" "/etc/chunkd/node/providers/bin") -}}
+{{- end -}}
+{{- if $mode.indexer -}}
+{{- $store := ternary "cluster" "registry" (and $mode.registryAccess (not .Values.indexer.repository)) -}}
+{{- $_ := set $needed "indexer" (dict "store" $store "repository" .Values.indexer.repository) -}}
+{{- end -}}
+{{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
+{{- if dig "snapshotter" "enabled" false $all -}}
+{{- $unpacked := dig "snapshotter" "unpacked" (list "registry.k8s.io/*") $all -}}
+{{- if kindIs "string" $unpacked -}}
+{{- $unpacked = splitList "," $unpacked -}}
+{{- end -}}
+{{- $_ := set $all.snapshotter "unpacked" (append $unpacked (include "chunkd.repository" .)) -}}
+{{- end -}}
+{{- toYaml $all -}}
+{{- end -}}
+
+{{/* The issuer's part of it. The issuer mounts none of the files that the other settings name. */}}
+{{- define "chunkd.issuerConfiguration" -}}
+{{- $all := fromYaml (include "chunkd.configuration" .) -}}
+{{- $_ := set $all "cluster" (pick $all.cluster "listen" "trustDomain") -}}
+{{- toYaml (pick $all "cluster" "issuer" "log" "metrics") -}}
+{{- end -}}
