@@ -32,8 +32,8 @@ PACKAGES ?= .build/packages
 # Where `make release` leaves the programs; another directory of programs may be named.
 BUILT ?= .build/release
 
-.PHONY: help deps build release test test-engines demo bench bench-cluster bench-containers compare-images chaos power-cuts \
-	mutants simulate fuzz lint chart units image packages try-host try-kernel install uninstall clean
+.PHONY: help deps build release test test-engines test-kubernetes demo bench bench-cluster bench-containers bench-kubernetes compare-images \
+	chaos power-cuts mutants simulate fuzz lint chart units image packages try-host try-kernel install uninstall clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -45,7 +45,8 @@ deps: ## install what building and testing need of the distribution: shown first
 deps-%:
 	@scripts/install-deps $*
 
-test test-engines bench bench-cluster bench-containers compare-images chaos power-cuts mutants chart units try-host try-kernel: deps-test
+test test-engines test-kubernetes bench bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
+	mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## debug build of everything, tests included
 	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS))
@@ -60,6 +61,10 @@ test-engines: build ## all tests of the kernel and of real processes, and chaos,
 	@for engine in fuse loop tree; do export CHUNKD_ENGINE=$$engine; \
 		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
 		CHUNKD_PROGRAMS=$$PWD/.build/debug Benchmarks/chaos/run --seconds 40; done
+
+test-kubernetes: build ## the chart on real Kubernetes clusters: all scenarios, containerd versions and IP families (root, 40 minutes)
+	@scripts/check-containerd-config
+	@cluster/kubernetes/test all
 
 try-kernel: build ## boot Debian's Linux 6.1 in an emulator, and have chunkd serve an image there, with EROFS and without
 	@scripts/try-kernel
@@ -78,6 +83,9 @@ bench-cluster: release ## measure eight real nodes, and the peer server and clie
 bench-containers: release ## measure containers on chunkd's snapshotter beside containerd's overlayfs (root)
 	@Benchmarks/containers/run
 	@Benchmarks/containers/run ordinary
+
+bench-kubernetes: release ## measure pods on a real Kubernetes, with the chart and with overlayfs (root)
+	@Benchmarks/kubernetes/run
 
 compare-images: release ## compare real images as chunkd mounts them with what containerd unpacks: every entry and byte (root)
 	@Benchmarks/containers/compare
@@ -113,8 +121,8 @@ image: release deps-package ## container image as an OCI layout in $(IMAGE), bui
 	@cluster/image/build "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
 	@cluster/image/check "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
 
-try-host: image ## host install and the chart's way onto a node, under a systemd of their own (root)
-	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
+try-host: release ## host install, under a systemd of its own (root)
+	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" -
 
 packages: release deps-package ## .deb, .rpm and tarball in $(PACKAGES), built twice, and tried in fresh systems (root)
 	@cluster/packages/build "$(BUILT)" "$(PACKAGES)"

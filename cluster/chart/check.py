@@ -70,7 +70,7 @@ def check_pod(pod, values):
     expect(agent["readinessProbe"]["httpGet"]["path"] == "/readyz", "agent: readiness is not /readyz")
     gate = next(container for container in pod["containers"] if container["name"] == "gate")
     user = f"{values['agent']['uid']}:{values['agent']['gid']}"
-    said = {variable["name"]: variable["value"] for variable in gate["env"]}
+    said = {variable["name"]: variable.get("value") for variable in gate["env"]}
     expect(said["AGENT_USER"] == user, f"gate: expects the agent as {said['AGENT_USER']}, which is {user}")
     expect(said["LEASE_SECONDS"] == str(values["gate"]["leaseSeconds"]), "gate: another lease")
     if values["containerd"]["mirror"]:
@@ -101,9 +101,9 @@ def rendered(values_file, rendered_file):
                 kubernetes_validate.validate(document, version, strict=True)
             except kubernetes_validate.ValidationError as error:
                 problems.append(f"{kind}, Kubernetes {version}: {list(error.path)}: {error.message}")
-        if kind == "DaemonSet":
+        if kind == "DaemonSet" and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
             check_pod(document["spec"]["template"]["spec"], values)
-        if kind == "ConfigMap" and "config.yaml" in document["data"]:
+        if kind == "ConfigMap" and "config.yaml" in document.get("data", {}):
             made = yaml.safe_load(document["data"]["config.yaml"])
             expect(merged(made, over.get("chunkd", {})) == made, "a key of the agent's configuration is lost")
             (pathlib.Path(rendered_file).parent / "config.yaml").write_text(document["data"]["config.yaml"])
@@ -111,9 +111,15 @@ def rendered(values_file, rendered_file):
             expect(serves or not values["containerd"]["register"], "containerd is told of a socket that nothing serves")
     expect(("RuntimeClass" in kinds) == values["containerd"]["register"], "a RuntimeClass without its runtime, or the reverse")
     if not over:
-        # What a security team sees first: no key of an authority, no right to ask the API server, no control plane.
-        expect(not {"Secret", "ClusterRole", "ClusterRoleBinding"} & set(kinds), f"the defaults make {kinds}")
-        expect(values["tolerations"] == [] and not values["gate"]["removeState"], "the defaults go too far")
+        # What a security team sees first: no CA key in the chart or in a pod, no control plane, containerd left alone.
+        expect(not any(document.get("data") for document in documents if document["kind"] == "Secret"), "a Secret has data")
+        pods = [document["spec"]["template"]["spec"] for document in documents if "template" in document.get("spec", {})]
+        expect(not any("secret" in volume for pod in pods for volume in pod.get("volumes", [])), "a pod mounts a Secret")
+        agents = next(pod for pod in pods if "initContainers" in pod)
+        expect("node-role.kubernetes.io/control-plane" in str(agents["affinity"]), "agents run on the control plane")
+        said = {variable["name"]: variable.get("value") for variable in agents["initContainers"][0]["env"]}
+        consents = ["REMOVE_STATE", "CONTAINERD_DEFAULT", "CONTAINERD_REGISTER", "CONTAINERD_RESTART"]
+        expect(all(said[name] == "false" for name in consents), "the defaults go too far")
 
 
 def leaves(value, path):
@@ -127,7 +133,7 @@ def leaves(value, path):
 def sources():
     templates = "".join(path.read_text() for path in sorted((chart / "templates").iterdir()))
     for path in leaves(values_with({}), []):
-        used = any(re.search(r"\.Values\." + r"\.".join(path[:end]) + r"(?![A-Za-z.])", templates)
+        used = any(re.search(r"(\.Values\.|\$(?=containerd))" + r"\.".join(path[:end]) + r"(?![A-Za-z.])", templates)
                    for end in range(1, len(path) + 1))
         expect(used, f"value {'.'.join(path)} is not used")
     for name, over in {

@@ -1,0 +1,69 @@
+# shellcheck shell=bash disable=SC2154  # state is lib.sh's
+# Ordinary images, built from this machine's Debian packages and pushed to the test cluster's registries.
+
+# base_layer DIRECTORY NAME: BusyBox. Images share the layer only if they have the same NAME.
+base_layer() {
+    mkdir -p "$1"/{bin,etc,tmp}
+    cp /bin/busybox "$1/bin/"
+    for applet in sh cat dd sleep stat test touch true; do ln -s busybox "$1/bin/$applet"; done
+    echo "$2" >"$1/etc/name"
+    find "$1" -exec touch --no-dereference --date=@1000000000 {} +
+}
+
+# python_layer DIRECTORY NAME: Debian's interpreter, with its standard library and shared libraries.
+python_layer() {
+    local python
+    python=$(readlink -f /usr/bin/python3)
+    mkdir -p "$1/etc"
+    ldd "$python" "/usr/lib/${python##*/}"/lib-dynload/*.so | grep -o '/[^ :]*\.so[^ :]*' | sort -u |
+        xargs cp --parents --dereference --target-directory "$1" "$python"
+    tar -C / --exclude='config-*' -c "usr/lib/${python##*/}" | tar -C "$1" -x
+    ln -s "${python##*/}" "$1/usr/bin/python3"
+    echo "$2" >"$1/etc/python-name"
+}
+
+# push HOST/NAME DIRECTORY…: an image with one layer per directory, tagged 1. Its command waits for SIGTERM.
+push() {
+    local image=$1 layout=$state/layout layer
+    shift
+    rm -rf "$layout"
+    umoci init --layout "$layout"
+    umoci new --image "$layout:1"
+    for layer in "$@"; do
+        tar -C "$layer" --sort=name -cf "$layout.tar" .
+        umoci raw add-layer --image "$layout:1" "$layout.tar"
+    done
+    umoci config --image "$layout:1" --config.env PATH=/bin:/usr/bin \
+        --config.cmd sh --config.cmd -c --config.cmd 'trap exit TERM; sleep 1000000 & wait'
+    skopeo copy -q --authfile "$state/auth.json" "oci:$layout:1" "docker://$image:1"
+    rm -rf "$layout" "$layout.tar"
+}
+
+# image HOST/NAME MEGABYTES: a base layer (named BASE, else like the image), Python if PYTHON is set, and random bytes in
+# /data/big. The source stays in `source_of HOST/NAME`.
+image() {
+    local work layers
+    work=$(source_of "$1")
+    rm -rf "$work"
+    layers=("$work/base")
+    base_layer "$work/base" "${BASE:-$1}"
+    if [ -n "${PYTHON:-}" ]; then
+        python_layer "$work/python" "$1"
+        layers+=("$work/python")
+    fi
+    mkdir -p "$work/top/data"
+    head -c "$(($2 * 1000000))" /dev/urandom >"$work/top/data/big"
+    push "$1" "${layers[@]}" "$work/top"
+}
+source_of() { echo "$state/images/${1//\//-}"; }
+
+# size_of HOST/NAME: bytes of one copy.
+size_of() { skopeo inspect --raw --authfile "$state/auth.json" "docker://$1:1" | jq '[.config.size, .layers[].size] | add'; }
+
+# served HOST/NAME: bytes of its blobs in the registry's access log.
+served() {
+    awk -v path="/v2/${1#*/}/blobs/" '$6 == "\"GET" && index($7, path) == 1 && $9 ~ /^20/ { sum += $10 } END { print sum + 0 }' \
+        "$state/log/${1%%.*}.access"
+}
+# copies HOST/NAME [BYTES-BEFORE]: the same, in copies of the image.
+copies() { awk "BEGIN { printf \"%.4f\", ($(served "$1") - ${2:-0}) / $(size_of "$1") }"; }

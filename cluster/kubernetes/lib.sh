@@ -1,0 +1,70 @@
+# shellcheck shell=bash disable=SC2034  # variables for the scripts that source this
+# The test cluster's paths, addresses and namespaces. Sourced by every script here. From the environment:
+#   K8S_STATE    the cluster's files; default /var/tmp/chunkd-kubernetes
+#   K8S_NODES    one word per node: its containerd, 1.7 or 2.1, and ":discard" for discard_unpacked_layers
+#   K8S_FAMILIES 4, 6, or both with the primary first
+# `up` records the last two.
+here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+repository=$(cd "$here/../.." && pwd)
+state=${K8S_STATE:-/var/tmp/chunkd-kubernetes}
+if [ -e "$state/shape" ]; then
+    # shellcheck disable=SC1091
+    . "$state/shape"
+    export PATH=$K8S_PROGRAMS:$PATH
+fi
+read -ra kinds <<<"${K8S_NODES:=2.1 1.7:discard}"
+read -ra families <<<"${K8S_FAMILIES:=4}"
+mapfile -t nodes < <(seq ${#kinds[@]})
+export KUBECONFIG=$state/pki/admin.conf KUBECACHEDIR=$state/kubectl
+export HELM_CACHE_HOME=$state/helm HELM_CONFIG_HOME=$state/helm HELM_DATA_HOME=$state/helm
+
+fail() {
+    echo "FAILED: $*" >&2
+    exit 1
+}
+
+# within SECONDS COMMAND…: repeats the command until it succeeds.
+within() {
+    local end=$((SECONDS + $1))
+    shift
+    until "$@" >/dev/null 2>&1; do
+        [ $SECONDS -lt $end ] || return 1
+        sleep 1
+    done
+}
+
+# address NUMBER [FAMILY]: 1 is the control plane, 2 and 3 are the registries, 10 + N is node N.
+address() { if [ "${2:-${families[0]}}" = 4 ]; then echo "10.77.0.$1"; else echo "fd77::$1"; fi; }
+# url_host NUMBER
+url_host() { if [ "${families[0]}" = 4 ]; then address "$1"; else echo "[$(address "$1")]"; fi; }
+prefix_length() { if [ "$1" = 4 ]; then echo 24; else echo 64; fi; }
+# pod_range NODE FAMILY
+pod_range() { if [ "$2" = 4 ]; then echo "10.78.$1.0/24"; else echo "fd78:$1::/64"; fi; }
+# per_family IPV4 IPV6: a list with commas.
+per_family() {
+    local family list=
+    for family in "${families[@]}"; do if [ "$family" = 4 ]; then list+=,$1; else list+=,$2; fi; done
+    echo "${list#,}"
+}
+
+# The cluster has mount, network and process namespaces of its own, with no route out. All of it ends with its process 1.
+only_child() { tr -d ' ' 2>/dev/null <"/proc/$1/task/$1/children"; }
+first_process() {
+    local outer
+    outer=$(cat "$state/outer.pid" 2>/dev/null) && grep -qaF "$state" "/proc/$outer/cmdline" 2>/dev/null && only_child "$outer"
+}
+# enter "$@": continues the calling script inside these namespaces.
+enter() {
+    [ -z "${K8S_INSIDE:-}" ] || return 0
+    [ -n "$(first_process)" ] || fail "no cluster runs in $state: see cluster/kubernetes/up"
+    unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY SSL_CERT_FILE SSL_CERT_DIR CURL_CA_BUNDLE
+    K8S_INSIDE=1 exec nsenter -t "$(first_process)" -m -n -p --wd="$PWD" -- bash "$0" "$@"
+}
+
+# on NODE COMMAND…
+on() {
+    local pid
+    pid=$(only_child "$(cat "$state/node$1/nspawn.pid")")
+    shift
+    nsenter -t "$pid" -a env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin "$@"
+}

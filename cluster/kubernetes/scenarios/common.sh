@@ -1,0 +1,158 @@
+# shellcheck shell=bash
+# What the scenarios share. Sourcing it continues the script inside the test cluster.
+# No pipefail: `grep -q` ends its pipeline early.
+set -eu
+# shellcheck source=cluster/kubernetes/lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+enter "$@"
+# shellcheck source=cluster/kubernetes/images.sh
+. "$here/images.sh"
+cd "$repository"
+trap 'echo "FAILED: ${BASH_SOURCE[0]##*/}, line $LINENO: $BASH_COMMAND" >&2' ERR
+
+# at_most VALUE LIMIT WHAT
+at_most() {
+    awk "BEGIN { exit !($1 <= $2) }" || fail "$3: $1, expected at most $2"
+    echo "$3: $1"
+}
+
+# containerd_is NODE VERSION…: as in K8S_NODES.
+containerd_is() { [[ " ${*:2} " = *" ${kinds[$1 - 1]} "* ]]; }
+
+# ------------------------------------------------------------------------------------------------------------ the chart
+# documented WORDS [OPTION…]: runs the first command of docs/kubernetes.md that begins so, for this cluster's registry.
+documented() {
+    local command
+    command=$(sed -e ':a' -e '/\\$/{N;s/\\\n//;ba' -e '}' docs/kubernetes.md | grep -m 1 "^$1") || fail "docs/kubernetes.md has no command $1"
+    command=${command%%#*}
+    eval "${command//registry.example/registry.test}" '"${@:2}"'
+}
+rolled_out() { documented 'kubectl -n chunkd rollout status' --timeout=300s >/dev/null || fail "the DaemonSet does not roll out"; }
+# upgrade HELM-OPTION…: keeps the other values.
+upgrade() {
+    documented 'helm upgrade' "$@" >/dev/null
+    rolled_out
+}
+agent_pod() { kubectl -n chunkd get pod -l app.kubernetes.io/name=chunkd --field-selector "spec.nodeName=node$1" -o name | head -n 1; }
+# agent NODE ARGUMENT…: chunkctl in that node's agent.
+agent() { kubectl -n chunkd exec "$(agent_pod "$1")" -- chunkctl "${@:2}"; }
+# metric NODE SERIES
+metric() {
+    local host
+    host=$(kubectl -n chunkd get "$(agent_pod "$1")" -o 'jsonpath={.status.podIP}')
+    if [[ $host = *:* ]]; then host="[$host]"; fi
+    curl -sf --max-time 10 "http://$host:4711/metrics" | awk -v name="$2" '$1 == name { printf "%d\n", $2; found = 1 } END { exit !found }'
+}
+sees_all() { [ "$(metric "$1" 'chunkd_cluster_members{state="alive"}')" = "${#nodes[@]}" ]; }
+cluster_forms() {
+    local n
+    for n in "${nodes[@]}"; do within 180 sees_all "$n" || fail "node $n does not see the others: $(agent "$n" peers)"; done
+}
+# settled: peers and indexer are there.
+settled() {
+    cluster_forms
+    kubectl -n chunkd rollout status deployment/chunkd-indexer --timeout=180s >/dev/null
+}
+is_indexed() { kubectl -n chunkd logs deployment/chunkd-indexer -c indexer | grep '"index made"' | grep -qF "$1@"; }
+indexed() { within 120 is_indexed "$1" || fail "$1 is not indexed"; }
+# is_partial NODE IMAGE: mounted, and not all of it is on the node.
+is_partial() {
+    agent "$1" images -o json | jq -e --arg name "$2:1" \
+        'any(.images[]; .mounted and any(.references[]; . == $name) and any(.blobs[]; .residentChunks < .chunks))' >/dev/null
+}
+
+# ----------------------------------------------------------------------------------------------------------------- pods
+# pod NAME NODE IMAGE [MORE OF THE SPEC] [MORE OF THE CONTAINER]. ANNOTATIONS may have the pod's.
+pod() {
+    kubectl create -f - >/dev/null <<YAML
+apiVersion: v1
+kind: Pod
+metadata: {name: $1, labels: {test: pod}, annotations: {${ANNOTATIONS:-}}}
+spec:
+  nodeSelector: {kubernetes.io/hostname: node$2}
+  tolerations: [{key: nvidia.com/gpu, operator: Exists}]
+  terminationGracePeriodSeconds: 2
+  automountServiceAccountToken: false
+  ${4:-}
+  containers:
+    - name: app
+      image: "$3:1"
+      imagePullPolicy: ${PULL_POLICY:-IfNotPresent}
+      ${5:-}
+YAML
+}
+# shellcheck disable=SC2034  # for the scenarios
+secret='imagePullSecrets: [{name: private}]'
+# FailedMount is a busy kubelet that waits for its cache of ConfigMaps.
+warnings() { kubectl get events --field-selector "involvedObject.name=$1,type=Warning,reason!=FailedMount" -o 'jsonpath={range .items[*]}{.message}{"\n"}{end}'; }
+ready() { kubectl wait --for=condition=Ready "pod/$1" --timeout=180s >/dev/null || fail "pod $1 does not start: $(warnings "$1")"; }
+# running NAME…: each started at its first attempt.
+running() {
+    local name
+    for name in "$@"; do
+        ready "$name"
+        [ -z "$(warnings "$name")" ] || fail "pod $name started only after: $(warnings "$name")"
+    done
+}
+has_warning() { warnings "$1" | grep -q "$2"; }
+remove_pods() { kubectl delete pod "$@" --timeout=120s >/dev/null; }
+snapshotter_of() {
+    if kubectl exec "$1" -- cat /proc/self/mounts | grep -q '^overlay / .*upperdir=[^,]*/gate/snapshots/'; then echo chunkd; else echo overlayfs; fi
+}
+
+# has_files POD IMAGE [DIRECTORY]: every file of the image has the bytes of its source.
+has_files() {
+    local layer
+    for layer in "$(source_of "$2")"/*/; do (cd "$layer" && find . -type f -exec sha256sum {} +); done |
+        kubectl exec -i "$1" -- sh -c "cd ${3:-/} && sha256sum -c -s" || fail "pod $1 does not have the files of $2"
+}
+
+# seed IMAGE MEGABYTES NODE [MORE OF THE SPEC]: a new image, which that node has pulled and the cluster has indexed.
+seed() {
+    image "$1" "$2"
+    pod "seed-${1##*/}" "$3" "$1" "${4:-}"
+    running "seed-${1##*/}"
+    indexed "$1"
+}
+
+# reader NAME NODE IMAGE [MORE OF THE SPEC]: reads /data/big from its end, one megabyte every few seconds, and logs each hash.
+reader() {
+    local pieces
+    pieces=$(($(stat -c %s "$(source_of "$3")/top/data/big") / 1000000))
+    pod "$1" "$2" "$3" "${4:-}" "command: [sh, -c, 'trap exit TERM; i=$pieces; while [ \$i -gt 0 ]; do i=\$((i - 1)); \
+dd if=/data/big bs=1000000 skip=\$i count=1 status=none | sha256sum; [ -e /tmp/hurry ] || sleep 3; done; echo end; sleep 100000 & wait']"
+    running "$1"
+}
+# finish NAME IMAGE: lets the reader finish at full speed, and compares all that it has read with the source.
+finish() {
+    local file pieces
+    file=$(source_of "$2")/top/data/big
+    pieces=$(($(stat -c %s "$file") / 1000000))
+    kubectl exec "$1" -- touch /tmp/hurry
+    within 180 sh -c "kubectl logs $1 | grep -qx end" || fail "reader $1 does not finish"
+    diff <(kubectl logs "$1") <(for ((i = pieces - 1; i >= 0; i--)); do
+        dd if="$file" bs=1000000 skip=$i count=1 status=none | sha256sum
+    done && echo end) || fail "reader $1 got errors or wrong bytes"
+}
+
+# What an installation may change on a node, apart from containerd's and the kubelet's own data.
+node_files() {
+    on "$1" sh -c 'find /etc/containerd /etc/systemd/system /opt/chunkd /var/lib/chunkd /run/chunk* \
+        /var/lib/containerd/*chunkd 2>/dev/null | sort; find /etc/containerd -type f -exec cat {} +; pgrep -a "^(containerd|chunk.*)$" | cut -d " " -f 2-'
+}
+
+is_as_before() { node_files "$1" | diff "$state/node$1/files" -; }
+
+has_image() { agent "$1" images -o json | jq -e --arg name "$2:1" 'any(.images[].references[]; . == $name)' >/dev/null; }
+lacks_image() { agent "$1" version >/dev/null && ! has_image "$@"; }
+# remove_image NODE IMAGE: from containerd, under all its names.
+remove_image() {
+    # shellcheck disable=SC2016  # for the node's shell
+    on "$1" sh -c 'digest=$(ctr -n k8s.io images ls "name==$0:1" | awk "NR == 2 { print \$3 }")
+        ctr -n k8s.io images rm --sync $(ctr -n k8s.io images ls -q "target.digest==$digest")' "$2" >/dev/null
+}
+# drop_image NODE IMAGE: and waits until chunkd has removed it too.
+drop_image() {
+    remove_image "$1" "$2"
+    within 60 lacks_image "$1" "$2" || fail "node $1 keeps $2"
+}
