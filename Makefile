@@ -62,7 +62,7 @@ test-engines: build ## all tests of the kernel and of real processes, and chaos,
 		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
 		CHUNKD_PROGRAMS=$$PWD/.build/debug Benchmarks/chaos/run --seconds 40; done
 
-test-kubernetes: build ## the chart on real Kubernetes clusters: all scenarios, containerd versions and IP families (root, 40 minutes)
+test-kubernetes: build ## the chart on real Kubernetes clusters: all scenarios, containerd versions and IP families (root, 35 minutes)
 	@scripts/check-containerd-config
 	@cluster/kubernetes/test all
 
