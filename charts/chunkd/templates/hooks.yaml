@@ -54,6 +54,11 @@ metadata: {{- $metadata | nindent 2 }}
 rules:
   - {apiGroups: [""], resources: [pods], verbs: [list]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $daemonSet }}], verbs: [get{{ if eq $action "leave" }}, patch{{ end }}]}
+  {{- if eq $action "leave" }}
+  - {apiGroups: [""], resources: [pods], resourceNames: [{{ $name }}-test], verbs: [delete]}
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $name }}-pull], verbs: [delete]}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-pulled], verbs: [delete]}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -78,6 +83,8 @@ kind: Job
 metadata: {{- include "chunkd.hook" (dict "root" $ "name" $job "events" $events "weight" 1) | nindent 2 }}
 spec:
   backoffLimit: 3
+  podFailurePolicy:
+    rules: [{action: FailJob, onExitCodes: {operator: In, values: [2]}}]
   template:
     metadata:
       labels: {{- include "chunkd.roleLabels" (dict "root" $ "role" $action) | nindent 8 }}
@@ -95,6 +102,9 @@ spec:
           env:
             - {name: NAMESPACE, value: {{ $.Release.Namespace | quote }}}
             - {name: DAEMONSET, value: {{ $daemonSet }}}
+            {{- if eq $action "pulled" }}
+            - {name: CONFIGURATION, value: {{ include "chunkd.configuration" $ | quote }}}
+            {{- end }}
           securityContext: {{- include "chunkd.unprivileged" $ | nindent 12 }}
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 256Mi}}
           volumeMounts: [{name: tmp, mountPath: /tmp}]
