@@ -40,7 +40,7 @@ int main(int argc, char **argv) {
     if (group < 0) die("fanotify_init");
     int file = open(blob, O_RDONLY | O_CLOEXEC);
     if (file < 0) die(blob);
-    // The mark comes before the mount: EROFS opens its devices then (docs/architecture.md).
+    // The mark comes before the mount: EROFS opens its devices then (docs/internals/architecture.md).
     if (marked && syscall(SYS_fanotify_mark, group, mark_add, pre_access, file, NULL) < 0) die("fanotify_mark");
 
     sigset_t stop;

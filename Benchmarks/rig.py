@@ -229,7 +229,7 @@ class Registry:
         run("dd", f"if={self.data_file(descriptor)}", "of=/dev/null", "bs=1M", "status=none")
 
     def chunks(self, name):
-        """The blob's chunks as (start, end) in the raw blob, from its .caibx (docs/formats/image.md)."""
+        """The blob's chunks as (start, end) in the raw blob, from its .caibx (docs/internals/formats/image.md)."""
         raw = subprocess.run(["curl", "-sf", self.url(name, self.layer(name, ".caibx"))], check=True,
                              stdout=subprocess.PIPE).stdout
         ends = [int.from_bytes(raw[at:at + 8], "little") for at in range(64, len(raw) - 40, 40)]

@@ -54,7 +54,7 @@ enum JSONValue: Decodable, Equatable {
     }
 }
 
-/// docs/formats/control-api.json, with as much of JSON Schema as it uses. Stricter in one thing: a field that it does not
+/// docs/reference/control-api.json, with as much of JSON Schema as it uses. Stricter in one thing: a field that it does not
 /// name is a problem.
 struct AnswerSchema {
     let definitions: [String: JSONValue]
@@ -63,7 +63,7 @@ struct AnswerSchema {
         let root = URL(filePath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
             .deletingLastPathComponent()
         let document = try JSONValue(
-            String(contentsOf: root.appending(path: "docs/formats/control-api.json"), encoding: .utf8))
+            String(contentsOf: root.appending(path: "docs/reference/control-api.json"), encoding: .utf8))
         guard case .object(let definitions) = document["$defs"] else { return AnswerSchema(definitions: [:]) }
         return AnswerSchema(definitions: definitions)
     }

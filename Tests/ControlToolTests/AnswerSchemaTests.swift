@@ -2,7 +2,7 @@ import Foundation
 import TestSupport
 import Testing
 
-/// Answers of chunkctl with `-o json` are as docs/formats/control-api.json says.
+/// Answers of chunkctl with `-o json` are as docs/reference/control-api.json says.
 @Suite(.timeLimit(.minutes(5))) struct AnswerSchemaTests {
     private let schema: AnswerSchema
 

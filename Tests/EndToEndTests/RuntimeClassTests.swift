@@ -5,7 +5,7 @@ import TestSupport
 import Testing
 
 extension EndToEnd.Containers {
-    /// docs/kubernetes.md: overlayfs for all pods but those of a class.
+    /// docs/install/kubernetes.md: overlayfs for all pods but those of a class.
     @Suite("chunkd as a runtime class")
     struct RuntimeClass {
         /// Debian 12 has 1.6, in which a runtime has no snapshotter of its own.

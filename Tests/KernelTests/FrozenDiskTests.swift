@@ -5,7 +5,7 @@ import TestSupport
 import Testing
 
 /// The gate while the file system beneath a blob is frozen, as for a snapshot: no process can write there, and one that
-/// tries sleeps where no signal reaches (docs/kernel.md, law 10).
+/// tries sleeps where no signal reaches (docs/internals/kernel.md, law 10).
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct FrozenDiskTests {
     let scratch: ScratchDirectory

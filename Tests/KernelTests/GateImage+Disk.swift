@@ -17,7 +17,7 @@ extension GateImage {
 
     private var key: ResidencyMap.Key { .init(blob: SHA256.hash(blob), index: SHA256.hash(indexFile)) }
 
-    /// The blob's directory in a gate's state directory (docs/formats/store.md, `KEY`).
+    /// The blob's directory in a gate's state directory (docs/internals/formats/store.md, `KEY`).
     func blobDirectory(_ state: String) -> String {
         "\(state)/gate/blobs/\(SHA256.hash(key.blob.rawBytes + key.index.rawBytes).hex)"
     }

@@ -5,7 +5,7 @@ import TestSupport
 import Testing
 
 /// While a partly fetched image is mounted the keeper stays, whatever becomes of its workers and their program: without
-/// it readers would get zeros (docs/kernel.md, law 3).
+/// it readers would get zeros (docs/internals/kernel.md, law 3).
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct KeeperTests {
     let scratch: ScratchDirectory
@@ -211,7 +211,7 @@ struct KeeperTests {
         }
         #expect(Wait.until(.seconds(10)) { states().contains("D") })
         kill(worker, SIGKILL)
-        // A thread may take a read while it dies, and that read fails (docs/formats/journal.md, "Order").
+        // A thread may take a read while it dies, and that read fails (docs/internals/formats/journal.md, "Order").
         #expect(Wait.until(.seconds(10)) { states().allSatisfy { "DZX".contains($0) } })
         let resident = try Readers(1, path: info.path + "/big", offset: 0, length: 4096)
         #expect(try resident.wait(seconds: 30) == [.bytes(Array(big[..<4096]))])

@@ -5,7 +5,7 @@ import TestSupport
 import Testing
 
 /// The gate does not stop while a partly fetched image is in use, however that comes about: without it a reader of what
-/// is absent would get zeros (docs/kernel.md, law 12).
+/// is absent would get zeros (docs/internals/kernel.md, law 12).
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct StoppingTests {
     let scratch: ScratchDirectory

@@ -5,7 +5,7 @@ enum Citations {
     /// A document of ours, with the section that is meant, if one is.
     struct Document: Equatable {
         var path: String
-        /// As in a link: `docs/kernel.md#law-1-mark-before-mount`.
+        /// As in a link: `docs/internals/kernel.md#law-1-mark-before-mount`.
         var anchor: String?
         /// As in a sentence: `docs/operations.md, "Metrics"`.
         var section: String?

@@ -3,7 +3,7 @@ import Testing
 
 @Suite("Citations lead somewhere")
 struct CitationsTests {
-    private static let kernel = "docs/kernel.md"
+    private static let kernel = "docs/internals/kernel.md"
 
     /// Every text that people write: sources, tests, scripts, units, charts and documents.
     private func texts() throws -> [(file: String, text: String)] {
@@ -17,7 +17,7 @@ struct CitationsTests {
         }
     }
 
-    @Test("every law and invariant that is cited stands in docs/kernel.md")
+    @Test("every law and invariant that is cited stands in docs/internals/kernel.md")
     func lawsAndInvariantsExist() throws {
         let sections = Sections(try Repository.text(Self.kernel)).all.map(\.heading)
         let laws = sections.filter { $0.hasPrefix("Law ") }.flatMap { Citations.laws(in: $0) }
@@ -60,7 +60,7 @@ struct CitationsTests {
                 #expect(isThere, "\(document) names \(name.suite).\(name.test)")
             }
         }
-        #expect(count > 80, "docs/guarantees.md and \(Self.kernel) name their tests")
+        #expect(count > 80, "docs/operate/guarantees.md and \(Self.kernel) name their tests")
     }
 
     @Test("documents and sections that are cited exist")
@@ -92,14 +92,14 @@ struct CitationsTests {
         #expect(broken == [])
     }
 
-    @Test("docs/choosing-a-source.md names every tunable of the choice, and no other")
+    @Test("docs/internals/scheduler.md names every tunable of the choice, and no other")
     func tunablesAreExplained() throws {
         let limits = try Repository.text("Sources/Core/ChunkResolution/FetchLimits.swift")
         let selector = try Repository.text("Sources/Core/ChunkResolution/PeerSelector.swift")
         let ofPeers = selector.components(separatedBy: "package struct Limits").last?.components(separatedBy: "init()")
             .first
         let code = Citations.matches("package var ([A-Za-z]+)", in: limits + (ofPeers ?? "")).compactMap { $0[0] }
-        let table = Sections(try Repository.text("docs/choosing-a-source.md")).all.first { $0.heading == "Tunables" }
+        let table = Sections(try Repository.text("docs/internals/scheduler.md")).all.first { $0.heading == "Tunables" }
         let rows = (table?.text ?? "").split(separator: "\n").compactMap { $0.split(separator: "|").first }
         let named = rows.filter { $0.hasPrefix(" `") }.flatMap { row in
             Citations.matches("`([A-Za-z]+)`", in: String(row)).compactMap { $0[0] }

@@ -1,4 +1,4 @@
-/// The rings of docs/architecture.md: what each module may import. Imports point down only.
+/// The rings of docs/internals/architecture.md: what each module may import. Imports point down only.
 enum Rings {
     /// One module and what it may import.
     struct Module {

@@ -17,7 +17,7 @@ image:
 # -- Secrets to pull the image with.
 imagePullSecrets: []
 
-# -- The agent's configuration, with every key of docs/operations.md. The chart adds what a pod needs:
+# -- The agent's configuration, with every key of docs/reference/configuration.md. The chart adds what a pod needs:
 # addresses, certificate files, and the settings that `containerd` and `indexer` imply. Values that are set here take
 # precedence.
 chunkd: {}
@@ -57,10 +57,10 @@ gate:
 containerd:
   # -- Make chunkd the snapshotter of all pods, so that unchanged pods start lazily and from peers. This is your consent to
   # reconfigure and restart containerd (1.7 or later); running containers continue. It implies `restart`, `registryAccess`
-  # and `indexer.enabled`. See docs/kubernetes.md.
+  # and `indexer.enabled`. See docs/install/kubernetes.md.
   defaultSnapshotter: false
   # -- Add a runtime class that uses chunkd to each node's containerd (1.7 or later), and create the RuntimeClass. It has
-  # limits that `defaultSnapshotter` has not: see docs/kubernetes.md.
+  # limits that `defaultSnapshotter` has not: see docs/install/kubernetes.md.
   register: false
   # -- Restart containerd when `register` changes its configuration; containers continue. Otherwise you must restart it.
   restart: false

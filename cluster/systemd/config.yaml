@@ -1,5 +1,5 @@
 # Settings of chunkd, and of chunkgate by way of `chunkctl gate-options`. Every one with its default: take the
-# `# ` away to change it. docs/operations.md says more; chunkd does not start with a key that it does not know.
+# `# ` away to change it. docs/reference/configuration.md says more; chunkd does not start with a key that it does not know.
 
 # # Directory of the cache and the catalogue. Must be on ext4, xfs or btrfs.
 # stateDir: /var/lib/chunkd

@@ -1,3 +1,3 @@
-// libzstd: one frame per chunk, see docs/formats/image.md.
+// libzstd: one frame per chunk, see docs/internals/formats/image.md.
 #include <zstd.h>
 #include <zstd_errors.h>

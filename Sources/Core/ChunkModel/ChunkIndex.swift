@@ -1,6 +1,6 @@
 /// The chunks of one blob, in order: casync's blob index (`.caibx`) with SHA-256 chunk ids.
 ///
-/// Format: casync `caformat.h`; docs/formats/image.md. Every decoded index follows these rules: it has at least one
+/// Format: casync `caformat.h`; docs/internals/formats/image.md. Every decoded index follows these rules: it has at least one
 /// chunk unless the blob is empty, ends are strictly ascending, every chunk has at most `Limits.maxChunkSize` bytes,
 /// and every end but the last is on a 4 KiB boundary.
 package struct ChunkIndex: Equatable, Sendable {

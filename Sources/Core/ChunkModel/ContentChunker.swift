@@ -12,7 +12,7 @@
 /// file gets no bytes of the neighbouring files, and a file has the same chunks wherever it lies.
 ///
 /// Feed bytes in order with `feed`, then call `finish`. A value keeps one block in memory. Use it on one thread only.
-/// The hash and the rules are frozen: docs/formats/image.md, tests with fixed vectors.
+/// The hash and the rules are frozen: docs/internals/formats/image.md, tests with fixed vectors.
 package struct ContentChunker {
     /// Chunk sizes in bytes.
     package struct Parameters: Equatable, Sendable {

@@ -1,4 +1,4 @@
-/// The digests that an image manifest names, found without a JSON parser: docs/formats/image.md, "The token rule".
+/// The digests that an image manifest names, found without a JSON parser: docs/internals/formats/image.md, "The token rule".
 ///
 /// The gate verifies that manifest bytes hash to the image's digest, then takes every `sha256:` token in them, in
 /// order. A manifest made by chunkctl has exactly these: config, bootstrap, then blob and chunk index in turn. So

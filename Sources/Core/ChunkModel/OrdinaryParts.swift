@@ -1,5 +1,5 @@
 /// The record of an ordinary image on disk: the layers that it was made of, and the bootstrap that follows from them
-/// (docs/formats/store.md). chunkgate writes and reads it. The checksum finds damage.
+/// (docs/internals/formats/store.md). chunkgate writes and reads it. The checksum finds damage.
 package struct OrdinaryParts: Equatable, Sendable {
     package struct Layer: Equatable, Sendable {
         /// SHA-256 of the uncompressed archive: the layer's diff ID.

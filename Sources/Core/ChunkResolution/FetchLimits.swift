@@ -1,4 +1,4 @@
-/// Limits of one `FetchScheduler`. docs/choosing-a-source.md says what each of them is for.
+/// Limits of one `FetchScheduler`. docs/internals/scheduler.md says what each of them is for.
 package struct FetchLimits: Sendable, Equatable {
     // MARK: Sizes
 

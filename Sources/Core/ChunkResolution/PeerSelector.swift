@@ -3,14 +3,14 @@ internal import ContentIndex
 
 /// Chooses the peers to ask for a chunk, and their order, and learns from the results.
 ///
-/// The order (docs/formats/peer-protocol.md) begins with the peers that have the chunk: the quickest first, and the
+/// The order (docs/internals/formats/peer-protocol.md) begins with the peers that have the chunk: the quickest first, and the
 /// same zone before others. Then comes the next node above this one in the order of the rendezvous, which fetches the
 /// chunk for the nodes below it. The registry is asked when no node is above. A node waits only for nodes of a higher
 /// score, so nodes never wait in a circle.
 ///
 /// A value without clock or I/O; one user at a time. Answers of peers are only advice: a lie costs time.
 package struct PeerSelector: Sendable {
-    /// docs/choosing-a-source.md says what each limit is for.
+    /// docs/internals/scheduler.md says what each limit is for.
     package struct Limits: Sendable, Equatable {
         // MARK: Memory
 

@@ -1,6 +1,6 @@
 package import ChunkModel
 
-/// Decides what this node tells trackers about its own content, what it asks them, and when (docs/formats/content.md,
+/// Decides what this node tells trackers about its own content, what it asks them, and when (docs/internals/formats/content.md,
 /// "Telling and asking"). The shell makes the calls and reports how they ended.
 ///
 /// Value type. Use it from one thread at a time.

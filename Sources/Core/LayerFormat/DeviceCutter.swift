@@ -3,7 +3,7 @@ package import ChunkModel
 /// Puts file data on a device, each piece at its place, and cuts the device into chunks.
 ///
 /// The device is cut where its content says and where large files begin and end, as every blob of chunkd
-/// (docs/formats/image.md, "Chunks"). An edge counts up to `ContentChunker.Parameters.min` bytes before it, so cuts are
+/// (docs/internals/formats/image.md, "Chunks"). An edge counts up to `ContentChunker.Parameters.min` bytes before it, so cuts are
 /// made that much later than bytes come. At most one chunk and this distance are in memory. A value belongs to one
 /// thread.
 package struct DeviceCutter {

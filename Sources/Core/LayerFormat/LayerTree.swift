@@ -4,7 +4,7 @@ package import ErofsFormat
 ///
 /// containerd unpacks each layer into a directory of its own, and overlayfs shows them all. Here, a node remembers the
 /// last layer that has it, which stands for that directory: `layer == current` means that the layer being applied has
-/// the name itself. Differences are in docs/formats/lazy.md. Value type; one user at a time.
+/// the name itself. Differences are in docs/internals/formats/lazy.md. Value type; one user at a time.
 package struct LayerTree {
     /// Limit of symbolic links that the path of one entry may lead through (path_resolution(7)).
     private static let maxLinks = 40

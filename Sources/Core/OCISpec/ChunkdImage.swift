@@ -4,7 +4,7 @@ import ChunkModel
 /// chunk index.
 ///
 /// Layers are, in this order: one bootstrap, then for each device its blob immediately followed by the blob's chunk
-/// index. A zstd blob carries its raw size and the digest of its seek table in annotations. See docs/formats/image.md.
+/// index. A zstd blob carries its raw size and the digest of its seek table in annotations. See docs/internals/formats/image.md.
 /// Value type, safe on any thread.
 package struct ChunkdImage: Hashable, Sendable {
     /// The form in which a blob is stored.
@@ -71,7 +71,7 @@ package struct ChunkdImage: Hashable, Sendable {
 
     /// Checks a manifest and the bytes it was read from; `notChunkdImage` or `limitExceeded` says what was expected and
     /// found. Both are checked, because the gate reads the bytes without a JSON parser, and both readers must see the
-    /// same image (docs/formats/image.md, "The token rule").
+    /// same image (docs/internals/formats/image.md, "The token rule").
     package init(manifest: Manifest, bytes: [UInt8]) throws(OCISpecError) {
         try self.init(manifest: manifest)
         let tokens: ManifestDigests

@@ -1,6 +1,6 @@
 import ChunkModel
 
-/// A checked request to the mirror endpoint: docs/formats/mirror.md. A request that breaks the grammar, or names a
+/// A checked request to the mirror endpoint: docs/internals/formats/mirror.md. A request that breaks the grammar, or names a
 /// registry that is not in the list, is refused. Value type, safe on any thread.
 package struct MirrorRequest: Hashable, Sendable {
     package enum Subject: Hashable, Sendable {

@@ -1,4 +1,4 @@
-/// How an image is pulled for containers, and why: docs/images.md. A value.
+/// How an image is pulled for containers, and why: docs/use/images.md. A value.
 package struct PullPlan: Equatable, Sendable {
     package enum Method: String, Sendable {
         /// chunkd mounts the image, and downloads file data when it is read.

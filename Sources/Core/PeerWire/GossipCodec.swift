@@ -3,7 +3,7 @@ internal import FoundationEssentials
 package import Membership
 internal import SwiftProtobuf
 
-/// Encodes and decodes frames of gossip: docs/formats/gossip.md. Stateless, safe to use from any thread.
+/// Encodes and decodes frames of gossip: docs/internals/formats/gossip.md. Stateless, safe to use from any thread.
 package enum GossipCodec {
     /// Maximum size of a frame in bytes. `Membership` fills frames with up to 56 KiB of items, and a summary or a list
     /// of digests.

@@ -7,7 +7,7 @@ import Synchronization
 /// One blob on disk: a sparse backing file, the record of the chunks in it, and the chunk index with their digests.
 ///
 /// Thread-safe. Writers use descriptors that were opened before the file was marked, so they raise no events
-/// (docs/kernel.md, law 6). The set in memory decides which chunks are resident. The map on disk follows, always after
+/// (docs/internals/kernel.md, law 6). The set in memory decides which chunks are resident. The map on disk follows, always after
 /// the data.
 package final class Blob: Sendable {
     package let key: ResidencyMap.Key
@@ -195,7 +195,7 @@ package final class Blob: Sendable {
     /// Lets a write begin. Returns the number of failed syncs so far, for `record`. Throws EIO for a second after each
     /// failed sync.
     ///
-    /// After a failed sync the kernel's pages are dropped first (docs/kernel.md, law 19). ext4 takes them for written.
+    /// After a failed sync the kernel's pages are dropped first (docs/internals/kernel.md, law 19). ext4 takes them for written.
     /// Their blocks have a place, so the next write of such a page succeeds, and so does its sync. But the blocks are
     /// never marked as written on disk, and read as zeros once the page has left memory.
     private func beginWrite() throws(StoreError) -> Int {
@@ -318,7 +318,7 @@ package final class Blob: Sendable {
         case graduated
     }
 
-    /// Makes the resident chunks durable: data first, then the map (docs/kernel.md, law 20). After an error every chunk
+    /// Makes the resident chunks durable: data first, then the map (docs/internals/kernel.md, law 20). After an error every chunk
     /// since the last good sync is absent again: the kernel reports a lost write once, and later says that all is well
     /// (law 19).
     package func sync() throws(StoreError) -> SyncResult {

@@ -6,7 +6,7 @@ import Synchronization
 // The images that the kernel has in memory.
 extension Store {
     /// Whether the kernel has an image's file system: mounted anywhere, below an overlay, or held by an open file
-    /// (docs/kernel.md, law 18). True also when that cannot be found out.
+    /// (docs/internals/kernel.md, law 18). True also when that cannot be found out.
     ///
     /// EROFS keeps the bootstrap open as long as a superblock of it lives, and the kernel says whether a file is open
     /// elsewhere. So neither a mount table, a note on disk nor a clock is needed. This process and chunkd share one

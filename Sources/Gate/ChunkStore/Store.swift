@@ -4,7 +4,7 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// The gate's directory: docs/formats/store.md.
+/// The gate's directory: docs/internals/formats/store.md.
 ///
 ///     FORMAT                          layout version
 ///     blobs/KEY/{data,map,index.caibx}
@@ -246,7 +246,7 @@ package final class Store: Sendable {
     // MARK: Blobs
 
     /// Opens the data file of the blob in a directory and hands it to the keeper before the file is marked. A file that
-    /// is opened later raises events on our own reads and writes (docs/kernel.md, law 6).
+    /// is opened later raises events on our own reads and writes (docs/internals/kernel.md, law 6).
     package func openData(inDirectory name: String) throws(SystemError) -> File {
         let (dataName, readerName) = Self.keptNames(name)
         if let known = kept.withLock({ $0[dataName] }) { return known }

@@ -21,7 +21,7 @@ package enum Epoch {
 }
 
 /// The tainted images. They were in use and partly fetched while no process held their groups, so readers got zeros
-/// with success (docs/kernel.md, law 3). An image stays tainted as long as its file system lives, since mapped pages
+/// with success (docs/internals/kernel.md, law 3). An image stays tainted as long as its file system lives, since mapped pages
 /// stay.
 package final class Taints: Sendable {
     private let store: Store

@@ -22,7 +22,7 @@ package final class SnapshotDirectories: Sendable {
     /// Measurements may take minutes. When this many wait, further requests are refused with EAGAIN.
     private let slow = JobThread("snapshot-usage", capacity: 64)
 
-    /// Asks the mount of an image, whose answer may have to come from this process (docs/kernel.md, law 24).
+    /// Asks the mount of an image, whose answer may have to come from this process (docs/internals/kernel.md, law 24).
     package typealias Aside =
         @Sendable (@escaping @Sendable () throws(SystemError) -> stat) throws(SystemError) -> stat
 

@@ -2,7 +2,7 @@ import Keeping
 import Glibc
 import LinuxSystem
 
-/// `<state>/snapshotter`, the directory of chunksnap's ledger: docs/formats/snapshots.md, "The ledger".
+/// `<state>/snapshotter`, the directory of chunksnap's ledger: docs/internals/formats/snapshots.md, "The ledger".
 package enum SnapshotterState {
     /// The files of the ledger. The write-ahead log comes first: the newest changes are only there.
     private static let files = ["snapshots.sqlite-wal", "snapshots.sqlite-shm", "snapshots.sqlite"]

@@ -55,7 +55,7 @@ extension Blob {
 /// Keeps the guard of one blob on while it is needed.
 ///
 /// A complete blob has none. It gets one back when damage is found in it. With fanotify, that raises events on a live
-/// mount only if the file had a mark when EROFS opened it (docs/kernel.md, law 1). So every blob is marked during its
+/// mount only if the file had a mark when EROFS opened it (docs/internals/kernel.md, law 1). So every blob is marked during its
 /// mount, complete or not. Thread-safe.
 final class BlobMark: Sendable {
     private let means: BlobGuard

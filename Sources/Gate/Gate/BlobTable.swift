@@ -44,7 +44,7 @@ package final class BlobTable: Sendable {
 
     var hasLoopDevices: Bool { files?.isUnderLoopDevices == true }
 
-    /// Does what may have to wait for reads of device files, as a mount and an unmount do (docs/kernel.md, law 24).
+    /// Does what may have to wait for reads of device files, as a mount and an unmount do (docs/internals/kernel.md, law 24).
     func aside<Value: Sendable>(_ body: @escaping @Sendable () throws(SystemError) -> Value) throws(SystemError)
         -> Value
     {

@@ -4,7 +4,7 @@ import PreContent
 import Synchronization
 
 /// Denies readers that have waited too long: no reader waits for ever (invariant I4). The thread touches no file, so a
-/// frozen cache cannot stop it (docs/kernel.md, law 10).
+/// frozen cache cannot stop it (docs/internals/kernel.md, law 10).
 final class DeadlineWatch: Sendable {
     private static let tickMilliseconds = 250
     private let deadline: Mutex<ReaderDeadline>

@@ -5,7 +5,7 @@ import LinuxSystem
 import PreContent
 
 /// The one thread that reads the events of a shard's fanotify group. More threads make a single reader slower
-/// (docs/kernel.md, law 14).
+/// (docs/internals/kernel.md, law 14).
 final class EventLoop: ReaderLoop {
     private let shard: Shard
     private let group: Group
@@ -82,7 +82,7 @@ final class EventLoop: ReaderLoop {
     }
 
     /// Takes over the events that a predecessor has read and not answered. Numbers that it recorded are taken over. All
-    /// others are denied, so that none can be mistaken for an event of ours (docs/kernel.md, law 5).
+    /// others are denied, so that none can be mistaken for an event of ours (docs/internals/kernel.md, law 5).
     func takeOver(_ leftovers: JournalLeftovers) {
         let own = leftovers.pending.filter { $0.shard == shard.number }
         let known = Set(own.map(\.descriptor))

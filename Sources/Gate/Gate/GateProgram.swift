@@ -123,7 +123,7 @@ package enum GateProgram {
     private static let maxDescriptors: rlim_t = 65_536
 
     /// Raises the limit of open descriptors. Every blocked reader holds one, and without a free one a read is denied
-    /// (docs/kernel.md, law 11).
+    /// (docs/internals/kernel.md, law 11).
     private static func raiseDescriptorLimit() {
         let hard = rlim_t(DescriptorLimit.hard)
         var raised = rlimit(rlim_cur: maxDescriptors, rlim_max: max(hard, maxDescriptors))

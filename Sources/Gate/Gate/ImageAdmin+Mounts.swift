@@ -126,7 +126,7 @@ extension ImageAdmin {
     // MARK: Stopping
 
     /// Unmounts everything, so that this process may end, and refuses all requests from then on. If a partly fetched
-    /// image is in use, nothing changes and the reason is returned, since its readers would get zeros (docs/kernel.md,
+    /// image is in use, nothing changes and the reason is returned, since its readers would get zeros (docs/internals/kernel.md,
     /// law 12).
     func stop() -> String? {
         turn.withLock { isStopping in

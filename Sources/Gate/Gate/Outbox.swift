@@ -20,7 +20,7 @@ package final class Outbox: Sendable {
         var file: File?
 
         /// The cost of keeping it: its bytes, about 100 for the bookkeeping, and much more for an open descriptor. At
-        /// most 256 descriptors may wait, since blocked readers need them (docs/kernel.md, law 11).
+        /// most 256 descriptors may wait, since blocked readers need them (docs/internals/kernel.md, law 11).
         var cost: Int { bytes.count + 100 + (file == nil ? 0 : Outbox.maxBytes / 256) }
     }
 

@@ -7,7 +7,7 @@ import LinuxSystem
 import Synchronization
 
 /// Serves chunksnap on `<run>/snapshots.sock`: directories and image mounts for containers. chunksnap brings no bytes
-/// and names images only by their digest. docs/formats/gate-protocol.md, "chunksnap".
+/// and names images only by their digest. docs/internals/formats/gate-protocol.md, "chunksnap".
 final class SnapshotterServer: Sendable {
     private let listener: PacketSocket
     private let containerd: File?

@@ -17,7 +17,7 @@ package struct GateOptions: Equatable, Sendable {
     package var snapshotterSocket = ""
     /// How reads are made to wait.
     package var engine = Engine.auto
-    /// Number of fanotify groups. Every answer wakes all waiting readers of its group (docs/kernel.md, law 14: 1,000
+    /// Number of fanotify groups. Every answer wakes all waiting readers of its group (docs/internals/kernel.md, law 14: 1,000
     /// readers are released in 0.27 s, 4,000 in 7.4 s).
     package var shards = 4
     /// How long a read may wait for its bytes while chunkd is connected, in milliseconds: `ReaderDeadline`.

@@ -5,7 +5,7 @@ import PreContent
 /// Denies readers that wait while no worker answers them (invariant I4). The keeper uses it.
 ///
 /// The only answer is "deny", so an event that is mistaken for another costs a read and never a wrong byte. It runs
-/// only while no worker can read or answer events: docs/formats/keeper.md, "Denial".
+/// only while no worker can read or answer events: docs/internals/formats/keeper.md, "Denial".
 struct KeeperDenial {
     /// Milliseconds without a ready worker after which reads are denied.
     private let after: Int
@@ -43,7 +43,7 @@ struct KeeperDenial {
         var denied = 0
         let channels = kept.requestChannels
         if hasLeftovers, let journal = kept[KeptName.journal], let size = try? journal.size() {
-            // Every event that was read has a number below the journal's end, recorded or not (docs/kernel.md, law 4).
+            // Every event that was read has a number below the journal's end, recorded or not (docs/internals/kernel.md, law 4).
             for group in groups {
                 for number in 0..<Int32(size / UInt64(Self.slotSize)) where denial.deny(number, in: group) {
                     denied += 1

@@ -1,4 +1,4 @@
-/// The messages between keeper and worker: docs/formats/keeper.md.
+/// The messages between keeper and worker: docs/internals/formats/keeper.md.
 ///
 /// The two may be of different releases. A message that one side does not know is passed over, so neither may rely on
 /// an answer that an older release does not give.

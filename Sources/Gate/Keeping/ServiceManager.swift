@@ -5,7 +5,7 @@ import LinuxSystem
 /// them to the next keeper (sd_listen_fds(3)). So the groups live on when keeper and worker are killed together.
 ///
 /// Names are short there (`s0`, `s1`, …), because all come back in one variable of limited size. A table in a memory
-/// file, which is stored there too, has the full names: docs/formats/keeper.md.
+/// file, which is stored there too, has the full names: docs/internals/formats/keeper.md.
 package struct ServiceManager {
     /// The descriptors of an earlier keeper, by full name. They are taken once.
     private var handedOver: [String: File] = [:]

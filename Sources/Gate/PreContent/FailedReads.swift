@@ -4,7 +4,7 @@ import LinuxSystem
 /// Requests that failed a moment ago, with the time from which each had waited.
 ///
 /// Linux makes several requests for one read(2) or page fault, each after the one before it has failed: one for each
-/// part of the read-ahead window, then one for the page itself (docs/kernel.md, law 9). Several readers of one page ask
+/// part of the read-ahead window, then one for the page itself (docs/internals/kernel.md, law 9). Several readers of one page ask
 /// one after the other, too. With a deadline for each request, a read would fail after 2 to 9 deadlines. So a request
 /// that follows a failed one takes over the time that the failed one had waited.
 ///

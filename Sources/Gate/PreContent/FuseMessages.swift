@@ -118,7 +118,7 @@ package struct FuseFeatures: OptionSet, Sendable {
     /// A directory's names come with their attributes.
     package static let listWithAttributes = FuseFeatures(rawValue: 1 << 13)
     /// Without it, a long read that fails in its second half counts as a short one, and EROFS takes what is missing for
-    /// zeros (docs/kernel.md, law 21).
+    /// zeros (docs/internals/kernel.md, law 21).
     package static let asyncDirectIO = FuseFeatures(rawValue: 1 << 15)
     package static let parallelLookups = FuseFeatures(rawValue: 1 << 18)
     package static let accessLists = FuseFeatures(rawValue: 1 << 20)

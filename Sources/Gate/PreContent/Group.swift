@@ -5,7 +5,7 @@ import LinuxSystem
 /// A fanotify group of class pre-content, which is asked before a range of a marked file is read (fanotify(7), Linux
 /// 6.14).
 ///
-/// The queue is unlimited, since the kernel lets readers through with zeros when it overflows (docs/kernel.md, law 2).
+/// The queue is unlimited, since the kernel lets readers through with zeros when it overflows (docs/internals/kernel.md, law 2).
 /// Any process that holds the group's descriptor can answer any of its events by number (law 4). Thread-safe: each call
 /// is one system call.
 package final class Group: Sendable {

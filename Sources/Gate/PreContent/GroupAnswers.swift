@@ -3,7 +3,7 @@ import Glibc
 /// Answers the events of a fanotify group.
 ///
 /// The event's descriptor is closed only after the answer, and after the journal forgot it. Until then its number must
-/// not be given to another event (docs/kernel.md, law 5).
+/// not be given to another event (docs/internals/kernel.md, law 5).
 package final class GroupAnswers: ReaderAnswers {
     private let group: Group
     private let journal: AccessJournal

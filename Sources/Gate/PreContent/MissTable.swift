@@ -39,7 +39,7 @@ package final class Waiter {
 package struct MissTable {
     package typealias Address = GateProtocol.ChunkAddress
 
-    /// Limit of waiting requests per blob. Each answer wakes all readers that wait in its group (docs/kernel.md, law
+    /// Limit of waiting requests per blob. Each answer wakes all readers that wait in its group (docs/internals/kernel.md, law
     /// 14), so a crowd slows the readers of the other blobs there. A read of a resident page takes 0.03 ms when none
     /// waits, 0.6 ms with 1,000, 4 ms with 2,000, 14 ms with 4,000 and 27 ms with 8,000 (two busy cores).
     static let maxReadersPerBlob = 2048

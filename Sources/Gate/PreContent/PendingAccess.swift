@@ -8,7 +8,7 @@ package enum ReadVerdict: Equatable, Sendable {
     case deny(ReadRefusal)
 }
 
-/// The errors that fanotify takes in FAN_DENY_ERRNO. Any other would leave the reader blocked (docs/kernel.md, law 8).
+/// The errors that fanotify takes in FAN_DENY_ERRNO. Any other would leave the reader blocked (docs/internals/kernel.md, law 8).
 package enum ReadRefusal: Sendable {
     case io, noSpace, again, busy
 

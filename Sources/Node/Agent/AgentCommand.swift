@@ -17,7 +17,7 @@ package struct AgentCommand: ParsableCommand {
             after SIGTERM or SIGINT, 1 when it cannot go on, 2 when the configuration or the command line is wrong. \
             SIGHUP reads the configuration again: the log names the changed settings, and those that need a restart.
 
-            SETTINGS (also in the file and as CHUNKD_…; docs/operations.md has them all):
+            SETTINGS (also in the file and as CHUNKD_…; docs/reference/configuration.md has them all):
             \(SettingsTable.flagHelp)
 
             EXAMPLES:

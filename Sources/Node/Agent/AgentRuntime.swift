@@ -320,7 +320,7 @@ package final class AgentRuntime: Sendable {
             metadata: ["limit": "\(DescriptorLimit.current)", "peersClosed": "\(closed)"])
     }
 
-    /// Has chunkgate keep our ports from other users while chunkd restarts: docs/architecture.md, "Ports".
+    /// Has chunkgate keep our ports from other users while chunkd restarts: docs/internals/architecture.md, "Ports".
     private func keepPorts() async {
         let files = [metricsPort, cluster?.port, mirror?.servedPort].compactMap { $0?.reservation }
         guard let connection = gate.current else { return }
@@ -346,7 +346,8 @@ package final class AgentRuntime: Sendable {
                 service.integrityGap.withLock { $0 = gap }
                 if gap {
                     metrics.events.note(.integrityGap, "images", "chunkgate lost its group while they were mounted")
-                    logger.critical("chunkgate lost its group while images were mounted: see docs/operations.md")
+                    logger.critical(
+                        "chunkgate lost its group while images were mounted: see docs/operate/troubleshooting.md")
                 }
                 await keepPorts()
                 await images.sync(connection.number)

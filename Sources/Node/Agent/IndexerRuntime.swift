@@ -13,7 +13,7 @@ import Settings
 import Telemetry
 
 /// chunkd as the cluster's indexer (`--role indexer`). It has no chunkgate, and reads whole layers, from registries or
-/// from nodes: docs/formats/lazy.md, "The indexer".
+/// from nodes: docs/internals/formats/lazy.md, "The indexer".
 final class IndexerRuntime: Sendable {
     /// The parts that depend on `indexer.store`.
     private enum Mode {

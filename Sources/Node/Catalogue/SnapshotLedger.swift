@@ -2,7 +2,7 @@ internal import ChunkModel
 internal import GRDB
 internal import Synchronization
 
-/// The list of container snapshots, in an SQLite database of its own: docs/formats/snapshots.md. Unlike the catalogue,
+/// The list of container snapshots, in an SQLite database of its own: docs/internals/formats/snapshots.md. Unlike the catalogue,
 /// it is the source of truth: containerd keeps the names of our snapshots, and expects them to exist after any crash.
 /// So every change is durable when its call returns.
 ///

@@ -10,7 +10,7 @@ import PeerTransport
 import PeerWire
 import Synchronization
 
-/// Finds the nodes that are interested in a blob: the first step of a mount. See docs/formats/content.md, "Telling and
+/// Finds the nodes that are interested in a blob: the first step of a mount. See docs/internals/formats/content.md, "Telling and
 /// asking".
 extension ClusterNode: MountHandler {
     /// Limits of a mount's wait for trackers: for all of them together, and for one. They are short, since the registry

@@ -10,7 +10,7 @@ import PeerExchange
 import PeerTransport
 import Synchronization
 
-/// The whole blobs of ordinary images, from peers and for them: docs/formats/mirror.md, "Among peers". Requests and
+/// The whole blobs of ordinary images, from peers and for them: docs/internals/formats/mirror.md, "Among peers". Requests and
 /// answers are those for the parts of chunkd images. Since blobs are larger, they go to a disk and may take longer.
 extension ClusterNode {
     /// Time that one request waits for a node which has to fetch the blob. A node that lives answers by then.

@@ -19,7 +19,7 @@ package struct ControlServerLimits: Sendable {
     package init() {}
 }
 
-/// The control API over HTTP/1.1 on a unix socket: docs/operations.md, "Control API".
+/// The control API over HTTP/1.1 on a unix socket: docs/reference/api.md.
 ///
 /// The socket is a path (never abstract) for our own user and group, in a directory that others cannot enter. In
 /// addition, each connection's peer is checked by SO_PEERCRED.

@@ -1,6 +1,6 @@
 import ChunkModel
 
-// The types here and beside are the bodies of the control API: docs/operations.md, "Control API". Names are camelCase and
+// The types here and beside are the bodies of the control API: docs/reference/api.md. Names are camelCase and
 // end with their unit (`Bytes`, `Seconds`). Digests are `sha256:<hex>`. Each body has `apiVersion` as well (`Versioned`).
 
 // MARK: - Mounts
@@ -131,7 +131,7 @@ package struct ImageSummary: Codable, Equatable, Sendable {
     package var references: [String]
     package var mounted: Bool
     /// Whether readers may have read zeros, because the fanotify group was lost. Such an image must be remounted:
-    /// docs/operations.md, "Tainted mounts".
+    /// docs/operate/troubleshooting.md, "Tainted mounts".
     package var tainted: Bool
     /// Whether the image is never evicted.
     package var pinned: Bool

@@ -71,7 +71,7 @@ package struct ReadStat: Codable, Equatable, Sendable {
 
 /// Signs of damage. All must be zero, false or empty on a healthy node.
 package struct IntegrityStat: Codable, Equatable, Sendable {
-    /// Events that our own accesses raised, which is a defect (docs/kernel.md, law 6).
+    /// Events that our own accesses raised, which is a defect (docs/internals/kernel.md, law 6).
     package var selfEvents: UInt64 = 0
     /// Whether the fanotify group was lost while images were mounted. `chunkctl stat` exits 1 then.
     package var integrityGap = false

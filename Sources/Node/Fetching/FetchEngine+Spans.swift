@@ -6,7 +6,7 @@ import NodeBase
 import OCISpec
 import Telemetry
 
-/// Records the work for awaited chunks as spans: docs/formats/spans.md.
+/// Records the work for awaited chunks as spans: docs/internals/formats/spans.md.
 extension FetchEngine {
     /// Begins to follow a chunk that a reader waits for. If another node waits for it, `asker` is the trace of that
     /// node.

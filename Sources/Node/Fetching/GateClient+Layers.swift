@@ -3,7 +3,7 @@ import Glibc
 import LinuxSystem
 import NodeBase
 
-/// Ordinary images: docs/formats/lazy.md.
+/// Ordinary images: docs/internals/formats/lazy.md.
 extension GateClient {
     /// Begins to write a layer, named by the digest of its archive. False when the gate has it.
     package func beginLayer(_ archive: Digest) async throws(AgentError) -> Bool {

@@ -163,7 +163,7 @@ package struct ImageManifest: Sendable {
     /// Size of the bootstrap in bytes; 0 for an ordinary image, whose bootstrap the gate makes.
     package var bootstrapSize: UInt64 { if case .chunkd(let image) = content { image.bootstrap.size } else { 0 } }
 
-    /// The digests of the parts that peers may give each other, by their numbers on the wire (docs/formats/content.md).
+    /// The digests of the parts that peers may give each other, by their numbers on the wire (docs/internals/formats/content.md).
     package var sharedParts: [Digest?] {
         guard case .chunkd(let image) = content else { return found?.parts ?? [] }
         return [image.bootstrap.digest] + image.blobs.flatMap { [$0.index.digest, $0.seekTable] }

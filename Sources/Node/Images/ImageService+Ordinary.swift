@@ -18,7 +18,7 @@ package struct LeftToContainerd: Error {
     package init(_ plan: PullPlan) { self.plan = plan }
 }
 
-/// Ordinary images: docs/formats/lazy.md.
+/// Ordinary images: docs/internals/formats/lazy.md.
 extension ImageService {
     /// Brings the layers of an ordinary image that this node does not have. `progress` gets the compressed bytes that
     /// have come, and those of all missing layers.

@@ -8,7 +8,7 @@ import OCISpec
 import RegistryClient
 import Telemetry
 
-/// Replays access traces: docs/formats/trace.md. Replays always run in the background, and a mount never waits for
+/// Replays access traces: docs/internals/formats/trace.md. Replays always run in the background, and a mount never waits for
 /// them. If a trace cannot be fetched, its chunks only lose their head start.
 extension ImageService {
     /// Limit of the time to find and fetch a trace.

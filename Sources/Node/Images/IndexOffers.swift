@@ -11,7 +11,7 @@ import Synchronization
 import Telemetry
 
 /// Offers images that this node has pulled in full to the cluster's indexer, and uploads the layers that it asks for:
-/// docs/formats/lazy.md, "The cluster store". No pull waits for this. Thread-safe.
+/// docs/internals/formats/lazy.md, "The cluster store". No pull waits for this. Thread-safe.
 package final class IndexOffers: Sendable {
     /// One offer's knowledge of a layer.
     private struct Progress {

@@ -10,7 +10,7 @@ import OCISpec
 import RegistryClient
 import Telemetry
 
-/// Lazy indexes of ordinary images: docs/formats/lazy.md, "On a node".
+/// Lazy indexes of ordinary images: docs/internals/formats/lazy.md, "On a node".
 extension PartsLoader {
     /// A place that may have an image's index.
     private enum IndexPlace: CustomStringConvertible {

@@ -1,7 +1,7 @@
 import ChunkModel
 import PeerTransport
 
-/// What the issuer and its clients agree on: docs/formats/identity.md, "The issuer".
+/// What the issuer and its clients agree on: docs/internals/formats/identity.md, "The issuer".
 enum IssuerProtocol {
     /// A P-256 certificate signing request has about 400 bytes in PEM.
     static let maxRequestBytes: Int = 4 << 10

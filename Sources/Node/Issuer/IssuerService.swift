@@ -11,7 +11,7 @@ import Synchronization
 import Telemetry
 import X509
 
-/// Issues certificates to pods in exchange for bound tokens: docs/formats/identity.md, "The issuer". Thread-safe.
+/// Issues certificates to pods in exchange for bound tokens: docs/internals/formats/identity.md, "The issuer". Thread-safe.
 package final class IssuerService: Sendable {
     /// The `issuer.*` settings, and the way to the API server.
     package struct Configuration: Sendable {

@@ -7,7 +7,7 @@ internal import RegistryClient
 internal import Synchronization
 internal import Telemetry
 
-/// An indexer that receives layers from nodes and serves their indexes: docs/formats/lazy.md, "The cluster store". It
+/// An indexer that receives layers from nodes and serves their indexes: docs/internals/formats/lazy.md, "The cluster store". It
 /// never opens a connection. Thread-safe.
 package final class ClusterIndexer: Sendable {
     package enum Event: Equatable, Sendable {

@@ -3,7 +3,7 @@ internal import Integrity
 package import OCISpec
 package import RegistryClient
 
-/// An image index that names an image and its lazy index, so that one digest stands for both (docs/formats/lazy.md, "In an
+/// An image index that names an image and its lazy index, so that one digest stands for both (docs/internals/formats/lazy.md, "In an
 /// image index").
 package struct ImageListing: Sendable {
     package let bytes: [UInt8]

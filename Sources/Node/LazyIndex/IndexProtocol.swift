@@ -2,7 +2,7 @@ package import ChunkModel
 internal import Integrity
 package import OCISpec
 
-/// The messages between nodes and an indexer that keeps the cluster's indexes: docs/formats/lazy.md, "The cluster
+/// The messages between nodes and an indexer that keeps the cluster's indexes: docs/internals/formats/lazy.md, "The cluster
 /// store".
 package enum IndexProtocol {
     static let lookupPath: String = "/v1/index-lookups"

@@ -4,7 +4,7 @@ package import OCISpec
 package import RegistryClient
 
 /// The parts that let a node mount an ordinary image before its layers have come: an artifact whose subject is the
-/// image's manifest (docs/formats/lazy.md, "The artifact"). Value type.
+/// image's manifest (docs/internals/formats/lazy.md, "The artifact"). Value type.
 package struct LazyIndex: Sendable, Equatable {
     package static let artifactType = "application/vnd.chunkd.lazy-index.v1"
     package static let maxPlacesSize = LayerPlaces.maxBytes

@@ -4,7 +4,7 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// Whole blobs on disk by digest: docs/formats/mirror.md, "On disk". Thread-safe. All calls except the counts block on
+/// Whole blobs on disk by digest: docs/internals/formats/mirror.md, "On disk". Thread-safe. All calls except the counts block on
 /// the disk, so run them on separate threads.
 ///
 /// A file gets its name only after its bytes were hashed and synced. A file from an earlier process is hashed before it

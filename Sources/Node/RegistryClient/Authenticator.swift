@@ -141,7 +141,7 @@ final class Authenticator: Sendable {
         }
         throw RegistryError(
             .unauthorized,
-            "\(key.endpoint.key) asks for a login, and none is configured for it: docs/operations.md, \"Logins\"",
+            "\(key.endpoint.key) asks for a login, and none is configured for it: docs/use/registries.md",
             status: 401)
     }
 

@@ -105,7 +105,7 @@ struct CredentialFallback {
             reasons.append(failure.error.message)
         }
         var error: RegistryError = RegistryError(
-            .unauthorized, reasons.joined(separator: "; ") + ". See docs/registries.md", status: 401)
+            .unauthorized, reasons.joined(separator: "; ") + ". See docs/use/registries.md", status: 401)
         let keys: [CredentialHistory.Key] = pulled.map(key)
         error.mayPass = provided != nil || client.history.withLock { history in !keys.allSatisfy(history.isExhausted) }
         return error

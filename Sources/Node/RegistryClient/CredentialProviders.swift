@@ -1,6 +1,6 @@
 import LinuxSystem
 
-/// Runs the kubelet's credential provider plugins and caches their answers: docs/registries.md. The configuration may
+/// Runs the kubelet's credential provider plugins and caches their answers: docs/use/registries.md. The configuration may
 /// be absent, and is read again when it changes.
 package actor CredentialProviders {
     private struct CacheKey: Hashable {

@@ -3,7 +3,7 @@ import OCISpec
 import Synchronization
 
 /// The credentials with which containerd pulled from each repository, for later reads of that repository:
-/// docs/formats/mirror.md, "Stored credentials". Thread-safe.
+/// docs/internals/formats/mirror.md, "Stored credentials". Thread-safe.
 package final class PullCredentialStore: Sendable {
     package enum Storage: Sendable { case off, memory, disk }
 

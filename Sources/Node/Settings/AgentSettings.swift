@@ -1,6 +1,6 @@
 import OCISpec
 
-/// All settings of a node, typed. For names, defaults and meanings see `SettingsTable` and docs/operations.md.
+/// All settings of a node, typed. For names, defaults and meanings see `SettingsTable` and docs/reference/configuration.md.
 ///
 /// Made by `SettingsLoader`, or `AgentSettings.defaults`. A value: a reload makes a new one.
 package struct AgentSettings: Equatable, Sendable {

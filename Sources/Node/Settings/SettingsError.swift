@@ -35,7 +35,8 @@ package enum Suggestion {
     /// `did you mean x?`, or a list of the known words if none is near.
     static func phrase(for word: String, among known: [String]) -> String {
         if let near = nearest(to: word, among: known) { return "did you mean \(near)?" }
-        return known.count <= 12 ? "known: \(known.joined(separator: ", "))" : "see docs/operations.md for all settings"
+        return known.count <= 12
+            ? "known: \(known.joined(separator: ", "))" : "see docs/reference/configuration.md for all settings"
     }
 
     /// The known word with the least edit distance, if at most a third of the word (at least 2) must change.

@@ -281,7 +281,7 @@ package enum SettingsTable {
         return ([file] + rows).joined(separator: "\n")
     }
 
-    /// The table of settings in docs/operations.md. A test compares the two.
+    /// The table of settings in docs/reference/configuration.md. A test compares the two.
     package static var markdown: String {
         let rows = all.map { setting in
             let fallback = setting.defaultText.isEmpty ? "" : "`\(setting.defaultText)`"
@@ -295,7 +295,7 @@ package enum SettingsTable {
         return (head + rows).joined(separator: "\n")
     }
 
-    /// The table of registry keys in docs/operations.md.
+    /// The table of registry keys in docs/reference/configuration.md.
     package static var registryMarkdown: String {
         let rows = registryKeys.map { "| `\($0.key)` | \($0.form) | \($0.doc) |" }
         return (["| key | form | meaning |", "|---|---|---|"] + rows).joined(separator: "\n")

@@ -6,7 +6,7 @@ internal import Logging
 internal import Synchronization
 
 /// The connection to chunkgate, which is made again whenever it ends. Each request has one answer. See
-/// docs/formats/gate-protocol.md, "chunksnap". Thread-safe.
+/// docs/internals/formats/gate-protocol.md, "chunksnap". Thread-safe.
 final class GateLink: Sendable {
     private struct Call {
         let answer: CheckedContinuation<Result<GateProtocol.Event, SnapshotError>, Never>

@@ -3,7 +3,7 @@ internal import ChunkModel
 internal import Glibc
 internal import LinuxSystem
 
-/// Asks chunkd for an image: docs/operations.md, "Control API", `POST /v1/container-images`.
+/// Asks chunkd for an image: docs/reference/api.md, `POST /v1/container-images`.
 ///
 /// chunkd talks to untrusted hosts, so its answer is not believed beyond one of four values: 12 bytes of it are read,
 /// within a limit of time. chunkgate alone decides whether the image is there, and which one it is.

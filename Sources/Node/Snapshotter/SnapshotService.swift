@@ -3,7 +3,7 @@ internal import ChunkModel
 package import Logging
 internal import Synchronization
 
-/// containerd's snapshots over chunkd's images: docs/formats/snapshots.md.
+/// containerd's snapshots over chunkd's images: docs/internals/formats/snapshots.md.
 ///
 /// A snapshot has a directory of its own, as with containerd's overlayfs, or stands for (a layer of) a chunkd image,
 /// which is one EROFS mount for all of its layers. Thread-safe: each change is one transaction of the ledger, and all

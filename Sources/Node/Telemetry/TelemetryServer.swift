@@ -6,7 +6,7 @@ import Synchronization
 /// Serves `/metrics`, `/livez` and `/readyz` over plain HTTP/1.1 for a node's own scraper and kubelet.
 ///
 /// `/livez` answers 200 as long as an event loop turns. A restart never helps a blocked reader, so nothing else may
-/// make liveness fail (docs/operations.md, "Probes"). `/readyz` answers 503 with the reason while the node cannot
+/// make liveness fail (docs/operate/monitoring.md, "Probes"). `/readyz` answers 503 with the reason while the node cannot
 /// mount.
 package enum TelemetryServer {
     /// Whether new mounts would work.

@@ -1,6 +1,6 @@
 import Glibc
 
-/// The format of log lines, which all programs share (docs/operations.md, "Logs").
+/// The format of log lines, which all programs share (docs/operate/monitoring.md, "Logs").
 package enum LogLineFormat: Sendable {
     /// `2026-01-02T03:04:05.678Z info chunkd: message key=value`, for people.
     case text

@@ -89,7 +89,7 @@ package func readProcFile(_ path: String, limit: Int = 16 << 20) throws(SystemEr
 /// EROFS mounts and bind mounts.
 package enum Mount {
     /// Mounts an EROFS image file read-only at `target` by the mount API. `devices` are the device table's files in
-    /// slot order. The kernel opens them now, so they must be marked already (docs/kernel.md, law 1).
+    /// slot order. The kernel opens them now, so they must be marked already (docs/internals/kernel.md, law 1).
     ///
     /// The mount is private: a mount made inside a copy of it appears neither here nor in another copy. On most hosts a
     /// new mount is shared by default.

@@ -33,7 +33,7 @@ struct PeersCommand: AsyncParsableCommand {
 enum PeersText {
     static func text(_ reply: PeersReply) -> String {
         guard reply.enabled else {
-            return "no peers: chunkd has no certificate (cluster.certFile, docs/operations.md \"Cluster\")"
+            return "no peers: chunkd has no certificate (cluster.certFile, docs/operate/peers.md)"
         }
         let rows = reply.peers.map { peer in
             [

@@ -63,7 +63,7 @@ struct StatCommand: AsyncParsableCommand {
               chunkctl stat --watch
               chunkctl stat -o json | jq .reads.misses
 
-            Exits 1 when readers may have seen wrong data (docs/operations.md, "Tainted mounts").
+            Exits 1 when readers may have seen wrong data (docs/operate/troubleshooting.md, "Tainted mounts").
             """)
 
     @Flag(help: "Show again every two seconds until interrupted.")
@@ -78,7 +78,7 @@ struct StatCommand: AsyncParsableCommand {
             throw ToolError(
                 "integrity", "readers of the images marked TAINTED may have seen zeros or other wrong bytes",
                 hint:
-                    "stop their users, unmount them, and remove those that stay marked: docs/operations.md, \"Tainted mounts\""
+                    "stop their users, unmount them, and remove those that stay marked: docs/operate/troubleshooting.md, \"Tainted mounts\""
             )
         }
     }

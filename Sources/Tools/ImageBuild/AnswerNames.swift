@@ -1,4 +1,4 @@
-// Names in the JSON of `chunkctl image`: sizes end with their unit, as in all answers (docs/formats/control-api.json).
+// Names in the JSON of `chunkctl image`: sizes end with their unit, as in all answers (docs/reference/control-api.json).
 
 extension BuildResult {
     enum CodingKeys: String, CodingKey {

@@ -6,7 +6,7 @@ internal import LinuxSystem
 internal import OCISpec
 package import RegistryClient
 
-/// Builds chunkd images (docs/formats/image.md).
+/// Builds chunkd images (docs/internals/formats/image.md).
 ///
 /// The same tree gives the same digests, on any machine with the same version of libzstd, unless it reuses an earlier
 /// image. Temporary files are removed when a build ends in any way. Safe from any thread.

@@ -86,7 +86,7 @@ package struct ImageInspection: Equatable, Sendable, Codable {
 
     package let reference: String
     package let manifestDigest: Digest
-    /// Version of docs/formats/image.md; nil when the manifest names none.
+    /// Version of docs/internals/formats/image.md; nil when the manifest names none.
     package let version: String?
     /// Whether other tools built the image. Then its layers are archives, and `tree` is missing.
     package var isOrdinary = false

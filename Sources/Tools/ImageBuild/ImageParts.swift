@@ -10,7 +10,7 @@ struct ImageParts: Sendable {
     /// The image's entry for an index or a layout.
     let descriptor: Descriptor
 
-    /// The annotation of every chunkd manifest: the version of docs/formats/image.md it follows.
+    /// The annotation of every chunkd manifest: the version of docs/internals/formats/image.md it follows.
     static let versionAnnotation = "dev.chunkd.image.version"
     static let version = "1"
 

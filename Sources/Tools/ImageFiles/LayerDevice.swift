@@ -6,7 +6,7 @@ internal import NodeBase
 internal import OCISpec
 internal import Zstandard
 
-/// A layer of an ordinary image, which is read through its lazy index (docs/formats/lazy.md).
+/// A layer of an ordinary image, which is read through its lazy index (docs/internals/formats/lazy.md).
 struct LayerDevice: ImageDevice {
     /// Fetches the places where the layer can be entered.
     typealias Places = @Sendable () async throws -> [UInt8]

@@ -52,7 +52,7 @@ package enum ContainerdCheck {
             return check(
                 .fail, "does not know the snapshotter chunkd",
                 "add it to containerd's configuration, in the form of the file's version, and restart containerd: "
-                    + "docs/kubernetes.md")
+                    + "docs/install/kubernetes.md")
         }
         if containerd.address != socket {
             return check(
@@ -74,23 +74,25 @@ package enum ContainerdCheck {
                 .fail,
                 "puts every container on chunkd's snapshots, and chunksnap does not start with this node: after a "
                     + "reboot no container would start",
-                "systemctl enable chunksnap chunkgate, or give chunkd a runtime class of its own: docs/kubernetes.md")
+                "systemctl enable chunksnap chunkgate, or give chunkd a runtime class of its own: docs/install/kubernetes.md"
+            )
         }
         guard isUsed else {
             return check(
                 .warn, "knows the snapshotter chunkd, and nothing uses it",
-                "add a runtime class, or make it the default: docs/kubernetes.md")
+                "add a runtime class, or make it the default: docs/install/kubernetes.md")
         }
         if !containerd.isDefault, let handler = containerd.handlersWithoutImages.first {
             return check(
                 .fail, "pulls images of runtime class \(handler) for another snapshotter",
                 "set snapshotter = \"chunkd\" in "
-                    + "[plugins.'io.containerd.cri.v1.images'.runtime_platforms.\(handler)]: docs/kubernetes.md")
+                    + "[plugins.'io.containerd.cri.v1.images'.runtime_platforms.\(handler)]: docs/install/kubernetes.md"
+            )
         }
         guard containerd.annotates else {
             return check(
                 .fail, "does not tell snapshotters of which image a layer is: chunkd's images fail",
-                "set disable_snapshot_annotations = false: docs/kubernetes.md")
+                "set disable_snapshot_annotations = false: docs/install/kubernetes.md")
         }
         let use =
             containerd.isDefault
@@ -98,7 +100,7 @@ package enum ContainerdCheck {
         guard containerd.hasRoot else {
             return check(
                 .warn, "uses chunkd \(use), and cannot tell the kubelet where images lie",
-                "set root in [proxy_plugins.chunkd.exports]: docs/kubernetes.md")
+                "set root in [proxy_plugins.chunkd.exports]: docs/install/kubernetes.md")
         }
         return check(.ok, "uses chunkd \(use)")
     }

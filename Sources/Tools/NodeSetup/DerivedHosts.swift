@@ -5,7 +5,7 @@ import RegistryClient
 import Settings
 
 /// The two directories that `chunkctl mirror derive` generates from a node's `certs.d` directories:
-/// docs/formats/mirror.md, "Derived directories". It only reads, and blocks on the disk.
+/// docs/internals/formats/mirror.md, "Derived directories". It only reads, and blocks on the disk.
 struct DerivedHosts {
     /// Limit of registry directories, and of the entries of each.
     static let maxEntries: Int = 1024

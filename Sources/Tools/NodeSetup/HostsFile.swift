@@ -2,7 +2,7 @@ import ChunkModel
 import Integrity
 import RegistryClient
 
-/// A `hosts.toml` of containerd that sends pulls by digest to the mirror first: docs/formats/mirror.md, "hosts.toml".
+/// A `hosts.toml` of containerd that sends pulls by digest to the mirror first: docs/internals/formats/mirror.md, "hosts.toml".
 /// Pure.
 ///
 /// Its first line has a checksum of the rest. So the file itself shows that it is ours and unchanged.

@@ -129,7 +129,7 @@ package enum NodeChecks {
             advice: scarce ? "less than 1 GiB is free: make room, or set quota.highWater" : "")
     }
 
-    /// Names the indexers whose indexes chunkgate refuses (docs/formats/store.md). Nil when there are none.
+    /// Names the indexers whose indexes chunkgate refuses (docs/internals/formats/store.md). Nil when there are none.
     package static func distrustedIndexers(in stateDirectory: String) -> DoctorCheck? {
         let path = stateDirectory + "/gate/distrusted"
         let marks: [String]
@@ -145,7 +145,7 @@ package enum NodeChecks {
             advice: "their images are pulled as a whole; to trust one again, remove the file that names it in \(path)")
     }
 
-    /// An event needs a descriptor while it is answered. EMFILE would deny it (docs/kernel.md, law 11).
+    /// An event needs a descriptor while it is answered. EMFILE would deny it (docs/internals/kernel.md, law 11).
     package static func openFiles(hardLimit: UInt64) -> DoctorCheck {
         let enough = hardLimit >= 65536
         return DoctorCheck(

@@ -7,7 +7,7 @@ import Settings
 
 /// The failure of a command of chunkctl: the error, a hint for the user, and the exit status.
 package struct ToolError: Error, Equatable, Sendable, CustomStringConvertible {
-    /// The exit statuses of chunkctl; docs/operations.md.
+    /// The exit statuses of chunkctl; docs/reference/cli.md.
     package enum Exit: Int32, Sendable {
         case ok = 0
         case failed = 1
@@ -38,7 +38,7 @@ package struct ToolError: Error, Equatable, Sendable, CustomStringConvertible {
             let exit: Exit = error.code == .invalidRequest ? .usage : .failed
             self.init(error.code.rawValue, error.message, hint: error.hint, exit: exit)
         case let error as SettingsError:
-            self.init("configuration", error.description, hint: "see docs/operations.md", exit: .usage)
+            self.init("configuration", error.description, hint: "see docs/reference/configuration.md", exit: .usage)
         case let error as SystemError:
             self.init("system", error.description, hint: error.name == "EPERM" ? "run it as root" : "")
         case let error as ImageBuildError:

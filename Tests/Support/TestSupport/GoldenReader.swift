@@ -2,7 +2,7 @@ import Glibc
 import LinuxSystem
 
 /// Compares a mount with the tree it was made from, as programs read: in odd pieces, whole, mapped, and by metadata.
-/// The oracle of every test that reads a mount (docs/architecture.md, invariant I1: no wrong byte).
+/// The oracle of every test that reads a mount (docs/internals/architecture.md, invariant I1: no wrong byte).
 ///
 /// Reads block the calling thread. It never crashes on an unreadable mapping: mapped pages are read by the kernel
 /// (write(2) from the mapping says EFAULT where a program would get SIGBUS).

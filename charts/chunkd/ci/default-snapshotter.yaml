@@ -1,4 +1,4 @@
-# The installation of docs/kubernetes.md, restricted to one pool.
+# The installation of docs/install/kubernetes.md, restricted to one pool.
 containerd: {defaultSnapshotter: true}
 affinity:
   nodeAffinity:

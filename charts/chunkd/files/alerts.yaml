@@ -1,4 +1,4 @@
-# Alert rules of chunkd. Usable as a rule file of Prometheus as it is; docs/operations.md has a runbook for each.
+# Alert rules of chunkd. Usable as a rule file of Prometheus as it is; docs/operate/alerts.md has a runbook for each.
 # Tested by alerts.test.yaml (make chart).
 groups:
   - name: chunkd-integrity

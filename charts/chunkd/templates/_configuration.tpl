@@ -32,7 +32,7 @@
 {{- fail "containerd.mirror needs chunkd.mirror.enabled and chunkd.mirror.registries" -}}
 {{- end -}}
 {{- if and $indexer (not $canSign) -}}
-{{- fail "indexer.enabled needs certificates.mode issuer, certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/operations.md" -}}
+{{- fail "indexer.enabled needs certificates.mode issuer, certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/use/indexes.md" -}}
 {{- end -}}
 isDefault: {{ $isDefault }}
 registryAccess: {{ $access }}

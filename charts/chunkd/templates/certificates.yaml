@@ -47,7 +47,7 @@ spec:
   className: {{ . | quote }}
   {{- end }}
   hint: chunkd
-  # A node is its name: docs/formats/identity.md.
+  # A node is its name: docs/internals/formats/identity.md.
   spiffeIDTemplate: spiffe://{{ include "chunkd.trustDomain" . }}/chunkd/node/{{ "{{ .NodeMeta.Name }}" }}
   podSelector:
     matchLabels: {{- include "chunkd.selectorLabels" . | nindent 6 }}

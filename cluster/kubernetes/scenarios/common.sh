@@ -20,10 +20,10 @@ at_most() {
 containerd_is() { [[ " ${*:2} " = *" ${kinds[$1 - 1]} "* ]]; }
 
 # ------------------------------------------------------------------------------------------------------------ the chart
-# documented WORDS [OPTION…]: runs the first command of docs/kubernetes.md that begins so, for this cluster's registry.
+# documented WORDS [OPTION…]: runs the first command of docs/install/kubernetes.md that begins so, for this cluster's registry.
 documented() {
     local command
-    command=$(sed -e ':a' -e '/\\$/{N;s/\\\n//;ba' -e '}' docs/kubernetes.md | grep -m 1 "^$1") || fail "docs/kubernetes.md has no command $1"
+    command=$(sed -e ':a' -e '/\\$/{N;s/\\\n//;ba' -e '}' docs/install/kubernetes.md | grep -m 1 "^$1") || fail "docs/install/kubernetes.md has no command $1"
     command=${command%%#*}
     eval "${command//registry.example/registry.test}" '"${@:2}"'
 }

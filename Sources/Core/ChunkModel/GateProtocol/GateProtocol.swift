@@ -1,4 +1,4 @@
-/// The protocol between chunkd and chunkgate: docs/formats/gate-protocol.md.
+/// The protocol between chunkd and chunkgate: docs/internals/formats/gate-protocol.md.
 ///
 /// One frame is one SOCK_SEQPACKET message: `kind: u16, version: u16, request: u32`, then the body, all little-endian.
 /// File descriptors travel beside the frame (SCM_RIGHTS). A frame that does not decode ends the connection.
@@ -94,7 +94,7 @@ package enum GateProtocol {
     package struct ImageInfo: Equatable, Sendable {
         package var manifest: Digest
         package var mounted: Bool
-        /// Whether the group was lost while this image was mounted and partly filled; see docs/operations.md.
+        /// Whether the group was lost while this image was mounted and partly filled; see docs/operate/troubleshooting.md.
         package var tainted: Bool
         package var bootstrapSize: UInt64
         /// The image's mount point. The path is known before the image is mounted.

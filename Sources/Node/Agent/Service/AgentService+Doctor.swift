@@ -33,7 +33,7 @@ extension AgentService {
                 : DoctorCheck(
                     name: "sources", status: .fail,
                     found: "wrong bytes for \(snapshot.quarantined.map(\.blob.description).joined(separator: ", "))",
-                    advice: "check the registry's storage and every cache before it; see docs/operations.md, Alerts"
+                    advice: "check the registry's storage and every cache before it; see docs/operate/alerts.md"
                 ))
         let counters = try? await gate.counters()
         checks.append(integrityCheck(counters))
@@ -142,7 +142,7 @@ extension AgentService {
         return DoctorCheck(
             name: "integrity", status: .fail, found: "\(tainted) tainted images, \(selfEvents) events of our own",
             advice:
-                "restart the containers of tainted images and unmount them (chunkctl images names them); see docs/operations.md, Tainted mounts"
+                "restart the containers of tainted images and unmount them (chunkctl images names them); see docs/operate/troubleshooting.md, Tainted mounts"
         )
     }
 }

@@ -80,7 +80,7 @@ extension AgentService {
         if namesUploads, cluster == nil {
             throw ControlError(
                 .conflict, "nothing is uploaded: chunkd has no certificate",
-                hint: "set cluster.certFile, docs/operations.md \"Cluster\"")
+                hint: "set cluster.certFile, docs/operate/peers.md")
         }
     }
 

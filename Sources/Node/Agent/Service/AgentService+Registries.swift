@@ -46,7 +46,7 @@ extension AgentService {
             checks.append(
                 DoctorCheck(
                     name: "registry settings", status: .warn, found: problems.joined(separator: "; "),
-                    advice: "correct the file or plugin; chunkd notices the change by itself (docs/registries.md)"))
+                    advice: "correct the file or plugin; chunkd notices the change by itself (docs/use/registries.md)"))
         }
         return checks
     }
@@ -82,7 +82,7 @@ extension AgentService {
     private static func advice(on error: RegistryError, _ host: String) -> String {
         switch (error.code, error.transfer) {
         case (.unauthorized, _), (.credentials, _), (.realmRefused, _):
-            "mend the login where it stands; chunkd notices by itself (docs/operations.md, Logins)"
+            "mend the login where it stands; chunkd notices by itself (docs/use/registries.md)"
         case (_, .nameResolution): "check the name \(host), and this node's name server"
         case (_, .connect): "start the registry, or check its port and the firewall"
         case (_, .tls): "if it speaks plain HTTP, set registries.\(host).plainHTTP: true, then reload chunkd"

@@ -92,7 +92,7 @@ package struct PeerComplaint: Sendable, Equatable {
     }
 }
 
-/// One request of the peer protocol: docs/formats/peer-protocol.md. There is no path, URL or host in it.
+/// One request of the peer protocol: docs/internals/formats/peer-protocol.md. There is no path, URL or host in it.
 package enum PeerCall: Sendable, Equatable {
     case chunks(ChunkRequest)
     /// Asks which chunks of a blob are resident; `proof` is the name of its first chunk.
