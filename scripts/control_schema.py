@@ -26,6 +26,15 @@ ANSWERS = {
 }
 # Fields that a command adds to its type.
 ADDED = {"mount": {"directory": {"type": "string", "description": "Where the image was mounted."}}}
+# Names of 0.1.0 that are printed beside today's: Sources/Tools/ControlTool/FieldAliases.swift.
+ALIASES = {
+    "ImageBuild.BuildResult": {"bootstrapSize": "bootstrapBytes", "rawSize": "rawBytes", "storedSize": "storedBytes"},
+    "ImageBuild.ImageInspection.Layer": {"size": "storedBytes"},
+    "ImageBuild.ImageInspection.Blob": {
+        "rawSize": "rawBytes", "storedSize": "storedBytes", "smallestChunk": "smallestChunkBytes",
+        "meanChunk": "meanChunkBytes", "largestChunk": "largestChunkBytes"},
+    "ImageBuild.ImageInspection.SizeClass": {"upTo": "maxBytes"},
+}
 # Properties whose fields stand among those of the type that has them.
 MERGED = {("PKIResult", "report")}
 
@@ -146,6 +155,9 @@ class Schema:
             out["properties"][name] = value
             if not written.endswith("?"):
                 out["required"].append(name)
+        for alias, name in ALIASES.get(full, {}).items():
+            out["properties"][alias] = {**out["properties"][name], "description": f"The same as `{name}`, under its name in 0.1.0."}
+            out["required"].append(alias)
         return out
 
     def answer(self, command, name):

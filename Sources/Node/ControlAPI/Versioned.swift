@@ -10,19 +10,10 @@ package struct Versioned<Value: Encodable>: Encodable {
         self.more = more
     }
 
-    private struct Key: CodingKey {
-        let stringValue: String
-        var intValue: Int? { nil }
-
-        init(_ name: String) { stringValue = name }
-        init?(stringValue: String) { self.init(stringValue) }
-        init?(intValue: Int) { nil }
-    }
-
     package func encode(to encoder: any Encoder) throws {
-        try value.encode(to: encoder)
-        var container = encoder.container(keyedBy: Key.self)
-        try container.encode(ControlJSON.version, forKey: Key("apiVersion"))
-        for (name, text) in more { try container.encode(text, forKey: Key(name)) }
+        try Aliased(value, (value as? any HasAliases)?.aliases ?? [:]).encode(to: encoder)
+        var container = encoder.container(keyedBy: FieldName.self)
+        try container.encode(ControlJSON.version, forKey: FieldName("apiVersion"))
+        for (name, text) in more { try container.encode(text, forKey: FieldName(name)) }
     }
 }
