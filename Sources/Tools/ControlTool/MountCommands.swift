@@ -165,7 +165,11 @@ struct MountCommand: AsyncParsableCommand {
             if manifest != reply.manifestDigest, try await isIndex(manifest, naming: reply.manifestDigest) {
                 manifest = reply.manifestDigest
             }
-            let path = MountPoints.gatePath(of: manifest, stateDirectory: stateDirectory)
+            var path = MountPoints.gatePath(of: manifest, stateDirectory: stateDirectory)
+            // With --socket alone, chunkctl does not know chunkgate's stateDir.
+            if path != reply.mountPath, try MountPoints.current().isGateMount(reply.mountPath, of: manifest) {
+                path = reply.mountPath
+            }
             guard reply.mountPath == path else {
                 throw ToolError(
                     "integrity", "chunkd answers with \(reply.mountPath), but image \(manifest) is mounted at \(path)",

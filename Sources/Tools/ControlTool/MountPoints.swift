@@ -50,6 +50,20 @@ package struct MountPoints: Sendable {
         "\(stateDirectory)/gate/images/\(manifest.hex)/mnt"
     }
 
+    /// Whether `path` is chunkgate's mount of this image, in any state directory. Only root can have given the mount
+    /// that name, because no other user may rename a directory on the way to it.
+    package func isGateMount(_ path: String, of manifest: Digest) -> Bool {
+        guard Self.gateImage(at: path) == manifest, top(at: path)?.isOfImage == true else { return false }
+        let names: [Substring] = path.split(separator: "/")
+        return names.indices.allSatisfy { depth in
+            var status: stat = stat()
+            guard lstat("/" + names[..<depth].joined(separator: "/"), &status) == 0 else { return false }
+            // In a sticky directory such as /var/tmp, users can rename only what they own.
+            let isShared: Bool = status.st_mode & (S_IWGRP | S_IWOTH) != 0 && status.st_mode & S_ISVTX == 0
+            return status.st_mode & S_IFMT == S_IFDIR && status.st_uid == 0 && !isShared
+        }
+    }
+
     /// The image that chunkgate itself mounts at `path`; nil for any other directory.
     private static func gateImage(at path: String) -> Digest? {
         let names = path.split(separator: "/").suffix(4).map(String.init)
