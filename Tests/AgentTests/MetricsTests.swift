@@ -4,11 +4,12 @@ import Telemetry
 import TestSupport
 import Testing
 
+@testable import Agent
 @testable import Cluster
 @testable import Mirror
 @testable import NodeBase
 
-/// The metrics page: its format, its conventions, and that docs/operations.md names what is on it and nothing else.
+/// The metrics page: its format, its conventions, and that `chunkd --describe` names what is on it and nothing else.
 @Suite struct MetricsTests {
     /// A page on which every family has a series, and some have odd labels.
     private func page() throws -> PrometheusText {
@@ -46,23 +47,13 @@ import Testing
         #expect(oldest?.samples.map(\.value) == [1.5])
     }
 
-    @Test func theDocumentationNamesEveryMetricWithItsTypeAndLabelsAndNoOther() throws {
-        // Tests/AgentTests/ → the root of the repository.
-        let root = URL(filePath: #filePath).resolvingSymlinksInPath().deletingLastPathComponent()
-            .deletingLastPathComponent().deletingLastPathComponent()
-        let text = try String(contentsOf: root.appending(path: "docs/operations.md"), encoding: .utf8)
-        let start = try #require(text.range(of: "<!-- metrics -->\n"))
-        let documented = text[start.upperBound...].split(separator: "\n", omittingEmptySubsequences: false)
-            .prefix { $0.hasPrefix("|") }.dropFirst(2).map { row in
-                row.split(separator: "|").prefix(3).map { $0.trimmingCharacters(in: [" ", "`"]) }
-            }
+    @Test func theProgramDescribesEveryMetricWithItsTypeAndLabelsAndNoOther() throws {
+        let described = SelfDescription().metrics.map { [$0.name, $0.type] + $0.labels.map(\.name) }
         let exposed = try page().families.map { family in
             let labels = Set(family.samples.map { $0.labels.map(\.name).filter { $0 != "le" } })
-            return [family.name, family.type, labels.count == 1 ? labels.first?.joined(separator: ", ") ?? "" : "?"]
+            return [family.name, family.type] + (labels.count == 1 ? labels.first ?? [] : ["?"])
         }
-        let (rows, metrics) = (documented.map { $0.joined(separator: " ") }, exposed.map { $0.joined(separator: " ") })
-        #expect(Set(rows).count == rows.count, "a row twice")
-        #expect(Set(rows).subtracting(metrics) == [], "in the table, and not exposed so")
-        #expect(Set(metrics).subtracting(rows) == [], "exposed, and not in the table so")
+        #expect(Set(described).subtracting(exposed) == [], "described, and not exposed so")
+        #expect(Set(exposed).subtracting(described) == [], "exposed, and not described so")
     }
 }

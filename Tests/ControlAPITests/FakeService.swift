@@ -87,6 +87,10 @@ final class FakeService: ControlService {
         return UmountReply(manifestDigest: request.manifestDigest, released: true)
     }
 
+    func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
+        SnapshotterCountersReply()
+    }
+
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
         ContainerImageReply(manifestDigest: request.manifestDigest)
     }

@@ -89,6 +89,10 @@ final class ScriptedAgent: ControlService {
         return UmountReply(manifestDigest: request.manifestDigest, released: !isHeld)
     }
 
+    func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
+        SnapshotterCountersReply()
+    }
+
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
         ContainerImageReply(manifestDigest: request.manifestDigest)
     }

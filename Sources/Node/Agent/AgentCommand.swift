@@ -1,5 +1,6 @@
 import ArgumentParser
 import ChunkModel
+import ControlAPI
 import Glibc
 import LinuxSystem
 import Logging
@@ -41,6 +42,9 @@ package struct AgentCommand: ParsableCommand {
     @Option(help: "The user to run as when started as root, in place of gate.agentUser.")
     var user: String?
 
+    @Flag(help: "Print all settings, metrics, API routes and error codes as JSON, and exit.")
+    var describe: Bool = false
+
     @Argument(parsing: .allUnrecognized, help: "Settings, as --fetch-range-max 8MiB.")
     var settings: [String] = []
 
@@ -62,6 +66,9 @@ package struct AgentCommand: ParsableCommand {
 
     /// Runs to the end of the process.
     package mutating func run() throws {
+        if describe {
+            return print(String(decoding: try ControlJSON.encode(SelfDescription(), pretty: true), as: UTF8.self))
+        }
         let loader = SettingsLoader(arguments: settings, environment: Environment.all)
         var configuration: AgentRuntime.Configuration
         do throws(SettingsError) {

@@ -10,6 +10,8 @@ package protocol ControlService: Sendable {
     func umount(_ request: UmountRequest) async throws -> UmountReply
     /// Mounts an image for containers; throws `unsupported` for one that containerd has to unpack.
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply
+    /// Publishes chunksnap's counters as metrics.
+    func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply
     func images() async throws -> ImagesReply
     func stat() async throws -> StatReply
     /// Returns when the image is complete. `progress` does not block and may be called from any thread.

@@ -60,8 +60,13 @@ package struct MountReply: Codable, Equatable, Sendable {
 /// `POST /v1/umounts`: the caller has unmounted its bind mount and no longer needs the image.
 package struct UmountRequest: Codable, Equatable, Sendable {
     package var manifestDigest: Digest
+    /// If true, nothing is unmounted and `released` is false.
+    package var dryRun: Bool?
 
-    package init(manifestDigest: Digest) { self.manifestDigest = manifestDigest }
+    package init(manifestDigest: Digest, dryRun: Bool? = nil) {
+        self.manifestDigest = manifestDigest
+        self.dryRun = dryRun
+    }
 }
 
 /// Answer to `POST /v1/umounts`.

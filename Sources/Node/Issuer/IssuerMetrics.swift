@@ -24,3 +24,6 @@ struct IssuerMetrics: Sendable {
         ProcessMetrics.declare(in: registry)
     }
 }
+
+/// The metrics that the issuer exports.
+package var issuerMetricDeclarations: [MetricsRegistry.Declaration] { IssuerMetrics().registry.declarations }

@@ -41,6 +41,7 @@ package final class AgentMetrics: Sendable {
     package let containerImages: MetricFamily<Counter>
     package let traces: TraceMetrics
     package let serving: ServingMetrics
+    package let snapshots: SnapshotMetrics
 
     /// Counters of the gate that may fall, and so are gauges here.
     private static let gauges: Set<GateProtocol.Counter> = [
@@ -113,6 +114,7 @@ package final class AgentMetrics: Sendable {
         indexerCacheBytes = registry.gauge("chunkd_indexer_cache_bytes", "Size of this indexer's cache of indexes.")
         traces = TraceMetrics(registry)
         serving = ServingMetrics(registry)
+        snapshots = SnapshotMetrics(registry)
         var counters: [GateProtocol.Counter: Counter] = [:]
         var gauges: [GateProtocol.Counter: Gauge] = [:]
         for counter in GateProtocol.Counter.allCases {
@@ -124,9 +126,9 @@ package final class AgentMetrics: Sendable {
                 default: "chunkd_gate_" + Self.snakeCase("\(counter)")
                 }
             if Self.gauges.contains(counter) {
-                gauges[counter] = registry.gauge(name, "chunkgate: \(counter).")
+                gauges[counter] = registry.gauge(name, counter.help)
             } else {
-                counters[counter] = registry.counter(name + "_total", "chunkgate: \(counter).")
+                counters[counter] = registry.counter(name + "_total", counter.help)
             }
         }
         gate = counters

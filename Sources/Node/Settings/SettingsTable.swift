@@ -281,25 +281,8 @@ package enum SettingsTable {
         return ([file] + rows).joined(separator: "\n")
     }
 
-    /// The table of settings in docs/reference/configuration.md. A test compares the two.
-    package static var markdown: String {
-        let rows = all.map { setting in
-            let fallback = setting.defaultText.isEmpty ? "" : "`\(setting.defaultText)`"
-            return
-                "| `\(setting.key)` | \(setting.form) | \(fallback) | `\(setting.environmentName)` | `\(setting.flag)` "
-                + "| \(setting.doc) | \(setting.isReloaded ? "reload" : "restart") |"
-        }
-        let head = [
-            "| key | form | default | environment | flag | meaning | applies after |", "|---|---|---|---|---|---|---|",
-        ]
-        return (head + rows).joined(separator: "\n")
-    }
-
-    /// The table of registry keys in docs/reference/configuration.md.
-    package static var registryMarkdown: String {
-        let rows = registryKeys.map { "| `\($0.key)` | \($0.form) | \($0.doc) |" }
-        return (["| key | form | meaning |", "|---|---|---|"] + rows).joined(separator: "\n")
-    }
+    /// Whether a reload applies a change of the setting.
+    package static func isReloaded(_ setting: Setting) -> Bool { setting.isReloaded }
 
     private static func mebibytes(_ count: UInt64) -> UInt64 { count << 20 }
 }

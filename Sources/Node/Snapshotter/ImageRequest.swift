@@ -81,16 +81,11 @@ struct ImageRequest: Sendable {
     private func askOnce(_ image: SnapshotRecord.Image, _ firstLayer: Digest?) -> Reply {
         let end = Monotonic.now.adding(milliseconds: Int(limit / .milliseconds(1)))
         do throws(SystemError) {
-            let file = try connect()
             let chain = image.chain.map { "\"chain\":\"\($0)\"," } ?? ""
             let layer = firstLayer.map { "\"firstLayer\":\"\($0)\"," } ?? ""
             let body =
                 "{\(chain)\(layer)\"manifestDigest\":\"\(image.manifest)\",\"reference\":\"\(image.reference)\",\"repeats\":true}"
-            let head =
-                "POST /v1/container-images HTTP/1.1\r\nHost: chunkd\r\nContent-Type: application/json\r\n"
-                + "Content-Length: \(body.utf8.count)\r\nConnection: close\r\n\r\n"
-            try Self.send(Array((head + body).utf8), to: file, until: end)
-            let answer = try Self.receive(Self.answerLength, from: file, until: end)
+            let answer = try post(body, to: "/v1/container-images", until: end)
             if answer.isEmpty { return .ended }
             return Self.meaning(of: answer, registry: String(image.reference.prefix { $0 != "/" }))
         } catch {
@@ -137,7 +132,22 @@ struct ImageRequest: Sendable {
             }
     }
 
+    /// Sends chunksnap's counters. A failure loses nothing, because the next report has the totals again.
+    func report(_ totals: SnapshotCounters.Totals) {
+        _ = try? post(totals.json, to: "/v1/snapshotter-counters", until: Monotonic.now.adding(milliseconds: 5000))
+    }
+
     // MARK: - The socket
+
+    /// Sends a request and returns the start of the status line.
+    private func post(_ body: String, to path: String, until end: Monotonic) throws(SystemError) -> [UInt8] {
+        let file: File = try connect()
+        let head: String =
+            "POST \(path) HTTP/1.1\r\nHost: chunkd\r\nContent-Type: application/json\r\n"
+            + "Content-Length: \(body.utf8.count)\r\nConnection: close\r\n\r\n"
+        try Self.send(Array((head + body).utf8), to: file, until: end)
+        return try Self.receive(Self.answerLength, from: file, until: end)
+    }
 
     private func connect() throws(SystemError) -> File {
         let end = Monotonic.now.adding(milliseconds: Int(patience / .milliseconds(1)))

@@ -14,6 +14,7 @@ package struct SnapshotService: Sendable {
     let logger: Logger
     /// Whether containerd leaves out submounts when it maps the owners of lower directories.
     let idMapsSkipSubmounts: Bool
+    let counters: SnapshotCounters = SnapshotCounters()
     private let pause = Pause()
     private let now: @Sendable () -> Int64
 
@@ -90,6 +91,7 @@ package struct SnapshotService: Sendable {
             // The layer was pulled before, or in another of containerd's namespaces.
             guard try await ledger.record(target.name).image?.content == image.content else { return false }
         }
+        counters.count { $0.skippedLayers += 1 }
         return true
     }
 
@@ -119,6 +121,7 @@ package struct SnapshotService: Sendable {
         case .mounted(let image): return image
         case .left: return nil
         case .undecided(let reason):
+            counters.count { $0.undecidedLayers += 1 }
             logger.warning(
                 "cannot tell whether an image is one of chunkd's: containerd unpacks it",
                 metadata: ["reference": "\(target.reference)", "reason": "\(reason)"])

@@ -17,6 +17,7 @@ final class SnapshotterProgram: Sendable {
     private let idMapsSkipSubmounts: Bool
     private let gate: GateLink
     private let node: SnapshotNode
+    private let agent: ImageRequest
     private let logger: Logger
     private let state = Monitor(State())
 
@@ -26,8 +27,8 @@ final class SnapshotterProgram: Sendable {
         self.stateDirectory = stateDirectory
         self.logger = logger
         gate = GateLink(path: runDirectory + "/snapshots.sock", stateDirectory: stateDirectory, logger: logger)
-        node = SnapshotNode(
-            gate: gate, request: ImageRequest(socket: controlSocket), stateDirectory: stateDirectory, logger: logger)
+        agent = ImageRequest(socket: controlSocket)
+        node = SnapshotNode(gate: gate, request: agent, stateDirectory: stateDirectory, logger: logger)
     }
 
     /// Serves until `stop`. Throws when it cannot go on.
@@ -65,8 +66,10 @@ final class SnapshotterProgram: Sendable {
                 "the disk is full: containers cannot be created; restart chunksnap when there is space",
                 metadata: ["directory": "\(stateDirectory)", "reason": "\(reason)"])
         }
-        return SnapshotService(
+        let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, now: now)
+        try Thread.start("counters") { [agent] in service.counters.report(send: agent.report) }
+        return service
     }
 
     /// Serves containerd on this socket. Another chunkgate may have another socket, which containerd calls from then

@@ -8,6 +8,7 @@ package final class MetricsRegistry: Sendable {
     private struct Family: Sendable {
         var help: String
         var type: String
+        var labels: [MetricLabel]
         /// Lines of the family, without HELP and TYPE.
         var lines: @Sendable () -> [String]
     }
@@ -81,6 +82,29 @@ package final class MetricsRegistry: Sendable {
         return out
     }
 
+    /// A declared metric.
+    package struct Declaration: Encodable, Sendable {
+        package struct Label: Encodable, Sendable {
+            package let name: String
+            /// Empty if the values are not fixed.
+            package let values: [String]
+        }
+
+        package let name: String
+        package let type: String
+        package let help: String
+        package let labels: [Label]
+    }
+
+    /// All declared metrics, sorted by name.
+    package var declarations: [Declaration] {
+        state.withLock { $0.families }.sorted { $0.key < $1.key }.map { name, family in
+            Declaration(
+                name: name, type: family.type, help: family.help,
+                labels: family.labels.map { Declaration.Label(name: $0.name, values: $0.known) })
+        }
+    }
+
     private func add(
         _ name: String, _ help: String, _ type: String, _ labels: [MetricLabel],
         lines: @escaping @Sendable () -> [String]
@@ -89,7 +113,7 @@ package final class MetricsRegistry: Sendable {
         for word in [name] + labels.map(\.name) { precondition(Exposition.isName(word), "\(word) is no metric name") }
         state.withLock { state in
             precondition(state.families[name] == nil, "\(name) is declared twice")
-            state.families[name] = Family(help: help, type: type, lines: lines)
+            state.families[name] = Family(help: help, type: type, labels: labels, lines: lines)
         }
     }
 }

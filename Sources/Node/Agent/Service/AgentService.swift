@@ -112,6 +112,7 @@ package final class AgentService: ControlService {
         do {
             return try await answering {
                 var reply = UmountReply(manifestDigest: request.manifestDigest, released: false)
+                if request.dryRun == true { return reply }
                 reply.released = try await images.close(request.manifestDigest)
                 if reply.released { metrics.events.note(.unmounted, "\(request.manifestDigest)") }
                 return reply
@@ -122,6 +123,11 @@ package final class AgentService: ControlService {
                 "umount failed", metadata: ["manifest": "\(request.manifestDigest)", "error": "\(error)"])
             throw error
         }
+    }
+
+    package func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
+        metrics.snapshots.mirror(request)
+        return SnapshotterCountersReply()
     }
 
     // MARK: - Images

@@ -1,0 +1,28 @@
+import ControlAPI
+import Telemetry
+
+/// chunksnap's counters, as it last reported them. Thread-safe.
+package struct SnapshotMetrics: Sendable {
+    private static let reasons: [String] = ["invalid", "not_found", "exists", "precondition", "unavailable"]
+
+    private let errors: MetricFamily<Counter>
+    private let skippedLayers: Counter
+    private let undecided: Counter
+
+    init(_ registry: MetricsRegistry) {
+        errors = registry.counters(
+            "chunkd_snapshot_errors_total", "Failed calls of the snapshots service.",
+            labels: [MetricLabel("reason", values: Self.reasons)])
+        skippedLayers = registry.counter(
+            "chunkd_snapshot_layers_skipped_total", "Layers that containerd did not have to download.")
+        undecided = registry.counter(
+            "chunkd_snapshot_undecided_total",
+            "Layers left to containerd because the kind of their image could not be determined.")
+    }
+
+    package func mirror(_ totals: SnapshotterCountersRequest) {
+        for reason in Self.reasons { errors[reason].mirror(total: totals.errors[reason] ?? 0) }
+        skippedLayers.mirror(total: totals.skippedLayers)
+        undecided.mirror(total: totals.undecidedLayers)
+    }
+}
