@@ -57,7 +57,7 @@ struct TidinessTests {
         }
     }
 
-    @Test("the example configuration and the chart's schema and table follow from the manual's settings")
+    @Test("the reference, the example configuration and the chart's schema match the built programs")
     func generatedFilesFollow() throws {
         let (status, said) = try Repository.run(["scripts/generate", "--check"])
         #expect(status == 0, "\(said)")

@@ -143,8 +143,8 @@ def sources():
         "a mode there is not": {"certificates": {"mode": "magic"}},
     }.items():
         expect(schema_errors(values_with(over)), f"the schema takes {name}")
-    operations = (root / "docs/operations.md").read_text()
-    table = operations.split("<!-- metrics -->", 1)[1].split("\n\n", 1)[0]
+    operations = (root / "docs/operate/alerts.md").read_text()
+    table = (root / "docs/reference/metrics.md").read_text()
     known = set(re.findall(r"^\| `([a-z_]+)`", table, re.M))
     expect(len(known) > 40, "the table of metrics was not understood")
     alerts = (chart / "files/alerts.yaml").read_text()
@@ -159,9 +159,9 @@ def sources():
     rules = [rule for group in yaml.safe_load(alerts)["groups"] for rule in group["rules"]]
     for rule in rules:
         expect(f'"{rule["alert"]}"' in tests, f"{rule['alert']} has no test")
-        expect(f"| `{rule['alert']}` |" in operations, f"{rule['alert']} has no runbook in docs/operations.md")
+        expect(f"| `{rule['alert']}` |" in operations, f"{rule['alert']} has no runbook in docs/operate/alerts.md")
     for name in re.findall(r"^\| `(Chunkd[A-Za-z]+)` \|", operations, re.M):
-        expect(name in {rule["alert"] for rule in rules}, f"docs/operations.md: there is no alert {name}")
+        expect(name in {rule["alert"] for rule in rules}, f"docs/operate/alerts.md: there is no alert {name}")
 
 
 if sys.argv[1] == "rendered":

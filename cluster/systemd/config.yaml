@@ -1,5 +1,5 @@
-# Settings of chunkd, and of chunkgate by way of `chunkctl gate-options`. Every one with its default: take the
-# `# ` away to change it. docs/reference/configuration.md says more; chunkd does not start with a key that it does not know.
+# Settings of chunkd, and of chunkgate through `chunkctl gate-options`, with their defaults. Uncomment a line to
+# change it. chunkd does not start with an unknown key. See docs/reference/configuration.md.
 
 # # Directory of the cache and the catalogue. Must be on ext4, xfs or btrfs.
 # stateDir: /var/lib/chunkd
