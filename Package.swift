@@ -367,7 +367,8 @@ let package = Package(
             "EndToEndTests",
             [
                 "chunkgate", "chunkd", "chunksnap", "chunkctl", "ChunkModel", "ContainerTestSupport", "ControlAPI",
-                "DevelopmentPKI", "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "OCISpec", "TestSupport",
+                "DevelopmentPKI", "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "OCISpec", "Snapshotter",
+                "TestSupport",
             ]),
     ],
     swiftLanguageModes: [.v6]

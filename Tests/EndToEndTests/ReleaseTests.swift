@@ -1,0 +1,125 @@
+import ContainerTestSupport
+import ControlAPI
+import FoundationEssentials
+import Glibc
+import LinuxSystem
+import Snapshotter
+import TestSupport
+import Testing
+
+extension EndToEnd {
+    /// The two promises: Tests/Releases/README.md.
+    @Suite("Earlier releases")
+    struct Releases {
+        private static let root = URL(filePath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
+            .deletingLastPathComponent().path
+        private static let releases = ((try? Directory.names(root + "/Tests/Releases")) ?? [])
+            .filter { $0.first?.isNumber == true }.sorted()
+
+        private func script(_ path: String, _ arguments: String...) throws -> String {
+            var command = Command("\(Self.root)/\(path)", arguments)
+            command.environment = ["CHUNKD_PROGRAMS": Programs.directory]
+            command.limit = .seconds(600)
+            return try command.require()
+        }
+
+        @Test("no command, flag, setting, field, route, metric, chart value or exit status of a release is gone")
+        func surface() throws {
+            #expect(Self.releases.count >= 2)
+            #expect(try script("scripts/surface", "--check") == "")
+        }
+
+        @Test("what a release stored opens, byte for byte", arguments: releases)
+        func stored(_ release: String) throws {
+            let archive = "\(Self.root)/Tests/Releases/\(release)/stored.tar.xz"
+            let said = try script("Tests/Releases/stored", "check", Programs.directory, archive)
+            #expect(said.hasSuffix("ok: chunkctl with the release's chunkd\n"))
+        }
+
+        @Test("a dry run unmounts nothing, and --socket is all that mount needs to know of a node")
+        func mounting() throws {
+            let images = try Images()
+            let node = try Node([images.registry])
+            let tree = try images.plainTree("tree", [("a", 100_000)])
+            try node.build(tree, to: images.reference("app"))
+            let socket = node.runDirectory + "/control.sock"
+            let target = try node.scratch.makeDirectory("target")
+            defer { try? Mount.unmount(target, lazily: true) }
+            let mount = ["mount", images.reference("app"), target, "--socket", socket, "--config", "/dev/null"]
+
+            // Other users could give any mount that path.
+            try #require(chmod(node.stateDirectory, 0o777) == 0)
+            #expect(try Command(Programs.path("chunkctl"), mount).run().errors.contains("stateDir"))
+            try #require(chmod(node.stateDirectory, 0o755) == 0)
+            try Command(Programs.path("chunkctl"), mount).require()
+            try images.compare(tree, target)
+            try Mount.unmount(target)
+
+            let digest = try #require(try node.stat().images.first).manifestDigest
+            for dryRun in [true, false] {
+                let reply = try Command.run(
+                    "curl", "-sSf", "--unix-socket", socket, "http://chunkd/v1/umounts", "--data",
+                    #"{"manifestDigest": "\#(digest)", "dryRun": \#(dryRun)}"#)
+                #expect(try JSONDecoder().decode(UmountReply.self, from: Data(reply.utf8)).released == !dryRun)
+                #expect(try node.stat().images.map(\.mounted) == [dryRun])
+            }
+        }
+
+        @Test("renamed JSON fields are printed under both names")
+        func fieldNames() throws {
+            let scratch = try ScratchDirectory("names")
+            let tree = try scratch.makeDirectory("tree")
+            try Command.run("cp", "/bin/sh", tree)
+            let (layout, pki) = ("oci:\(scratch.path)/layout:1", scratch.appending("pki"))
+            func expect(_ pairs: String, of arguments: String...) throws {
+                let test = "[\(pairs)] | length > 0 and all(.[0] > 0 and .[0] == .[1])"
+                let pipe = #"test=$1; shift; "$@" -o json | jq "$test""#
+                let said = try Command("sh", ["-c", pipe, "sh", test, Programs.path("chunkctl")] + arguments).require()
+                #expect(said == "true\n", "\(arguments)")
+            }
+            let sizes = "[.rawSize, .rawBytes], [.storedSize, .storedBytes]"
+            try expect("[.bootstrapSize, .bootstrapBytes], \(sizes)", of: "image", "build", tree, layout)
+            try expect(
+                """
+                (.layers[] | [.size, .storedBytes]), (.blobs[] | \(sizes), [.smallestChunk, .smallestChunkBytes],
+                [.meanChunk, .meanChunkBytes], [.largestChunk, .largestChunkBytes], (.histogram[] | [.upTo, .maxBytes]))
+                """, of: "image", "inspect", layout)
+            let times = "[.notBefore, .notBeforeUnixSeconds], [.notAfter, .notAfterUnixSeconds]"
+            try expect(times, of: "pki", "init", pki, "--trust-domain", "example.org")
+            try expect(times, of: "pki", "issue", pki, "node")
+            try expect(".certificates[] | \(times)", of: "pki", "inspect", pki + "/node.crt")
+        }
+
+        @Test("chunkd exports chunksnap's counters")
+        func snapshotMetrics() async throws {
+            let cluster = try Cluster(nodes: 1, settings: ["snapshotter: {enabled: true}"])
+            let image = try cluster.build(megabytes: 1)
+            try cluster.mount(1, image)
+            let manifest = try #require(try cluster.images(1).first).manifestDigest
+            let client = SnapshotsClient(socket: cluster.path(1, "run/snapshotter.sock"))
+            func layer(_ name: String, of reference: String, _ manifest: String) -> WirePrepareRequest {
+                .with {
+                    $0.key = "extract " + name
+                    $0.labels = [
+                        "containerd.io/snapshot.ref": name, "containerd.io/snapshot/cri.image-ref": reference,
+                        "containerd.io/snapshot/cri.manifest-digest": manifest,
+                    ]
+                }
+            }
+            await #expect(throws: (any Error).self) { try await client.prepare(layer("a", of: image, "\(manifest)")) }
+            _ = try await client.prepare(layer("b", of: "no reference", "sha256:" + String(repeating: "0", count: 64)))
+            await #expect(throws: (any Error).self) { try await client.mounts(.with { $0.key = "missing" }) }
+
+            func counted() -> [Double?] {
+                [
+                    try? cluster.metric(1, "chunkd_snapshot_layers_skipped_total"),
+                    try? cluster.metric(1, "chunkd_snapshot_undecided_total"),
+                    try? cluster.metric(1, "chunkd_snapshot_errors_total", ["reason": "not_found"]),
+                    try? cluster.metric(1, "chunkd_snapshot_errors_total", ["reason": "exists"]),
+                ]
+            }
+            _ = Wait.until(.seconds(30)) { counted() == [1, 1, 1, 0] }
+            #expect(counted() == [1, 1, 1, 0])
+        }
+    }
+}
