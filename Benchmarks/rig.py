@@ -90,21 +90,13 @@ def verdict(row):
     return "holds" if row["holds"] else "short"
 
 
-def keep(rows, results, document, section="figures"):
-    """Writes rows of figures as JSON, and as a table between the two markers of a section in a document."""
+def keep(rows, results):
+    """Writes the results as JSON, with the date and the machine."""
     today = datetime.date.today().isoformat()
     result = {"date": today, "machine": machine(), "figures": rows}
     with open(results, "w") as file:
         json.dump(result, file, indent=1, ensure_ascii=False)
         file.write("\n")
-    table = [f"Measured on {today}: {result['machine']}.", "", "| figure | measured | target | |", "|---|---|---|---|"]
-    table += [f"| {row['name'].replace('|', chr(92) + '|')} | {row['text']} | {row['target']} | {verdict(row)} |"
-              for row in rows]
-    with open(document) as file:
-        before, rest = file.read().split(f"<!-- {section} -->\n")
-    after = rest.split(f"<!-- end of {section} -->")[1]
-    with open(document, "w") as file:
-        file.write(f"{before}<!-- {section} -->\n" + "\n".join(table) + f"\n<!-- end of {section} -->{after}")
 
 
 class Process:
