@@ -92,7 +92,7 @@ def chart() -> str:
     traffic, bottom = panel(bottom + 24, "Registry traffic, eight nodes at once", registry_traffic(), "{:,.0f} MB")
     notes = [
         "Unmodified 320 MiB image; the entrypoint reads 8 % of it. Medians of three runs on a 2-CPU machine.",
-        "Registry traffic with overlayfs is eight times that of one node. Shorter is better.",
+        "Registry traffic with overlayfs is computed as eight single pulls. Background hydration is off.",
     ]
     footer = [text(MARGIN, bottom + 12 + 17 * line, note, size=12, color=MUTED) for line, note in enumerate(notes)]
     height = bottom + 46
