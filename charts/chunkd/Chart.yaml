@@ -1,9 +1,10 @@
 apiVersion: v2
 name: chunkd
-description: Mounts container images at once and fetches their bytes, verified, as they are read
+description: Starts containers without waiting for their images, and downloads verified chunks from peers on demand
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+# `scripts/version chart` writes the next two lines.
+version: 0.2.0
+appVersion: 0.2.0
 # The SPIRE variant uses native sidecars, which are stable from this version on.
 kubeVersion: ">=1.29.0-0"
 keywords: [containers, images, erofs, p2p, cache]

@@ -1,159 +1,164 @@
-# -- Replaces the chart's name in the names of objects.
+# -- Overrides the chart name in resource names.
 nameOverride: ""
-# -- Full name of objects.
+# -- Overrides the full name of the resources.
 fullnameOverride: ""
-# -- Labels for every object.
+# -- Labels added to every resource.
 commonLabels: {}
 
 image:
-  # -- Image, as `make image` builds it, where your nodes can pull it.
+  # -- Image repository. In a chart published with `make push`, it defaults to the image that was pushed with it.
   repository: chunkd
-  # -- Tag; empty: the chart's appVersion.
+  # -- Image tag. Defaults to the chart's `appVersion`.
   tag: ""
-  # -- Digest, `sha256:…`; counts before the tag.
+  # -- Image digest (`sha256:…`). Takes precedence over the tag.
   digest: ""
-  # -- When nodes pull the image.
+  # -- Image pull policy.
   pullPolicy: IfNotPresent
-# -- Secrets to pull the image with.
+# -- Secrets for pulling chunkd's own image.
 imagePullSecrets: []
 
-# -- The agent's configuration, with every key of docs/reference/configuration.md. The chart adds what a pod needs:
-# addresses, certificate files, and the settings that `containerd` and `indexer` imply. Values that are set here take
-# precedence.
+# -- Agent configuration; accepts every key in docs/reference/configuration.md. The chart adds the addresses, the
+# certificate files and the settings that `containerd` and `indexer` imply. Keys set here take precedence.
 chunkd: {}
 #   quota: {highWater: 50GiB}
 #   registries:
 #     registry.example: {mirrors: [mirror.example]}
 
 agent:
-  # -- User the agent runs as. No user of the node has to have this number.
+  # -- User ID of the agent. It need not exist on the node.
   uid: 64710
-  # -- Group the agent runs as.
+  # -- Group ID of the agent.
   gid: 64710
-  # -- Requests and limits of the agent.
+  # -- Resource requests and limits of the agent.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 2Gi}
-  # -- Further variables of the agent, for example proxies.
+  # -- Additional environment variables for the agent, such as proxy settings.
   extraEnv: []
-  # -- Further volumes of the pod, for example Secrets with registry passwords.
+  # -- Additional pod volumes, such as Secrets with registry credentials.
   extraVolumes: []
-  # -- Mounts of `extraVolumes` in the agent.
+  # -- Mounts of `extraVolumes` in the agent container.
   extraVolumeMounts: []
 
 gate:
-  # -- Directory on the node for the gate's program: writable, and programs may run from it.
+  # -- Directory on the node where chunkgate is installed. It must be writable and not mounted `noexec`.
   hostDir: /opt/chunkd
-  # -- The gate removes itself from a node when no pod has renewed this lease for so many seconds and no image is in use;
-  # 0: never. With a day, a pod that cannot start for some hours costs nothing.
+  # -- chunkgate uninstalls itself from a node when no pod has renewed its lease for this many seconds and no image is
+  # in use. 0 disables this. The default of one day tolerates a pod that cannot start for several hours.
   leaseSeconds: 86400
-  # -- Remove downloaded data too when the gate removes itself; null: only with `containerd.defaultSnapshotter`.
+  # -- Also delete the cached data when chunkgate uninstalls itself. If null, follows `containerd.defaultSnapshotter`.
   removeState: null
-  # -- Requests and limits of the container that keeps the gate on the node.
+  # -- Resource requests and limits of the container that installs and supervises chunkgate.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 128Mi}
 
 containerd:
-  # -- Make chunkd the snapshotter of all pods, so that unchanged pods start lazily and from peers. This is your consent to
-  # reconfigure and restart containerd (1.7 or later); running containers continue. It implies `restart`, `registryAccess`
-  # and `indexer.enabled`. See docs/install/kubernetes.md.
+  # -- Make chunkd the snapshotter for all pods, so that unmodified pods start lazily and download from peers. This
+  # allows the chart to reconfigure and restart containerd (1.7 or later); running containers are not affected. Implies
+  # `restart`, `registryAccess` and `indexer.enabled`. See docs/install/kubernetes.md.
   defaultSnapshotter: false
-  # -- Add a runtime class that uses chunkd to each node's containerd (1.7 or later), and create the RuntimeClass. It has
-  # limits that `defaultSnapshotter` has not: see docs/install/kubernetes.md.
+  # -- Add a runtime handler that uses chunkd to containerd (1.7 or later) on each node, and create a RuntimeClass for
+  # it. This has limitations that `defaultSnapshotter` does not: see docs/install/kubernetes.md.
   register: false
-  # -- Restart containerd when `register` changes its configuration; containers continue. Otherwise you must restart it.
+  # -- Restart containerd when `register` changes its configuration; running containers are not affected. If false, you
+  # must restart it yourself.
   restart: false
-  # -- Let the agent reach registries as containerd does: with the credentials of each pull, the kubelet's credential
-  # providers, and the node's network, resolver, proxy and `hosts.toml`. Needs `register` and `restart`; implies `hostNetwork`.
+  # -- Give the agent the same registry access as containerd: the credentials of each pull, the kubelet's credential
+  # providers, and the node's network, resolver, proxy and `hosts.toml`. Requires `register` and `restart`; implies
+  # `hostNetwork`.
   registryAccess: false
   # -- Name of the RuntimeClass.
   runtimeClass: chunkd
-  # -- Write `/etc/containerd/certs.d/HOST/hosts.toml` for each of `chunkd.mirror.registries`, so that containerd pulls
-  # ordinary images through chunkd. Needs `hostNetwork` and `chunkd.mirror.enabled`; files that chunkd did not write are
-  # not changed.
+  # -- Write `/etc/containerd/certs.d/HOST/hosts.toml` for each entry of `chunkd.mirror.registries`, so that containerd
+  # pulls OCI images through chunkd. Requires `hostNetwork` and `chunkd.mirror.enabled`. Files that chunkd did not write
+  # are left unchanged.
   mirror: false
 
 indexer:
-  # -- Index the images that nodes pull, so that later nodes start them before their layers are downloaded; null: only with
-  # `containerd.defaultSnapshotter`. Needs `certificates.mode` `issuer`, `certManager` or `generated`. With
-  # `containerd.registryAccess` the indexer keeps the indexes itself; otherwise it needs credentials that may push (`chunkd.registries`).
+  # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If
+  # null, follows `containerd.defaultSnapshotter`. Requires `certificates.mode` `auto`, `issuer`, `certManager` or
+  # `generated`. With `containerd.registryAccess` the indexer stores the indexes itself; otherwise it needs push
+  # credentials in `chunkd.registries`.
   enabled: null
-  # -- Repository to push the indexes to, `HOST[:PORT]/NAME`; empty: the indexer's cache, or each beside its image.
+  # -- Repository to push indexes to, as `HOST[:PORT]/NAME`. If empty, they are stored in the indexer's cache or next to
+  # their images.
   repository: ""
-  # -- Requests and limits of the indexer.
+  # -- Resource requests and limits of the indexer.
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
 
 zone:
-  # -- Source of a node's zone: `nodeLabel` (asks the API server at start), `podLabel` (the API server copies it
-  # to pods, Kubernetes 1.35), `value`, or `none`.
+  # -- Source of a node's zone: `nodeLabel` (read from the API server at startup), `podLabel` (copied to the pod by
+  # Kubernetes 1.35 or later), `value` or `none`.
   from: nodeLabel
-  # -- Label of the node or pod.
+  # -- Node or pod label that holds the zone.
   label: topology.kubernetes.io/zone
-  # -- The zone itself, with `from: value`.
+  # -- The zone, if `zone.from` is `value`.
   value: ""
 
 certificates:
-  # -- Source of the nodes' certificates, without which they have no peers: `issuer` (the chart's own), `certManager` (its CSI
-  # driver), `spire` (its CSI driver), `none` (no peers), or `generated` (for trials: every node sees the CA key). Files of
-  # your own in `chunkd.cluster.certFile` replace `issuer` and `none`.
-  mode: issuer
+  # -- Source of the node certificates, which peers need to share chunks: `issuer` (the chart's own issuer),
+  # `certManager` or `spire` (their CSI drivers), `generated` (for evaluation only: every node can read the CA key), or
+  # `none` (no peers). `auto` means `issuer`, except that a release with a generated CA stays on `generated`. Your own
+  # files in `chunkd.cluster.certFile` take precedence over `issuer` and `none`.
+  mode: auto
   issuer:
-    # -- Number of issuer pods. While none runs, nodes keep their certificates and new nodes use the registry.
+    # -- Number of issuer pods. While none is running, existing nodes keep their certificates and new nodes download
+    # from the registry.
     replicas: 1
-    # -- Requests and limits of the issuer.
+    # -- Resource requests and limits of the issuer.
     resources:
       requests: {cpu: 10m, memory: 64Mi}
       limits: {memory: 512Mi}
   generated:
-    # -- Days the authority and certificates are valid. A pod gets a new certificate each time it is made.
+    # -- Validity of the CA and the node certificates, in days. Each new pod gets a new certificate.
     days: 825
   certManager:
-    # -- Issuer that signs nodes. Its authority's certificate must come with what it issues.
+    # -- cert-manager issuer that signs the node certificates. It must return its CA certificate with them.
     issuer: {name: chunkd, kind: Issuer, group: cert-manager.io}
-    # -- How long a certificate is valid.
+    # -- Validity of a node certificate.
     duration: 720h
-    # -- How long before its end a certificate is renewed.
+    # -- How long before expiry a certificate is renewed.
     renewBefore: 240h
   spire:
-    # -- Image of spiffe-helper, which writes certificates of the Workload API to files. No default: needed with `spire`.
+    # -- Image of spiffe-helper, which writes certificates from the Workload API to files. Required with `spire`.
     helperImage: ""
-    # -- Make the ClusterSPIFFEID that gives each node its name; needs the SPIRE controller manager.
+    # -- Create the ClusterSPIFFEID that assigns each node its identity. Requires the SPIRE controller manager.
     createClusterSPIFFEID: true
     # -- Class name of the ClusterSPIFFEID.
     className: ""
-    # -- Name of the Workload API's socket in the CSI volume.
+    # -- Name of the Workload API socket in the CSI volume.
     socketName: spire-agent.sock
-    # -- Requests and limits of spiffe-helper.
+    # -- Resource requests and limits of spiffe-helper.
     resources:
       requests: {cpu: 10m, memory: 32Mi}
       limits: {memory: 128Mi}
 
 serviceAccount:
-  # -- Make a ServiceAccount. Its only right is to read nodes, and only with `zone.from: nodeLabel`.
+  # -- Create a ServiceAccount. Its only permission is to read nodes, and only with `zone.from: nodeLabel`.
   create: true
-  # -- Name of the ServiceAccount; empty: the name of the objects.
+  # -- Name of the ServiceAccount. Defaults to the full name of the resources.
   name: ""
   # -- Annotations of the ServiceAccount.
   annotations: {}
 
 # -- Priority class of the pods.
 priorityClassName: system-node-critical
-# -- Labels of the nodes that chunkd runs on.
+# -- Node selector of the pods.
 nodeSelector: {kubernetes.io/os: linux}
 # -- Affinity of the pods.
 affinity: {}
-# -- Taints that the pods tolerate; null: the agents tolerate all, and skip a control plane that is tainted.
+# -- Tolerations of the pods. If null, the agents tolerate every taint but avoid a tainted control plane.
 tolerations: null
-# -- How pods are replaced. Reads go on: the gate is not in the pod.
+# -- Update strategy of the DaemonSet. Reads survive a rollout, because chunkgate runs outside the pod.
 updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
-# -- Time in which the agent can tell its peers that it leaves.
+# -- Time that the agent has to notify its peers before it is killed.
 terminationGracePeriodSeconds: 30
 # -- Use the node's network and address instead of the pod's.
 hostNetwork: false
-# -- Share the node's process namespace. The installer needs it to reach systemd on nodes without D-Bus.
+# -- Share the node's PID namespace. The installer needs this to reach systemd on nodes without D-Bus.
 hostPID: false
 # -- Annotations of the pods.
 podAnnotations: {}
@@ -161,36 +166,36 @@ podAnnotations: {}
 podLabels: {}
 
 podDisruptionBudget:
-  # -- Make a PodDisruptionBudget. A drain passes over pods of a DaemonSet, but other evictions do not.
+  # -- Create a PodDisruptionBudget. A drain skips DaemonSet pods, but other evictions do not.
   enabled: false
-  # -- Number of pods that must stay; a percentage is not possible here.
+  # -- Number of pods that must remain available. Percentages are not supported.
   minAvailable: 1
 
 networkPolicy:
-  # -- Let in only other pods of this release, at the peers' port, and readers of metrics. Has no effect with
+  # -- Restrict ingress to the peer port, for pods of this release, and the metrics port. Has no effect with
   # `hostNetwork`.
   enabled: true
-  # -- Clients that may read metrics: items of `from`; empty: all in the cluster's network.
+  # -- NetworkPolicy `from` entries that may scrape metrics. If empty, any client in the cluster network may.
   metricsFrom: []
-  # -- Restrict outgoing traffic too, to peers, DNS and the items of `egress`, which must then include the registries.
+  # -- Also restrict egress, to peers, DNS and the rules in `egress`, which must then cover your registries.
   restrictEgress: false
-  # -- Items of `egress`, for `restrictEgress`.
+  # -- NetworkPolicy `egress` rules for `restrictEgress`.
   egress: []
 
 serviceMonitor:
-  # -- Make a ServiceMonitor; needs the Prometheus operator.
+  # -- Create a ServiceMonitor. Requires the Prometheus Operator.
   enabled: false
   # -- Labels of the ServiceMonitor.
   labels: {}
-  # -- Time between two scrapes of an agent.
+  # -- Scrape interval.
   interval: 30s
 prometheusRule:
-  # -- Make a PrometheusRule of `files/alerts.yaml`; needs the Prometheus operator.
+  # -- Create a PrometheusRule from `files/alerts.yaml`. Requires the Prometheus Operator.
   enabled: false
   # -- Labels of the PrometheusRule.
   labels: {}
 grafanaDashboard:
-  # -- Make a ConfigMap of `files/dashboard.json`, for Grafana's sidecar.
+  # -- Create a ConfigMap from `files/dashboard.json` for Grafana's dashboard sidecar.
   enabled: false
-  # -- Labels of the ConfigMap, by which the sidecar finds it.
+  # -- Labels that the sidecar selects the ConfigMap by.
   labels: {grafana_dashboard: "1"}

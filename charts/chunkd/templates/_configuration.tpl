@@ -1,5 +1,6 @@
 {{/* What the values imply, as YAML. Combinations that cannot work fail here. */}}
 {{- define "chunkd.mode" -}}
+{{- include "chunkd.completeValues" . -}}
 {{- $containerd := .Values.containerd -}}
 {{- $isDefault := eq true ($containerd.defaultSnapshotter | default false) -}}
 {{- $access := or $isDefault ($containerd.registryAccess | default false) -}}

@@ -1,3 +1,4 @@
+{{- include "chunkd.completeValues" . }}
 {{- $name := printf "%s-ca" (include "chunkd.fullname" .) }}
 {{- if eq .Values.certificates.mode "generated" }}
 {{- $kept := lookup "v1" "Secret" .Release.Namespace $name }}

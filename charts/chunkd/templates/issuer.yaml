@@ -66,7 +66,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "chunkd.labels" . | nindent 4 }}
 spec:
-  replicas: {{ dig "issuer" "replicas" 1 .Values.certificates | int }}
+  replicas: {{ .Values.certificates.issuer.replicas | int }}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
@@ -86,7 +86,7 @@ spec:
           {{- include "chunkd.imageFields" . | nindent 10 }}
           env: {{- include "chunkd.startEnv" . | nindent 12 }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
-          resources: {{- toYaml (dig "issuer" "resources" dict .Values.certificates) | nindent 12 }}
+          resources: {{- toYaml .Values.certificates.issuer.resources | nindent 12 }}
           ports:
             - {name: peers, containerPort: {{ include "chunkd.peerPort" . }}}
             - {name: metrics, containerPort: {{ include "chunkd.metricsPort" . }}}

@@ -1,3 +1,4 @@
+{{- include "chunkd.completeValues" . }}
 {{- if .Values.containerd.register }}
 # Pods with this class run on chunkd's snapshots. All other pods, this chart's own included, do not need chunkd to start.
 apiVersion: node.k8s.io/v1

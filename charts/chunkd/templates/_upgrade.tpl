@@ -1,0 +1,30 @@
+{{/*
+Completes .Values in place for an upgrade from an earlier release. It renders nothing, and may be called repeatedly.
+chunkd.mode calls it; a template that reads these values without chunkd.mode must call it first.
+
+`helm upgrade --reuse-values` ignores this chart's values.yaml, so the defaults of values that were added since the first
+release are repeated here. scripts/check-chart fails if one that affects the output is missing or differs.
+*/}}
+{{- define "chunkd.completeValues" -}}
+{{- if not (hasKey .Values.containerd "runtimeClass") -}}
+{{- $_ := set .Values.containerd "runtimeClass" "chunkd" -}}
+{{- end -}}
+{{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}
+{{- $indexer := .Values.indexer | default dict -}}
+{{- if not (hasKey $indexer "repository") -}}
+{{- $resources := dict "requests" (dict "cpu" "100m" "memory" "256Mi") "limits" (dict "memory" "1Gi") -}}
+{{- $_ := set .Values "indexer" (mergeOverwrite (dict "repository" "" "resources" $resources) $indexer) -}}
+{{- end -}}
+{{- $issuer := .Values.certificates.issuer | default dict -}}
+{{- if not (hasKey $issuer "replicas") -}}
+{{- $resources := dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "512Mi") -}}
+{{- $_ := set .Values.certificates "issuer" (mergeOverwrite (dict "replicas" 1 "resources" $resources) $issuer) -}}
+{{- end -}}
+
+{{- /* A release that has a generated CA keeps it. Otherwise Helm would delete the CA that its nodes trust. */ -}}
+{{- if eq .Values.certificates.mode "auto" -}}
+{{- $secret := lookup "v1" "Secret" .Release.Namespace (printf "%s-ca" (include "chunkd.fullname" .)) -}}
+{{- $owner := dig "metadata" "annotations" "meta.helm.sh/release-name" "" ($secret | default dict) -}}
+{{- $_ := set .Values.certificates "mode" (ternary "generated" "issuer" (eq $owner .Release.Name)) -}}
+{{- end -}}
+{{- end -}}
