@@ -1,0 +1,80 @@
+# Publishes a release when a tag such as v0.2.0 is pushed: a multi-architecture image and the chart go to the GitHub
+# container registry, and the packages are attached to a GitHub release.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+defaults:
+  run:
+    shell: bash
+
+jobs:
+  build:
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    # The image and the packages ship Debian 12's libraries, and their checks mount file systems.
+    container:
+      image: swift:6.3.1-bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install make, and trust the checkout
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends make
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Check that the tag matches the version
+        run: |
+          scripts/version chart --check
+          test "$GITHUB_REF_NAME" = "v$(scripts/version)"
+      - run: make image packages IMAGE="$RUNNER_TEMP/out/image" PACKAGES="$RUNNER_TEMP/out/packages"
+      - name: Collect the artifacts
+        run: tar -C "$RUNNER_TEMP/out" -cf release.tar .
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.architecture }}
+          path: release.tar
+          if-no-files-found: error
+
+  publish:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          path: .build/artifacts
+      - name: Unpack the artifacts
+        run: for directory in .build/artifacts/*; do tar -C "$directory" -xf "$directory/release.tar"; done
+      - name: Push the image and the chart
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          make push REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" LAYOUTS="$(echo .build/artifacts/{amd64,arm64}/image)"
+      - name: Attach the packages to a release
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          mkdir .build/assets
+          cp .build/artifacts/*/packages/chunkd* .build/assets/
+          cat .build/artifacts/*/packages/SHA256SUMS >.build/assets/SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes .build/assets/*
