@@ -11,7 +11,9 @@ DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-
 # The same for C++, which is the TLS library of SwiftNIO.
 DEBUG_CXX_FLAGS ?= -gline-tables-only -index-ignore-system-symbols -index-ignore-macros
 # Compilers are faster with huge pages, above all in virtual machines.
-COMPILE = GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864 $(SWIFT) build
+COMPILE = GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864 $(SWIFT) build $(LINK_COMMIT)
+# The commit is added by the linker, so that a new commit recompiles nothing.
+LINK_COMMIT = -Xlinker "$$(scripts/version object)"
 PREFIX ?= /usr/local
 DESTDIR ?=
 # Seconds each fuzz target runs in `make test` and by default in `make fuzz`.
@@ -27,114 +29,131 @@ DATADIR = $(PREFIX)/share
 UNITDIR ?= $(PREFIX)/lib/systemd/system
 SYSUSERSDIR ?= $(PREFIX)/lib/sysusers.d
 TMPFILESDIR ?= $(PREFIX)/lib/tmpfiles.d
+SYSCONFDIR ?= /etc
 IMAGE ?= .build/image/chunkd
+# For `make push`: HOST[:PORT][/PATH]. PLAIN_HTTP=1 is for a registry without TLS. LAYOUTS lists images that were built
+# already, one per architecture; without it, the image is built first.
+REGISTRY ?=
+PLAIN_HTTP ?=
+LAYOUTS ?=
 PACKAGES ?= .build/packages
-# Where `make release` leaves the programs; another directory of programs may be named.
+# The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
 
 .PHONY: help deps build release test test-engines test-kubernetes demo bench bench-cluster bench-containers bench-kubernetes compare-images \
-	chaos power-cuts mutants simulate fuzz lint chart units image packages try-host try-kernel install uninstall clean
+	chaos power-cuts mutants simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
 
-help: ## this list
+help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-deps: ## install what building and testing need of the distribution: shown first, and nothing is removed (root)
-	@scripts/install-deps build run test package
+deps: ## install the distribution packages needed to build and test; lists them first and removes nothing (root)
+	@scripts/install-deps build run test package push lint
 
-# One list of it: deps-build, deps-run, deps-demo, deps-test, deps-package.
+# One list of it: deps-build, deps-run, deps-demo, deps-test, deps-package, deps-push, deps-lint.
 deps-%:
 	@scripts/install-deps $*
 
 test test-engines test-kubernetes bench bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
 	mutants chart units try-host try-kernel: deps-test
 
-build: deps-build ## debug build of everything, tests included
+build: deps-build ## build everything in debug mode, including the tests
 	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS))
 
-release: deps-build ## optimised build of the programs, with the Swift runtime linked in
-	@for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done
+release: deps-build ## build optimised programs with a statically linked Swift runtime
+	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
+		for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done; \
+		echo "$$sources" >.build/release/sources.sha256
 
-test: build ## run every test and a short fuzz run; kernel tests need root and Linux 6.14
+test: build ## run all tests and a short fuzz run; the kernel tests need root and Linux 6.14
 	@SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test
 
-test-engines: build ## all tests of the kernel and of real processes, and chaos, with each engine of older kernels (root, one hour)
+test-engines: build ## run the kernel, end-to-end and chaos tests with each backend for older kernels (root, 1 hour)
 	@for engine in fuse loop tree; do export CHUNKD_ENGINE=$$engine; \
 		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
 		CHUNKD_PROGRAMS=$$PWD/.build/debug Benchmarks/chaos/run --seconds 40; done
 
-test-kubernetes: build ## the chart on real Kubernetes clusters: all scenarios, containerd versions and IP families (root, 35 minutes)
+test-kubernetes: build ## test the chart on real clusters: every scenario, containerd version and IP family (root, 35 minutes)
 	@scripts/check-containerd-config
 	@cluster/kubernetes/test all
 
-try-kernel: build ## boot Debian's Linux 6.1 in an emulator, and have chunkd serve an image there, with EROFS and without
+try-kernel: build ## boot Debian's Linux 6.1 in an emulator and serve an image there, with and without EROFS
 	@scripts/try-kernel
 	@scripts/try-kernel --without-erofs
 
-demo: ## three nodes and a registry: one image from build to complete, with what happens shown (root)
+demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
-bench: release ## measure every figure beside its floor
+bench: release ## run the single-node benchmarks against their baselines
 	@Benchmarks/run
 
-bench-cluster: release ## measure eight real nodes, and the peer server and client beside nginx and curl (root)
+bench-cluster: release ## benchmark eight nodes, and the peer server and client against nginx and curl (root)
 	@$(RELEASE) --product peerbench
 	@Benchmarks/cluster/run
 
-bench-containers: release ## measure containers on chunkd's snapshotter beside containerd's overlayfs (root)
+bench-containers: release ## benchmark chunkd's snapshotter against containerd's overlayfs (root)
 	@Benchmarks/containers/run
 	@Benchmarks/containers/run ordinary
 
-bench-kubernetes: release ## measure pods on a real Kubernetes, with the chart and with overlayfs (root)
+bench-kubernetes: release ## benchmark pods on a real cluster, with chunkd and with overlayfs (root)
 	@Benchmarks/kubernetes/run
 
-compare-images: release ## compare real images as chunkd mounts them with what containerd unpacks: every entry and byte (root)
+compare-images: release ## compare chunkd's mounts of real images with what containerd unpacks, byte for byte (root)
 	@Benchmarks/containers/compare
 
-chaos: release ## read images on a cluster while everything fails, then kill 11,200 times, and compare every byte (root, an hour)
+chaos: release ## read images on a cluster under injected faults and 11,200 kills, and verify every byte (root, 1 hour)
 	@previous=$(if $(PREVIOUS),$$(Benchmarks/chaos/previous "$(PREVIOUS)")); \
 		Benchmarks/chaos/run --seconds $(CHAOS_SECONDS) $${previous:+--previous "$$previous"}
 	@Benchmarks/chaos/kills
 
-power-cuts: build ## cut the power 1,500 times on ext4, xfs and btrfs, and read what is left (root, half an hour)
+power-cuts: build ## simulate 1,500 power failures on ext4, xfs and btrfs, and verify what remains (root, 30 minutes)
 	@Benchmarks/chaos/power-cuts
 
-mutants: deps-build ## take one safeguard at a time out of the code and name the test that notices (root, half an hour)
+mutants: deps-build ## remove one safeguard at a time and report which test catches it (root, 30 minutes)
 	@scripts/mutants
 
 simulate: deps-build ## simulate up to 10,000 nodes with the agent's own state machines
 	@$(RELEASE) --product chunksim
 	@Benchmarks/simulate
 
-fuzz: deps-build ## fuzz every parser of foreign bytes, FUZZ_SECONDS each
+fuzz: deps-build ## fuzz every parser of untrusted input for FUZZ_SECONDS each
 	@scripts/fuzz $(FUZZ_SECONDS)
 
-lint: ## formatting and style, strictly
+lint: deps-lint ## check Swift, Python, shell, C and the workflows for formatting and lint errors
 	$(SWIFT) format lint --strict --configuration .swift-format -r Package.swift Sources Tests
+	@scripts/lint
 
-chart: ## render the Helm chart, check it, its alerts and its dashboard
+chart: ## render and check the Helm chart, its alerts and its dashboard
 	@scripts/check-chart
 
 units: ## check the systemd units
 	@scripts/check-units
 
-image: release deps-package ## container image as an OCI layout in $(IMAGE), built twice and tried (root)
+image: release deps-package ## build the container image as an OCI layout in IMAGE, and test it (root)
 	@cluster/image/build "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
 	@cluster/image/check "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
 
-try-host: release ## host install, under a systemd of its own (root)
-	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" -
+push: $(if $(REGISTRY),deps-push $(if $(LAYOUTS),,image)) ## build the image, and push it and the chart to REGISTRY=HOST[:PORT][/PATH] (root)
+	@[ -n "$(REGISTRY)" ] || { echo "push: set REGISTRY, for example: make push REGISTRY=registry.example/platform" >&2; exit 2; }
+	@scripts/push $(if $(filter-out 0 false no,$(PLAIN_HTTP)),--plain-http) "$(REGISTRY)" $(or $(LAYOUTS),"$(IMAGE)")
 
-packages: release deps-package ## .deb, .rpm and tarball in $(PACKAGES), built twice, and tried in fresh systems (root)
+try-host: release ## test a host install and upgrade under systemd in a container (root)
+	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" -
+	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" - /t/try-upgrade
+
+packages: release deps-package ## build the .deb, .rpm and tarball in PACKAGES, and test them on clean systems (root)
 	@cluster/packages/build "$(BUILT)" "$(PACKAGES)"
 	@cluster/packages/check "$(BUILT)" "$(PACKAGES)"
 
-install: ## what `make release` built, to $(DESTDIR)$(PREFIX): programs, units, completions, manual pages, documents
+install: ## build, then install programs, units, completions and documentation under DESTDIR and PREFIX
+ifeq ($(origin BUILT),file)
+	@is_built=$$(scripts/is-built "$(firstword $(SWIFT))"); [ "$$is_built" = yes ] || $(MAKE) --no-print-directory release
+endif
 	@BINDIR="$(BINDIR)" DATADIR="$(DATADIR)" UNITDIR="$(UNITDIR)" SYSUSERSDIR="$(SYSUSERSDIR)" \
-		TMPFILESDIR="$(TMPFILESDIR)" DESTDIR="$(DESTDIR)" scripts/install "$(BUILT)"
+		TMPFILESDIR="$(TMPFILESDIR)" SYSCONFDIR="$(SYSCONFDIR)" DESTDIR="$(DESTDIR)" scripts/install "$(BUILT)"
 
-uninstall: ## remove what install put there; configuration and state stay
-	@"$(DATADIR)/chunkd/setup" uninstall
+uninstall: ## remove the installed files; an edited configuration and the state are kept
+	@"$(DESTDIR)$(DATADIR)/chunkd/setup" $(if $(DESTDIR),unstage "$(DESTDIR)",uninstall)
 
-clean: ## remove what builds, tests and benchmarks leave in the tree
+clean: ## remove the output of builds, tests and benchmarks
 	$(SWIFT) package clean
 	rm -rf .build/fuzz Benchmarks/.work
