@@ -31,7 +31,7 @@ let folders = [
     "Tools": [
         "ControlTool", "NodeSetup", "Terminal", "ImageBuild", "ImageFiles", "DevelopmentPKI", "ClusterSimulator",
     ],
-    "C": ["CLinux", "CCurl", "CCurlSystem", "CTLS", "COpenSSL", "CIsal", "CZlib", "CZstd", "CNoLocales"],
+    "C": ["CLinux", "CCurl", "CCurlSystem", "CTLS", "COpenSSL", "CIsal", "CZlib", "CZstd", "CNoLocales", "CCommit"],
 ]
 /// Where a module is. What only tests use is in Tests/Support.
 func path(_ name: String) -> String {
@@ -106,6 +106,7 @@ let package = Package(
         .systemLibrary(
             name: "COpenSSL", path: path("COpenSSL"), pkgConfig: "libcrypto", providers: [.apt(["libssl-dev"])]),
         .target(name: "CNoLocales", path: path("CNoLocales")),
+        .target(name: "CCommit", path: path("CCommit")),
         .systemLibrary(
             name: "CIsal", path: path("CIsal"), pkgConfig: "libisal", providers: [.apt(["libisal-dev"])]),
         .systemLibrary(
@@ -195,7 +196,8 @@ let package = Package(
         ours(
             "NodeBase",
             [
-                "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem", "RegistryClient",
+                "CCommit", "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem",
+                "RegistryClient",
                 "Settings", "Spans", "Telemetry", deque, logging,
             ] + nio),
         ours(
@@ -277,7 +279,7 @@ let package = Package(
         executable("chunksim", ["ClusterSimulator", "LinuxSystem", argumentParser]),
 
         ours("TestSupport", ["CLinux", "ChunkModel", "LinuxSystem", "Integrity"]),
-        tests("ChunkModelTests", ["ChunkModel"]),
+        tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ErofsFormatTests", ["ErofsFormat", "ChunkModel", "LinuxSystem", "TestSupport"]),
         tests("LayerFormatTests", ["LayerFormat", "ErofsFormat", "ChunkModel", "LinuxSystem", "TestSupport"]),
         tests("OCISpecTests", ["OCISpec", "ChunkModel", "TestSupport"]),
@@ -285,10 +287,11 @@ let package = Package(
         ours("PeerTestSupport", ["ChunkModel", "DevelopmentPKI", "LinuxSystem", "PeerTransport", "TestSupport"] + nio),
         ours("ContainerTestSupport", ["Snapshotter", protobuf] + http2 + nio, exclude: ["Protos"]),
         .testTarget(
-            name: "MembershipTests", dependencies: ["Membership", "ChunkModel"], exclude: ["Transcripts"],
+            name: "MembershipTests", dependencies: ["Membership", "ChunkModel", "TestSupport"],
+            exclude: ["Transcripts"],
             swiftSettings: strict),
-        tests("ContentIndexTests", ["ContentIndex", "ChunkModel"]),
-        tests("PeerWireTests", ["PeerWire", "Membership", "ChunkModel"]),
+        tests("ContentIndexTests", ["ContentIndex", "ChunkModel", "TestSupport"]),
+        tests("PeerWireTests", ["PeerWire", "Membership", "ChunkModel", "TestSupport"]),
         tests(
             "PeerTransportTests",
             ["PeerTransport", "PeerTestSupport", "DevelopmentPKI", "HTTPTransfer", "ChunkModel", "TestSupport", nioSSL]
@@ -299,10 +302,10 @@ let package = Package(
                 "PeerExchange", "PeerTestSupport", "PeerTransport", "DevelopmentPKI", "HTTPTransfer", "ChunkModel",
                 "LinuxSystem", "TestSupport",
             ] + nio),
-        tests("SimulationTests", ["ClusterSimulator", "Membership", "PeerWire", "ChunkModel"]),
+        tests("SimulationTests", ["ClusterSimulator", "Membership", "PeerWire", "ChunkModel", "TestSupport"]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
         tests("IntegrityTests", ["Integrity", "ChunkModel"]),
-        tests("ZstandardTests", ["Zstandard", "ChunkModel"]),
+        tests("ZstandardTests", ["Zstandard", "ChunkModel", "TestSupport"]),
         tests("DeflateTests", ["Deflate", "CZlib", "TestSupport"]),
         tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),
         tests("HTTPServingTests", ["HTTPServing"] + nio),

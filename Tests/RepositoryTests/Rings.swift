@@ -45,6 +45,7 @@ enum Rings {
         // C shims.
         pure("CLinux", []), pure("CCurlSystem", []), pure("CCurl", ["CCurlSystem"]), pure("CTLS", []),
         pure("COpenSSL", []), pure("CIsal", []), pure("CZlib", []), pure("CZstd", []), pure("CNoLocales", []),
+        pure("CCommit", []),
         // Pure.
         pure("ChunkModel", []),
         pure("ErofsFormat", ["ChunkModel"]),
@@ -113,7 +114,8 @@ enum Rings {
         module(
             "NodeBase",
             [
-                "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem", "RegistryClient",
+                "CCommit", "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem",
+                "RegistryClient",
                 "Settings", "Spans", "Telemetry",
             ], containers, nio, ["Logging"]),
         module(

@@ -1,0 +1,3 @@
+#include "CCommit.h"
+
+__attribute__((weak)) const char *chunkd_commit(void) { return ""; }
