@@ -215,12 +215,15 @@ package struct DoctorReply: Codable, Equatable, Sendable {
 package struct VersionReply: Codable, Equatable, Sendable {
     /// chunkd's own version, `MAJOR.MINOR.PATCH`.
     package var version: String
+    /// The commit that chunkd was built from; nil if unknown.
+    package var commit: String?
     /// Version of the protocol between chunkd and chunkgate.
     package var gateProtocol: Int
     package var gateConnected: Bool
 
-    package init(version: String, gateProtocol: Int, gateConnected: Bool) {
+    package init(version: String, commit: String? = nil, gateProtocol: Int, gateConnected: Bool) {
         self.version = version
+        self.commit = commit
         self.gateProtocol = gateProtocol
         self.gateConnected = gateConnected
     }

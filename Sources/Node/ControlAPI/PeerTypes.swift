@@ -9,6 +9,8 @@ package struct PeerSummary: Codable, Equatable, Sendable {
     /// `ip:port`.
     package var address: String
     package var version: String
+    /// The commit that its chunkd was built from; nil if unknown, as for releases before 0.2.0.
+    package var commit: String?
     /// Duration of a small request; nil before the first.
     package var roundTripSeconds: Double?
     /// Chunk bytes that we received from it and sent to it, since chunkd started.
