@@ -37,6 +37,7 @@ struct RandomFrames {
                 address: String(repeating: "1", count: Int.random(in: 0...64, using: &random)),
                 zone: String(repeating: "z", count: Int.random(in: 0...63, using: &random)),
                 version: String(repeating: "v", count: Int.random(in: 0...32, using: &random)),
+                commit: String(repeating: "c", count: Int.random(in: 0...32, using: &random)),
                 hasLeft: Bool.random(using: &random)))
         let proof = SignedRecord(
             body: SignedRecord.body(of: record),

@@ -1,2 +1,3 @@
 /// The version of this release. Every program reports it with `--version`, in its log and as its user agent.
-package let chunkdVersion = "0.1.0"
+/// `scripts/version` reads this line for the packages, the image and the chart.
+package let chunkdVersion = "0.2.0"

@@ -18,6 +18,8 @@ package enum MembershipLimits {
     package static let maxZoneBytes = 63
     /// Maximum bytes of a version string.
     package static let maxVersionBytes = 32
+    /// Maximum bytes of a commit: 12 digits and `-dirty` take 18.
+    package static let maxCommitBytes = 32
     /// Maximum bytes of a record's proof (signature and leaf certificate); a P-256 leaf and signature take about 700.
     package static let maxProofBytes = 4_096
     /// Incarnations are below this: milliseconds since 1970 reach it in the year 37,000.

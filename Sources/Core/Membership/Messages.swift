@@ -84,11 +84,11 @@ package enum GossipItem: Equatable, Sendable {
     package var byteBound: Int {
         switch self {
         case .record(let record):
-            // The proof contains all fields. Without a proof, the fields themselves are written (seven tags with
+            // The proof contains all fields. Without a proof, the fields themselves are written (eight tags with
             // lengths or varints).
             record.proof.isEmpty
                 ? record.name.text.utf8.count + record.address.utf8.count + record.zone.utf8.count
-                    + record.version.utf8.count + 64
+                    + record.version.utf8.count + record.commit.utf8.count + 64
                 : record.proof.count + 8
         case .announcement: 24
         case .suspect(let name, _, let accuser), .dead(let name, _, let accuser):

@@ -20,6 +20,8 @@ package final class NodeRecord: Sendable {
     package let zone: String
     /// The program's version.
     package let version: String
+    /// The commit that the program was built from. Empty if unknown, as in releases before 0.2.0.
+    package let commit: String
     /// Whether the owner has left the cluster.
     package let hasLeft: Bool
     /// Signature and certificate, opaque here. The shell verifies them before it hands the record in.
@@ -32,12 +34,13 @@ package final class NodeRecord: Sendable {
     /// `MembershipLimits.maxIncarnation`.
     package init?(
         name: NodeName, boot: UInt64, incarnation: UInt64, address: String, zone: String = "", version: String = "",
-        hasLeft: Bool = false, proof: [UInt8] = []
+        commit: String = "", hasLeft: Bool = false, proof: [UInt8] = []
     ) {
         guard boot <= incarnation, incarnation < MembershipLimits.maxIncarnation,
             address.utf8.count <= MembershipLimits.maxAddressBytes,
             zone.utf8.count <= MembershipLimits.maxZoneBytes,
             version.utf8.count <= MembershipLimits.maxVersionBytes,
+            commit.utf8.count <= MembershipLimits.maxCommitBytes,
             proof.count <= MembershipLimits.maxProofBytes
         else { return nil }
         self.name = name
@@ -46,6 +49,7 @@ package final class NodeRecord: Sendable {
         self.address = address
         self.zone = zone
         self.version = version
+        self.commit = commit
         self.hasLeft = hasLeft
         self.proof = proof
         nameHash = StableHash.name(name)
@@ -55,7 +59,7 @@ package final class NodeRecord: Sendable {
     package func signed(proof: [UInt8]) -> NodeRecord? {
         NodeRecord(
             name: name, boot: boot, incarnation: incarnation, address: address, zone: zone, version: version,
-            hasLeft: hasLeft, proof: proof)
+            commit: commit, hasLeft: hasLeft, proof: proof)
     }
 }
 
@@ -63,7 +67,8 @@ extension NodeRecord: Equatable, CustomStringConvertible {
     package static func == (a: NodeRecord, b: NodeRecord) -> Bool {
         a === b
             || (a.name == b.name && a.boot == b.boot && a.incarnation == b.incarnation && a.address == b.address
-                && a.zone == b.zone && a.version == b.version && a.hasLeft == b.hasLeft && a.proof == b.proof)
+                && a.zone == b.zone && a.version == b.version && a.commit == b.commit && a.hasLeft == b.hasLeft
+                && a.proof == b.proof)
     }
 
     package var description: String { "\(name)@\(incarnation)" }

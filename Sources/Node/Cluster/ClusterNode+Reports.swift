@@ -33,6 +33,7 @@ extension ClusterNode {
         var summary = PeerSummary(
             name: name.text, state: name == own ? "self" : "\(member.state)", zone: member.record.zone,
             address: member.record.address, version: member.record.version)
+        summary.commit = member.record.commit.isEmpty ? nil : member.record.commit
         summary.roundTripSeconds = member.roundTrip.map { $0 / .seconds(1) }
         summary.sentBytes = state.given[name] ?? 0
         summary.identity = "spiffe://\(parts.settings.trustDomain)/chunkd/node/\(name)"

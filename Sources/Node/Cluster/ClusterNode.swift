@@ -143,7 +143,7 @@ package final class ClusterNode: Sendable {
         guard
             let bare = NodeRecord(
                 name: own, boot: boot, incarnation: boot, address: advertise.text, zone: settings.zone,
-                version: chunkdVersion)
+                version: chunkdVersion, commit: chunkdCommit ?? "")
         else { throw AgentError(.cluster, "cluster.zone or cluster.advertise is too long") }
         // Without a certificate nothing is sent. The record is signed when one arrives.
         let record: NodeRecord = store.current == nil ? bare : try Self.sign(bare, signer)

@@ -41,12 +41,13 @@ enum PeersText {
                 peer.roundTripSeconds.map(Table.seconds) ?? "-", Table.bytes(peer.receivedBytes),
                 Table.bytes(peer.sentBytes),
                 "\(peer.completeBlobs)/\(peer.partialBlobs)/\(peer.registeredBlobs)",
-                peer.score.map(Table.ratio) ?? "-", note(peer),
+                peer.score.map(Table.ratio) ?? "-", peer.commit ?? "-", note(peer),
             ]
         }
         return Table.render(
             header: [
-                "NODE", "STATE", "ZONE", "ADDRESS", "VERSION", "RTT", "RECEIVED", "SENT", "HOLDS", "SCORE", "NOTE",
+                "NODE", "STATE", "ZONE", "ADDRESS", "VERSION", "RTT", "RECEIVED", "SENT", "HOLDS", "SCORE", "COMMIT",
+                "NOTE",
             ],
             rows: rows, right: [5, 6, 7, 9])
     }
