@@ -1,4 +1,5 @@
 import ChunkModel
+import TestSupport
 import Testing
 
 @Suite struct ChunkIndexTests {
@@ -62,7 +63,7 @@ import Testing
     }
 
     @Test func boundariesAgreeWithTheIndex() throws {
-        var random = SystemRandomNumberGenerator()
+        var random = SeededGenerator.ofThisRun()
         for _ in 0..<50 {
             var sizes = (0..<Int.random(in: 1...40, using: &random)).map { _ in
                 Int.random(in: 1...64, using: &random) * 4096

@@ -1,4 +1,5 @@
 import ChunkModel
+import TestSupport
 import Testing
 
 @Suite("Chunks are cut by content, on block boundaries, between the bounds")
@@ -68,7 +69,7 @@ struct ContentChunkerTests {
 
     @Test func boundsAndAlignmentHold() throws {
         let parameters = try #require(small)
-        let seed = UInt64.random(in: 0 ... .max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         let cuts = ends(random(8 << 20 | 1234, seed: seed), parameters)
         #expect(cuts.last == UInt64(8 << 20 | 1234))
@@ -94,7 +95,7 @@ struct ContentChunkerTests {
 
     @Test(arguments: [1, 2, 7, 40]) func insertedBlocksMoveNoLaterCut(blocks: Int) throws {
         let parameters = try #require(small)
-        let seed = UInt64.random(in: 0 ... .max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         let data = random(8 << 20, seed: seed)
         let at = 1 << 20
@@ -111,7 +112,7 @@ struct ContentChunkerTests {
 
     @Test func edgesEndChunksAndAFileIsCutAlikeWhereverItLies() throws {
         let parameters = try #require(small)
-        let seed = UInt64.random(in: 0 ... .max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         let file = random(3 << 20, seed: seed)
         var cuts: [[UInt64]] = []

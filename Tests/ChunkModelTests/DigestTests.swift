@@ -1,4 +1,5 @@
 import ChunkModel
+import TestSupport
 import Testing
 
 @Suite struct DigestTests {
@@ -26,7 +27,7 @@ import Testing
     }
 
     @Test func ordersAsItsHexadecimalText() throws {
-        var random = SystemRandomNumberGenerator()
+        var random = SeededGenerator.ofThisRun()
         let digests = (0..<100).compactMap { _ in
             Digest(rawBytes: (0..<32).map { _ in UInt8.random(in: 0...255, using: &random) })
         }

@@ -1,4 +1,5 @@
 import ChunkModel
+import TestSupport
 import Testing
 
 @Suite("The seek table says where each chunk's frame lies, and refuses what does not add up")
@@ -89,7 +90,7 @@ struct SeekTableTests {
     }
 
     @Test func noBytesMakeTheDecoderTrap() throws {
-        let seed = UInt64.random(in: 0 ... .max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var state = seed
         let good = try table().encoded()

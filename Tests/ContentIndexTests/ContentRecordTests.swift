@@ -1,5 +1,6 @@
 import ChunkModel
 import ContentIndex
+import TestSupport
 import Testing
 
 @Suite struct ContentRecordTests {
@@ -73,7 +74,7 @@ import Testing
     }
 
     @Test func randomPayloadsAreReadOrRefusedAndReadAgainAlike() {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var random = Random(state: seed)
         for _ in 0..<20_000 {

@@ -1,4 +1,5 @@
 import Foundation
+import TestSupport
 import Testing
 
 @testable import ErofsFormat
@@ -256,7 +257,7 @@ struct BootstrapValidatorTests {
     }
 
     @Test func noDamageMakesTheValidatorTrap() throws {
-        let seed = UInt64.random(in: 0 ... .max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var random = SplitMix(state: seed)
         var refused = 0

@@ -15,7 +15,7 @@ struct GateDiskTests {
     init() throws {
         scratch = try ScratchDirectory("disk")
         tree = try scratch.makeDirectory("tree")
-        var random = SystemRandomNumberGenerator()
+        var random = SeededGenerator.ofThisRun()
         big = (0..<10 * GateImage.chunkSize / 8).flatMap { _ in withUnsafeBytes(of: random.next()) { Array($0) } }
         try File(path: tree + "/big", flags: O_CREAT | O_WRONLY, mode: 0o644).writeAll(big, at: 0)
         image = try GateImage(tree: tree, in: scratch)

@@ -16,7 +16,7 @@ struct GateTests {
     init() throws {
         scratch = try ScratchDirectory("gate")
         tree = try scratch.makeDirectory("tree")
-        var random = SystemRandomNumberGenerator()
+        var random = SeededGenerator.ofThisRun()
         big = (0..<20 * GateImage.chunkSize / 8).flatMap { _ in
             withUnsafeBytes(of: random.next()) { Array($0) }
         }

@@ -1,5 +1,6 @@
 import ChunkModel
 @testable import Membership
+import TestSupport
 import Testing
 
 /// The order and number of gossiped items, and the items that are left out.
@@ -78,7 +79,7 @@ import Testing
 /// The table against a plain model, under random changes.
 @Suite struct MemberTableTests {
     @Test func theTableAndItsDigestsFollowAModel() throws {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var random = SplitMix64(seed: seed)
         var table = MemberTable(own: try Fixture.record("own"), now: .zero)

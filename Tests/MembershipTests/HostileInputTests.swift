@@ -1,5 +1,6 @@
 import ChunkModel
 import Membership
+import TestSupport
 import Testing
 
 /// For any input in any order: nothing traps, nothing grows without bound, and the table stays consistent.
@@ -55,7 +56,7 @@ import Testing
     }
 
     @Test(arguments: 0..<8) func nothingTrapsAndTheStateStaysConsistent(_ run: Int) throws {
-        let seed = UInt64(run) &+ UInt64.random(in: 0...UInt64.max - 8)
+        let seed = UInt64(run) &+ SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var random = SplitMix64(seed: seed)
         var fixture = try Fixture(knows: Array(Self.names.prefix(10)))

@@ -1,6 +1,7 @@
 import ChunkModel
 import Membership
 import PeerWire
+import TestSupport
 import Testing
 
 @Suite struct GossipCodecTests {
@@ -24,7 +25,7 @@ import Testing
     }
 
     @Test(arguments: 0..<200) func aFrameComesBackAsItWas(_ run: Int) throws {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = UInt64(run) &+ SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var frames = RandomFrames(seed: seed)
         let frame = try frames.frame()
@@ -35,7 +36,7 @@ import Testing
 
     /// `Membership` fills its frames by this bound.
     @Test func noItemIsLongerThanItsBound() throws {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var frames = RandomFrames(seed: seed)
         for _ in 0..<2_000 {
@@ -64,7 +65,7 @@ import Testing
     }
 
     @Test func noMessageIsLongerThanItsBound() throws {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var frames = RandomFrames(seed: seed)
         for _ in 0..<500 {
@@ -204,7 +205,7 @@ import Testing
     }
 
     @Test func garbageIsAnErrorAndNeverATrap() throws {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var frames = RandomFrames(seed: seed)
         var refused = 0

@@ -1,6 +1,7 @@
 import ChunkModel
 import Membership
 import PeerWire
+import TestSupport
 import Testing
 
 /// Messages between nodes and trackers.
@@ -61,7 +62,7 @@ import Testing
     }
 
     @Test func garbageIsAnErrorAndNeverATrap() throws {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var random = SplitMix64(seed: seed)
         let whole = try MountMessage(

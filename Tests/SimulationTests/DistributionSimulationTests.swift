@@ -1,11 +1,13 @@
 import ClusterSimulator
+import TestSupport
 import Testing
 
 /// The real scheduler, peer selection, index and upload desk on small simulated clusters; `make simulate` does the same
 /// with a thousand nodes.
 @Suite struct DistributionSimulationTests {
+    private let seed: UInt64 = SeededGenerator.seedOfThisRun() % (1 << 32)
+
     private func options(_ nodes: Int, mebibytes: Int = 32) -> DistributionOptions {
-        let seed = UInt64.random(in: 0...UInt64(UInt32.max))
         print("seed \(seed)")
         var options = DistributionOptions(nodes: nodes, seed: seed)
         options.imageBytes = mebibytes << 20

@@ -1,12 +1,14 @@
 import ChunkModel
 import ClusterSimulator
 import Membership
+import TestSupport
 import Testing
 
 /// The real membership on small simulated clusters; `make simulate` does the same with thousands.
 @Suite struct MembershipSimulationTests {
+    private let seed: UInt64 = SeededGenerator.seedOfThisRun() % (1 << 32)
+
     private func options(_ nodes: Int) -> MembershipScenario.Options {
-        let seed = UInt64.random(in: 0...UInt64(UInt32.max))
         print("seed \(seed)")
         return MembershipScenario.Options(nodes: nodes, seed: seed)
     }

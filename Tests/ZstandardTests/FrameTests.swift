@@ -1,3 +1,4 @@
+import TestSupport
 import Testing
 import Zstandard
 
@@ -48,7 +49,7 @@ struct FrameTests {
     }
 
     @Test func incompressibleBytesStayBelowTheBound() throws {
-        var generator = SystemRandomNumberGenerator()
+        var generator = SeededGenerator.ofThisRun()
         let noise = (0..<1_000_000).map { _ in UInt8.random(in: 0...255, using: &generator) }
         let compressed = try frame(noise)
         #expect(compressed.count <= FrameCompressor.bound(rawSize: noise.count))

@@ -1,3 +1,5 @@
+import Glibc
+
 /// SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators", OOPSLA 2014): the same seed gives
 /// the same test on every machine and in every process.
 package struct SeededGenerator: RandomNumberGenerator, Sendable {
@@ -38,7 +40,16 @@ package struct SeededGenerator: RandomNumberGenerator, Sendable {
     }
 
     /// The seed of this run: `CHUNKD_TEST_SEED`, or a new one. A test that takes it prints it first.
-    package static func seedOfThisRun(environment: [String: String]) -> UInt64 {
-        environment["CHUNKD_TEST_SEED"].flatMap { UInt64($0) } ?? UInt64.random(in: 0...UInt64.max)
+    /// `environment` takes precedence over the environment of the process.
+    package static func seedOfThisRun(environment: [String: String] = [:]) -> UInt64 {
+        let text: String? = environment["CHUNKD_TEST_SEED"] ?? getenv("CHUNKD_TEST_SEED").map { String(cString: $0) }
+        return text.flatMap { UInt64($0) } ?? UInt64.random(in: 0...UInt64.max)
+    }
+
+    /// A generator with the seed of this run, which it prints.
+    package static func ofThisRun() -> SeededGenerator {
+        let seed: UInt64 = seedOfThisRun()
+        print("seed \(seed) (CHUNKD_TEST_SEED repeats it)")
+        return SeededGenerator(seed: seed)
     }
 }
