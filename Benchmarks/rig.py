@@ -3,6 +3,7 @@
 import datetime
 import json
 import os
+import random
 import shutil
 import signal
 import socket
@@ -14,6 +15,7 @@ TOP = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 WORK = os.path.join(TOP, "Benchmarks", ".work")
 BIN = os.path.join(WORK, "bin")
 PROGRAMS = os.environ.get("CHUNKD_PROGRAMS") or os.path.join(TOP, ".build", "release")
+SEED = int(os.environ.get("CHUNKD_TEST_SEED") or random.SystemRandom().randrange(1 << 32))
 
 # The programs read CHUNKD_ variables as settings; a bench has settings of its own.
 # The engine of chunkgate is a parameter of the whole run.

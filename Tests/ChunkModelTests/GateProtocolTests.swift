@@ -1,4 +1,5 @@
 import ChunkModel
+import TestSupport
 import Testing
 
 @Suite struct GateProtocolTests {
@@ -121,7 +122,7 @@ import Testing
     }
 
     @Test func randomBytesNeverTrap() {
-        let seed = UInt64.random(in: 0...UInt64.max)
+        let seed = SeededGenerator.seedOfThisRun()
         print("seed \(seed)")
         var state = seed
         func next() -> UInt64 {

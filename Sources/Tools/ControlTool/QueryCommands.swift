@@ -3,6 +3,7 @@ import ArgumentParser
 import ChunkModel
 import ControlAPI
 import Glibc
+import NodeBase
 import Settings
 
 struct ImagesCommand: AsyncParsableCommand {
@@ -185,17 +186,22 @@ struct VersionCommand: AsyncParsableCommand {
 
     func run() async throws {
         let client = try common.client()
-        var output = VersionOutput(chunkctl: chunkdVersion)
+        var output = VersionOutput(chunkctl: chunkdVersion, chunkctlCommit: chunkdCommit)
         // Works without chunkd too: this is the first command that people try.
         do throws(ControlError) {
             let reply = try await client.version()
             output.chunkd = reply.version
+            output.chunkdCommit = reply.commit
             output.gateProtocol = reply.gateProtocol
             output.gateConnected = reply.gateConnected
         } catch { output.unreachable = error.message }
         try Console.show(output, as: common.output) {
             let agent = output.chunkd.map { "\($0), chunkgate \(output.gateConnected == true ? "connected" : "away")" }
-            return Table.pairs([("chunkctl", output.chunkctl), ("chunkd", agent ?? "not reached")])
+            let suffix: (String?) -> String = { commit in commit.map { " (commit \($0))" } ?? "" }
+            return Table.pairs([
+                ("chunkctl", output.chunkctl + suffix(output.chunkctlCommit)),
+                ("chunkd", (agent ?? "not reached") + suffix(output.chunkdCommit)),
+            ])
         }
     }
 }
@@ -203,7 +209,9 @@ struct VersionCommand: AsyncParsableCommand {
 /// `chunkctl version -o json`.
 private struct VersionOutput: Encodable {
     var chunkctl: String
+    var chunkctlCommit: String?
     var chunkd: String?
+    var chunkdCommit: String?
     var gateProtocol: Int?
     var gateConnected: Bool?
     /// The reason why chunkd did not answer.

@@ -234,6 +234,7 @@ package final class AgentService: ControlService {
 
     package func version() async throws -> VersionReply {
         VersionReply(
-            version: chunkdVersion, gateProtocol: Int(GateProtocol.version), gateConnected: gate.current != nil)
+            version: chunkdVersion, commit: chunkdCommit, gateProtocol: Int(GateProtocol.version),
+            gateConnected: gate.current != nil)
     }
 }
