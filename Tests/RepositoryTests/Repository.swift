@@ -23,7 +23,7 @@ enum Repository {
     }
 
     static var documents: [String] {
-        ["README.md", "Benchmarks/README.md", "charts/chunkd/README.md"].filter(exists)
+        ["README.md", "CONTRIBUTING.md", "Benchmarks/README.md", "Tests/Releases/README.md", "charts/chunkd/README.md"]
             + files(in: "docs", ending: [".md"])
     }
 
