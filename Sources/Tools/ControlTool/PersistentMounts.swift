@@ -12,12 +12,21 @@ enum PersistentMounts {
     /// The directory as written in the table, if an image is mounted there at each start. The directory need not exist.
     static func find(_ directory: String) -> String? {
         // A table that cannot be read must not prevent an unmount.
-        guard let table = try? read() else { return nil }
+        let table: Fstab
+        do throws(SystemError) { table = Fstab(bytes: try EditedFile(path).read(limit: maxBytes) ?? []) } catch {
+            Console.note("chunkctl: \(path) was not checked, and may mount the image again at the next start: \(error)")
+            return nil
+        }
         let resolved = try? MountPoints.resolve(directory: directory)
         return [resolved, directory].compactMap { $0 }.first { table.has($0) }
     }
 
     static func add(_ reference: String, at directory: String, options: [String]) async throws {
+        if let obstacle = Fstab.obstacle(at: directory, options: options) {
+            throw ToolError(
+                "invalid_argument", "mounted, but not for the next start: \(path) cannot have \(obstacle)",
+                hint: "use another path")
+        }
         let line = Fstab.line(reference, at: directory, options: options)
         do {
             let isAdded = try await change { $0.add(reference, at: directory, options: options) }
@@ -45,38 +54,26 @@ enum PersistentMounts {
 
     /// Changes the table. Simultaneous changes wait for each other, so none is lost.
     private static func change<Value>(_ body: (inout Fstab) -> Value) async throws -> Value {
-        let folder = try Directory.open(String(path.prefix(upTo: path.lastIndex(of: "/") ?? path.startIndex)) + "/")
-        let end = ContinuousClock.now + .seconds(10)
-        while true {
-            do throws(SystemError) {
-                try folder.lock()
-                break
-            } catch { guard error.errno == EWOULDBLOCK, ContinuousClock.now < end else { throw error } }
-            try await Task.sleep(for: .milliseconds(20))
-        }
-        let before = try read()
+        let file: EditedFile = try EditedFile(path)
+        let lock: File = try await Self.lock(file)
+        let before: Fstab = Fstab(bytes: try file.read(limit: maxBytes) ?? [])
         var table = before
         let value = body(&table)
         if table != before {
-            // All users may read this file, whatever root's umask is.
-            umask(0o022)
-            try Directory.replaceFile(path, Array(table.text.utf8), mode: 0o644)
+            try file.write(table.bytes, mode: 0o644)
             await reload()
         }
-        return withExtendedLifetime(folder) { value }
+        return withExtendedLifetime(lock) { value }
     }
 
-    private static func read() throws(SystemError) -> Fstab {
-        let bytes: [UInt8]
-        do throws(SystemError) { bytes = try readProcFile(path, limit: maxBytes) } catch {
-            guard error.errno == ENOENT else { throw error }
-            return Fstab("")
+    private static func lock(_ file: EditedFile) async throws -> File {
+        let end = ContinuousClock.now + .seconds(10)
+        while true {
+            do throws(SystemError) { return try file.lock() } catch {
+                guard error.errno == EWOULDBLOCK, ContinuousClock.now < end else { throw error }
+            }
+            try await Task.sleep(for: .milliseconds(20))
         }
-        // The file is written back, so it must have been read completely.
-        guard bytes.count < maxBytes, let text = String(validating: bytes, as: UTF8.self) else {
-            throw SystemError(EFBIG, "edit", "\(path), which is no text of less than 1 MiB")
-        }
-        return Fstab(text)
     }
 
     /// Whether systemd runs and reads this table.
