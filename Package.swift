@@ -155,7 +155,7 @@ let package = Package(
             ]),
         ours(
             "Settings",
-            ["HTTPTransfer", "OCISpec", "RegistryClient", .product(name: "Yams", package: "Yams")]),
+            ["ChunkModel", "HTTPTransfer", "OCISpec", "RegistryClient", .product(name: "Yams", package: "Yams")]),
         ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", logging] + nio),
         ours("ControlAPI", ["ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", logging] + nio),
 

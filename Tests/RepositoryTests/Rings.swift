@@ -82,7 +82,7 @@ enum Rings {
                 "OCISpec", "RegistryClient", "Zstandard",
             ], foundation),
         module(
-            "Settings", ["HTTPTransfer", "OCISpec", "RegistryClient"], foundation, ["Yams"]),
+            "Settings", ["ChunkModel", "HTTPTransfer", "OCISpec", "RegistryClient"], foundation, ["Yams"]),
         module(
             "Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem"], foundation, nio,
             ["CoreMetrics", "Logging", "Metrics"]),

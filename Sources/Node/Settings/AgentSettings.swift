@@ -233,6 +233,8 @@ package struct AgentSettings: Equatable, Sendable {
     package var issuer: Issuer = Issuer()
     /// The registries, sorted by host. Each host occurs once.
     package var registries: [RegistrySettings] = []
+    /// Mistakes in the configuration that do not keep chunkd from starting, each with its key and what was done instead.
+    package var warnings: [String] = []
 
     /// Makes empty settings, which the table fills in.
     init() {}
