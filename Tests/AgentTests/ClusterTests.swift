@@ -71,6 +71,8 @@ import Testing
         #expect(ClusterNode.seedNames(settings).names == ["a.example", "10.0.0.1:4710", "b.example:7"])
         settings.seedsFile = try directory.write("seeds", Array("# nodes\n c.example \r\n\n10.0.0.2:1\n".utf8))
         #expect(ClusterNode.seedNames(settings).names.suffix(2) == ["c.example", "10.0.0.2:1"])
+        settings.seedsFile = try directory.write("seeds", "\u{FEFF}c.example  # rack 4\r10.0.0.2:1, d.example")
+        #expect(ClusterNode.seedNames(settings).names.suffix(3) == ["c.example", "10.0.0.2:1", "d.example"])
         settings.seedsFile = "/nonexistent"
         let (names, problems) = ClusterNode.seedNames(settings)
         #expect(names.count == 3, "the list counts although the file is not there yet")

@@ -148,13 +148,27 @@ extension AccessTrace {
             throw OCISpecError(.limitExceeded, "trace has \(document.count) bytes, limit \(Self.maxBytes)")
         }
         guard document.last == UInt8(ascii: "\n") else { throw Self.invalid(nil, "does not end with a line feed") }
+        let lines = document.dropLast().split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false)
+        try self.init(
+            lines: lines.enumerated().lazy.map {
+                ($0.offset + 1, $0.element.split(separator: UInt8(ascii: " "), omittingEmptySubsequences: false))
+            })
+    }
+
+    /// Reads a file that an editor or a version control system may have saved again, or that has comments.
+    package init(file: [UInt8]) throws(OCISpecError) {
+        guard file.count <= Self.maxBytes else {
+            throw OCISpecError(.limitExceeded, "trace has more than \(Self.maxBytes) bytes")
+        }
+        try self.init(lines: TextFile(file).lines.lazy.map { ($0.number, $0.words.map { ArraySlice($0.utf8) }) })
+    }
+
+    private init(lines: some Sequence<(Int, [ArraySlice<UInt8>])>) throws(OCISpecError) {
         var reader = TraceReader()
-        var number = 0
-        for line in document.dropLast().split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false) {
-            number += 1
-            guard try reader.take(line.split(separator: UInt8(ascii: " "), omittingEmptySubsequences: false)) else {
-                throw Self.invalid(
-                    number, "not understood: \(OCISpecError.quote(String(decoding: line, as: UTF8.self)))")
+        for (number, words) in lines {
+            guard try reader.take(words) else {
+                let line: String = String(decoding: Array(words.joined(separator: [UInt8(ascii: " ")])), as: UTF8.self)
+                throw Self.invalid(number, "not understood: \(OCISpecError.quote(line))")
             }
         }
         guard let image = reader.image else { throw Self.invalid(nil, "names no image") }

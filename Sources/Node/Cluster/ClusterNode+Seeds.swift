@@ -1,4 +1,5 @@
 import CLinux
+import ChunkModel
 import Glibc
 import LinuxSystem
 import Logging
@@ -57,8 +58,7 @@ extension ClusterNode {
         guard !settings.seedsFile.isEmpty else { return (names, []) }
         do throws(SystemError) {
             let bytes = try File(path: settings.seedsFile, flags: O_RDONLY).contents(limit: maxSeedsFile)
-            names += String(decoding: bytes, as: UTF8.self).split(whereSeparator: \.isNewline)
-                .map { String($0.filter { !$0.isWhitespace }) }.filter { !$0.isEmpty && !$0.hasPrefix("#") }
+            names += TextFile(bytes).lines.flatMap(\.words).flatMap { $0.split(separator: ",") }.map(String.init)
             return (names, [])
         } catch { return (names, [SeedProblem(reason: .file, detail: "\(error)")]) }
     }

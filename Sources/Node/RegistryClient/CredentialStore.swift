@@ -1,3 +1,4 @@
+import ChunkModel
 import FoundationEssentials
 import Glibc
 import LinuxSystem
@@ -71,7 +72,7 @@ struct CredentialStore: Sendable {
             throw RegistryError(
                 .credentials, "\(file.path), the password for \(key), is missing: see registries.\(key).passwordFile")
         }
-        return Login(credential: .password(username: file.username, password: line(password)), place: file.path)
+        return login(file.username, passwordFile: password, at: file.path)
     }
 
     private func perRegistryFiles(
@@ -86,16 +87,23 @@ struct CredentialStore: Sendable {
         guard let username = try LocalFile.read(directory + "/username"),
             let password = try LocalFile.read(directory + "/password")
         else { return nil }
-        return Login(
-            credential: .password(username: Self.line(username), password: Self.line(password)),
-            place: directory + "/password")
+        return Self.login(TextFile(username).trimmedValue, passwordFile: password, at: directory + "/password")
     }
 
-    /// The text without the line end that editors and `kubectl create secret --from-file` leave.
-    private static func line(_ bytes: [UInt8]) -> String {
-        var bytes = bytes[...]
-        while let last = bytes.last, last == 10 || last == 13 { bytes.removeLast() }
-        return String(decoding: bytes, as: UTF8.self)
+    /// A password may begin or end with a space, so it is sent that way. If the registry refuses it, the message shows
+    /// the place, which then names what an editor does not show.
+    private static func login(_ username: String, passwordFile bytes: [UInt8], at path: String) -> Login {
+        let file: TextFile = TextFile(bytes)
+        let password: String = file.value
+        var remark: String = ""
+        if password.isEmpty {
+            remark = " (the file is empty)"
+        } else if password != file.trimmedValue {
+            remark = " (a leading or trailing space in the file is part of the password)"
+        } else if password.contains(where: \.isNewline) {
+            remark = " (all lines of the file are part of the password)"
+        }
+        return Login(credential: .password(username: username, password: password), place: path + remark)
     }
 
     // MARK: - Changes

@@ -1,3 +1,4 @@
+import ChunkModel
 import FoundationEssentials
 
 /// A file that `docker login`, `podman login` or `skopeo login` writes: docker's config.json (docs.docker.com "docker
@@ -25,13 +26,34 @@ struct DockerConfig: Decodable {
     /// Reads a config file; nil when there is none. Messages never quote the content.
     static func read(_ path: String) throws(RegistryError) -> DockerConfig? {
         guard let bytes = try LocalFile.read(path) else { return nil }
+        let file: TextFile = TextFile(bytes)
         do {
-            var config = try JSONDecoder().decode(DockerConfig.self, from: Data(bytes))
+            // docker reads an empty file as one without logins.
+            let json: [UInt8] = file.value.isEmpty ? Array("{}".utf8) : file.bytes
+            var config = try JSONDecoder().decode(DockerConfig.self, from: Data(json))
             config.path = path
             return config
         } catch {
-            throw RegistryError(.credentials, "\(path) is not a docker config file")
+            throw RegistryError(.credentials, "\(path) is not a docker config file: \(cause(error))")
         }
+    }
+
+    /// The place of a mistake. The decoder's own message may quote a part of a password.
+    private static func cause(_ error: any Error) -> String {
+        if case DecodingError.typeMismatch(_, let context) = error {
+            let keys: String = context.codingPath.map(\.stringValue).joined(separator: ".")
+            return (keys.isEmpty ? "the top level" : keys) + " has the wrong type"
+        }
+        let text: String = "\(error)"
+        let line: Substring =
+            text.ranges(of: "line ").last.map { text[$0.upperBound...].prefix(while: \.isNumber) } ?? ""
+        return "invalid JSON" + (line.isEmpty ? "" : " in line \(line)")
+    }
+
+    /// base64(1) wraps its output after 76 characters, and some tools leave the padding out.
+    private static func decoded(base64 text: String) -> Data? {
+        let digits: String = text.filter { !$0.isWhitespace }
+        return Data(base64Encoded: digits + String(repeating: "=", count: (4 - digits.utf8.count % 4) % 4))
     }
 
     /// The login from the registry's helper if it has one, else from the entry that fits the repository most closely,
@@ -124,12 +146,15 @@ struct DockerConfig: Decodable {
         if let token = entry.registrytoken, !token.isEmpty { return .bearer(token) }
         if let token = entry.identitytoken, !token.isEmpty { return .identityToken(token) }
         if let auth = entry.auth, !auth.isEmpty {
-            guard let data = Data(base64Encoded: auth), let colon = data.firstIndex(of: UInt8(ascii: ":")) else {
+            guard let data = decoded(base64: auth), let colon = data.firstIndex(of: UInt8(ascii: ":")) else {
                 throw RegistryError(.credentials, "the auth of \(key) is not base64 of USER:PASSWORD")
             }
+            // `echo USER:PASSWORD | base64` encodes a line end too.
+            var password: Data = data[(colon + 1)...]
+            while password.last == 10 || password.last == 13 { password = password.dropLast() }
             return .password(
                 username: String(decoding: data[..<colon], as: UTF8.self),
-                password: String(decoding: data[(colon + 1)...], as: UTF8.self))
+                password: String(decoding: password, as: UTF8.self))
         }
         guard let username = entry.username, let password = entry.password, !username.isEmpty else { return nil }
         return .password(username: username, password: password)

@@ -1,3 +1,4 @@
+import ChunkModel
 import Glibc
 import HTTPTransfer
 import RegistryClient
@@ -70,7 +71,7 @@ extension AgentSettings {
                 bulkPerOrigin: max(1, fetch.parallel / 2)),
             proxy: ProxySettings(
                 http: proxy.http.isEmpty ? nil : proxy.http, https: proxy.https.isEmpty ? nil : proxy.https,
-                noProxy: proxy.noProxy.split(separator: ",").map { $0.filter { $0 != " " } }))
+                noProxy: proxy.noProxy.split { $0 == "," || $0.isWhitespace }.map(String.init)))
         if !hostsDirectory.isEmpty { result.routes = HostRoutes(path: hostsDirectory) }
         result.mirrorPort = mirror.listen.port
         return result
@@ -85,6 +86,6 @@ extension AgentSettings {
             throw SettingsError(
                 .unreadable, key: "registries.\(registry.host).passwordFile", origin: error.origin, error.message)
         }
-        return text.hasSuffix("\n") ? String(text.dropLast()) : text
+        return TextFile(Array(text.utf8)).value
     }
 }

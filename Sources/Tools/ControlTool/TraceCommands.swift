@@ -270,7 +270,7 @@ enum TraceFile {
         let file = try File(path: path, flags: O_RDONLY)
         // One byte more than the limit shows that a file is too long.
         let bytes = try file.bytes(at: 0, count: AccessTrace.maxBytes + 1)
-        do throws(OCISpecError) { return try AccessTrace(decoding: bytes) } catch {
+        do throws(OCISpecError) { return try AccessTrace(file: bytes) } catch {
             throw ToolError(
                 "invalid_document", "\(path): \(error.message)", hint: "expected what chunkctl trace record wrote")
         }

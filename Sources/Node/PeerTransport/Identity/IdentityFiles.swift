@@ -89,7 +89,7 @@ package struct IdentityFiles: Sendable, Equatable {
         } catch {
             throw IdentityError(.unreadableFile, "\(path): \(error)")
         }
-        do throws(IdentityError) { return try body(bytes) } catch {
+        do throws(IdentityError) { return try body(TextFile(bytes).bytes) } catch {
             throw IdentityError(error.reason, "\(path): \(error.message)")
         }
     }
@@ -98,11 +98,9 @@ package struct IdentityFiles: Sendable, Equatable {
     /// not let a node in.
     static func names(_ text: [UInt8]) throws(IdentityError) -> Set<NodeName> {
         var out: Set<NodeName> = []
-        for (number, line) in text.split(separator: 10, omittingEmptySubsequences: false).enumerated() {
-            let words = line.prefix { $0 != UInt8(ascii: "#") }.split { $0 == 32 || $0 == 9 || $0 == 13 }
-            guard let word = words.first else { continue }
-            guard words.count == 1, let name = NodeName(String(decoding: word, as: UTF8.self)) else {
-                throw IdentityError(.malformedFile, "line \(number + 1): expected one node name")
+        for line in TextFile(text).lines {
+            guard line.words.count == 1, let name = NodeName(line.words[0]) else {
+                throw IdentityError(.malformedFile, "line \(line.number): expected one node name")
             }
             out.insert(name)
         }

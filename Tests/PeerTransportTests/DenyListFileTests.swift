@@ -1,0 +1,11 @@
+import ChunkModel
+import Testing
+
+@testable import PeerTransport
+
+@Suite struct DenyListFileTests {
+    @Test(arguments: ["\u{FEFF}a\r\nb\r\n", "# stolen\ra\rb", "a\u{A0}\n \nb # spare"])
+    func noNameIsLostHoweverTheFileIsSaved(text: String) throws {
+        #expect(try IdentityFiles.names(Array(text.utf8)).map(\.text).sorted() == ["a", "b"])
+    }
+}

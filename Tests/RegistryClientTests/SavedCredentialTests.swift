@@ -1,0 +1,41 @@
+import TestSupport
+import Testing
+
+@testable import RegistryClient
+
+/// Credential files as editors and shell pipelines write them.
+@Suite struct SavedCredentialTests {
+    private let files: TemporaryDirectory
+
+    init() throws { files = try TemporaryDirectory() }
+
+    private func login() throws -> Login? {
+        try CredentialStore(configuration: RegistryConfiguration(registriesDirectory: files.path)).login(
+            for: "r.example")
+    }
+
+    @Test(arguments: ["dTpwdw==", #"dTpw\ndw==\n"#, #"dTpw\r\ndw=="#, "dTpw dw==", "dTpwdw", "dTpwdwo="])
+    func base64MayBeWrappedOrUnpadded(auth: String) throws {
+        try files.write("r.example/auth.json", "\u{FEFF}" + #"{"auths": {"r.example": {"auth": "\#(auth)"}}}"#)
+        #expect(try login()?.credential == .password(username: "u", password: "pw"))
+    }
+
+    @Test func anEmptyFileHasNoLoginsAndABrokenOneNamesTheLine() throws {
+        try files.write("r.example/auth.json", "\n")
+        #expect(try login() == nil)
+        try files.write("r.example/auth.json", "{\n\"auths\": {\n\"r.example\": {\"password\": secret}}}")
+        let message: String? = #expect(throws: RegistryError.self) { try login() }?.message
+        #expect(message?.hasSuffix("invalid JSON in line 3") == true, "\(message ?? "")")
+    }
+
+    @Test(arguments: [
+        ("\u{FEFF}pw\r\n \r\n", "pw", "/password"), ("pw \n", "pw ", "is part of the password)"),
+        ("\n", "", "is empty)"),
+    ])
+    func aPasswordIsSentAsMeantOrItsOddityIsNamed(text: String, password: String, place: String) throws {
+        try files.write("r.example/username", "\u{FEFF}u \r\n")
+        try files.write("r.example/password", text)
+        #expect(try login()?.credential == .password(username: "u", password: password))
+        #expect(try login()?.place.hasSuffix(place) == true)
+    }
+}
