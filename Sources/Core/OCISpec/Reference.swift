@@ -3,7 +3,8 @@ import ChunkModel
 /// The name of an image in a registry: `HOST[:PORT]/REPOSITORY[:TAG][@sha256:…]`.
 ///
 /// The grammar is that of distribution/reference (`reference.go`, `regexp.go`), with one difference: the registry is
-/// never guessed. A reference without a registry host is an error that says so. Value type, safe on any thread.
+/// never guessed. A reference without a registry host is an error that says so, unless it has skopeo's `docker://`, after
+/// which it means Docker Hub. There, a name of one word is in `library`. Value type, safe on any thread.
 package struct Reference: Hashable, Sendable, CustomStringConvertible {
     /// Host and optional port, in lower case, as in a URL: `registry.example:5000`, `[::1]:5000`.
     package let registry: String
@@ -44,7 +45,7 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
                 .invalidReference,
                 "reference \(quoted) has \(bytes.count) bytes, limit \(OCILimits.maxReferenceLength)")
         }
-        var rest = bytes[...]
+        var rest = try Self.withoutScheme(bytes)
         var digest: Digest?
         if let at = rest.firstIndex(of: UInt8(ascii: "@")) {
             guard let parsed = Digest(String(decoding: rest[(at + 1)...], as: UTF8.self)) else {
@@ -55,8 +56,11 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
             rest = rest[..<at]
         }
         guard let slash = rest.firstIndex(of: UInt8(ascii: "/")), Self.looksLikeHost(rest[..<slash]) else {
+            let onHub: Reference? = try? Reference(Self.dockerHubHosts[0] + "/" + String(string))
             throw OCISpecError(
-                .missingRegistry, "reference \(quoted) names no registry: write HOST[:PORT]/REPOSITORY[:TAG][@DIGEST]")
+                .missingRegistry,
+                "reference \(quoted) names no registry: write HOST[:PORT]/REPOSITORY[:TAG][@DIGEST]"
+                    + (onHub.map { " (for Docker Hub: \($0))" } ?? ""))
         }
         let host = rest[..<slash]
         var path = rest[(slash + 1)...]
@@ -65,10 +69,28 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
             tag = String(decoding: path[(colon + 1)...], as: UTF8.self)
             path = path[..<colon]
         }
+        let registry: String = String(decoding: host, as: UTF8.self)
+        let isOfficial: Bool = Self.dockerHubHosts.contains(registry.lowercased()) && !path.contains(UInt8(ascii: "/"))
         try self.init(
-            registry: String(decoding: host, as: UTF8.self), repository: String(decoding: path, as: UTF8.self),
-            tag: tag,
-            digest: digest)
+            registry: registry, repository: (isOfficial ? "library/" : "") + String(decoding: path, as: UTF8.self),
+            tag: tag, digest: digest)
+    }
+
+    private static let dockerHubHosts: [String] = ["docker.io", "index.docker.io", "registry-1.docker.io"]
+
+    /// Removes `docker://`. Other schemes are refused: whether a registry uses TLS is not part of an image's name.
+    private static func withoutScheme(_ bytes: [UInt8]) throws(OCISpecError) -> ArraySlice<UInt8> {
+        guard let mark = bytes.firstRange(of: Array("://".utf8)) else { return bytes[...] }
+        let rest: ArraySlice<UInt8> = bytes[mark.upperBound...]
+        guard bytes[..<mark.lowerBound].elementsEqual("docker".utf8) else {
+            // The rest is not quoted if it has user information, which may be a password.
+            let hasUser: Bool = rest.prefix { $0 != UInt8(ascii: "/") }.contains(UInt8(ascii: "@"))
+            let instead: String =
+                hasUser ? "HOST[:PORT]/REPOSITORY[:TAG]" : OCISpecError.quote(String(decoding: rest, as: UTF8.self))
+            throw OCISpecError(.invalidReference, "a reference is written without a scheme: write \(instead)")
+        }
+        if let slash = rest.firstIndex(of: UInt8(ascii: "/")), looksLikeHost(rest[..<slash]) { return rest }
+        return (Array((dockerHubHosts[0] + "/").utf8) + rest)[...]
     }
 
     /// Makes a reference of its parts, each checked against the grammar.
