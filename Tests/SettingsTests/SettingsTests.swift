@@ -204,7 +204,7 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         ("quota: {highWater: 99999999999TiB}", "quota.highWater", "size"),
         ("fetch: {rangeMax: 1MiB}", "fetch.rangeMax", "from 4MiB to 64MiB"),
         ("fetch: {deadline: 5}", "fetch.deadline", "us, ms, s, m, h"),
-        ("fetch: {deadline: 5 s}", "fetch.deadline", "us, ms, s, m, h"),
+        ("fetch: {deadline: 5 sec}", "fetch.deadline", "us, ms, s, m, h"),
         ("fetch: {parallel: 0}", "fetch.parallel", "from 1 to 256"),
         ("fetch: {parallel: 1.5}", "fetch.parallel", "whole number"),
         ("hydrate: {rate: 100MiB}", "hydrate.rate", "100MiB/s"),
@@ -291,7 +291,7 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(Units.size("512KiB") == 512 << 10)
         #expect(Units.size("50GiB") == 50 << 30)
         #expect(Units.size("16777215TiB") == 16_777_215 << 40)
-        for text in ["", "1", "KiB", "-1KiB", "+1KiB", "1.5KiB", "1 KiB", "1kib", "1KB", "16777216TiB", "１KiB"] {
+        for text in ["", "1", "KiB", "-1KiB", "+1KiB", "1.5B", "1  KiB", "1kib", "1KB", "16777216TiB", "１KiB"] {
             #expect(Units.size(text) == nil, "\(text)")
         }
     }
@@ -301,7 +301,7 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(Units.duration("30s") == .seconds(30))
         #expect(Units.duration("2h") == .seconds(7200))
         #expect(Units.duration("7us") == .microseconds(7))
-        for text in ["", "5", "s", "1d", "-1s", "99999999999999999h"] {
+        for text in ["", "5", "s", "1w", "-1s", "99999999999999999h"] {
             #expect(Units.duration(text) == nil, "\(text)")
         }
         #expect(Units.rate("100MiB/s") == .some(.some(100 << 20)))

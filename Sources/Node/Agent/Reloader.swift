@@ -14,6 +14,7 @@ struct Reloader: Sendable {
 
     /// Reads the configuration once per request, one request after the other.
     func run(_ requests: AsyncStream<Void>) async {
+        warn(about: started.settings)
         var inForce = started
         for await _ in requests { inForce = await reload(inForce) }
     }
@@ -32,6 +33,7 @@ struct Reloader: Sendable {
             return old
         }
         log.set(level: new.settings.logLevel.level)
+        warn(about: new.settings)
         await runtime.reload(new, from: old.settings)
         let changed = SettingsTable.changes(old.settings, new.settings, reloaded: true)
         logger.notice(
@@ -47,6 +49,12 @@ struct Reloader: Sendable {
                 ])
         }
         return new
+    }
+
+    private func warn(about settings: AgentSettings) {
+        for warning in settings.warnings {
+            log.logger("chunkd").warning("the configuration has a mistake", metadata: ["detail": "\(warning)"])
+        }
     }
 
     /// The programs that use the changed settings.

@@ -141,7 +141,7 @@ extension Setting {
         _ key: String, _ field: any Field<UInt64>, _ fallback: String, _ range: ClosedRange<UInt64>, _ doc: String
     ) -> Setting {
         Setting(key: key, form: "size", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            guard let value = Units.size(text) else { return Units.sizeForm }
+            guard let value = Units.size(text) else { return Units.sizeForm + Units.advice(forSize: text) }
             guard range.contains(value) else {
                 return "a size from \(Units.text(size: range.lowerBound)) to \(Units.text(size: range.upperBound))"
             }
@@ -154,7 +154,7 @@ extension Setting {
         _ key: String, _ field: any Field<UInt64?>, _ fallback: String, _ doc: String, atLeast least: UInt64 = 1
     ) -> Setting {
         Setting(key: key, form: "rate", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            guard let value = Units.rate(text) else { return Units.rateForm }
+            guard let value = Units.rate(text) else { return Units.rateForm + Units.advice(forRate: text) }
             guard value ?? least >= least else { return "at least \(Units.text(size: least))/s, or unlimited" }
             settings[keyPath: field] = value
             return nil
@@ -185,10 +185,20 @@ extension Setting {
         }
     }
 
+    /// A whole number of percent, with or without the sign.
+    static func percentage(
+        _ key: String, _ field: any Field<Int>, _ fallback: Int, _ range: ClosedRange<Int>, _ doc: String
+    ) -> Setting {
+        let plain: Setting = number(key, field, fallback, range, doc)
+        return Setting(key: key, form: plain.form, defaultText: plain.defaultText, doc: doc, isSame: plain.isSame) {
+            text, settings in plain.assign(text.hasSuffix("%") ? String(text.dropLast()) : text, &settings)
+        }
+    }
+
     static func bool(_ key: String, _ field: any Field<Bool>, _ fallback: Bool, _ doc: String) -> Setting {
         Setting(key: key, form: "true, false", defaultText: String(fallback), doc: doc, isSame: same(field)) {
             text, settings in
-            guard let value = Bool(text) else { return "true or false" }
+            guard let value = Units.bool(text) else { return "true or false" }
             settings[keyPath: field] = value
             return nil
         }
@@ -200,17 +210,24 @@ extension Setting {
         let form = Value.allCases.map(\.rawValue).joined(separator: ", ")
         return Setting(key: key, form: form, defaultText: fallback.rawValue, doc: doc, isSame: same(field)) {
             text, settings in
-            guard let value = Value(rawValue: text) else { return "one of \(form)" }
+            // Go's loggers write `WARN` for the level `warning`.
+            let word: String = text.lowercased()
+            guard let value = Value(rawValue: word == "warn" ? "warning" : word) else { return "one of \(form)" }
             settings[keyPath: field] = value
             return nil
         }
+    }
+
+    /// As in Go, `:4711` means all addresses of this machine.
+    private static func address(_ text: String) -> AgentSettings.ListenAddress? {
+        AgentSettings.ListenAddress(text.hasPrefix(":") ? "0.0.0.0" + text : text)
     }
 
     static func listen(
         _ key: String, _ field: any Field<AgentSettings.ListenAddress>, _ fallback: String, _ doc: String
     ) -> Setting {
         Setting(key: key, form: "host:port", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            guard let value = AgentSettings.ListenAddress(text) else { return "host:port or [v6]:port" }
+            guard let value = address(text) else { return "host:port or [v6]:port" }
             settings[keyPath: field] = value
             return nil
         }
@@ -277,13 +294,55 @@ extension Setting {
         }
     }
 
+    /// Patterns of repositories that are shared with every node. An entry that matches nothing is ignored: a guess at
+    /// its meaning could share private data.
+    static func sharedRepositories(_ key: String, _ field: any Field<[RepositoryPattern]>, _ doc: String) -> Setting {
+        sharing(key, field, doc) { entry in
+            ([], "it is ignored" + (RepositoryPattern.correction(of: entry).map { "; write \($0)" } ?? ""))
+        }
+    }
+
+    /// Patterns of repositories whose sharing is restricted. An entry that matches nothing would leave private data
+    /// shared, so it covers all that it may mean.
+    static func protectedRepositories(_ key: String, _ field: any Field<[RepositoryPattern]>, _ doc: String) -> Setting
+    {
+        sharing(key, field, doc) { entry in
+            let patterns: [RepositoryPattern] = RepositoryPattern.covering(entry)
+            let instead: String = RepositoryPattern.correction(of: entry) ?? "HOST[:PORT]/NAME or HOST[:PORT]/PREFIX*"
+            return (patterns, "it applies to \(patterns.map(\.meaning).joined(separator: " and ")); write \(instead)")
+        }
+    }
+
+    /// Earlier releases accepted any text in these lists, so a wrong entry is a warning and not an error.
+    private static func sharing(
+        _ key: String, _ field: any Field<[RepositoryPattern]>, _ doc: String,
+        repair: @escaping @Sendable (Substring) -> (patterns: [RepositoryPattern], outcome: String)
+    ) -> Setting {
+        Setting(key: key, form: listForm, defaultText: "", doc: doc, isSame: same(field)) { text, settings in
+            var patterns: [RepositoryPattern] = []
+            for entry in text.split(whereSeparator: { $0 == "," || $0.isWhitespace }) {
+                if let pattern = RepositoryPattern(entry) {
+                    patterns.append(pattern)
+                    continue
+                }
+                let repaired: (patterns: [RepositoryPattern], outcome: String) = repair(entry)
+                patterns += repaired.patterns
+                settings.warnings.append(
+                    "\(key): no image has the name \(OCISpecError.quote(entry)), so \(repaired.outcome)")
+            }
+            settings[keyPath: field] = patterns
+            return nil
+        }
+    }
+
     /// The name of one repository, or nothing.
     static func repository(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
         Setting(key: key, form: "HOST[:PORT]/NAME", defaultText: "", doc: doc, isSame: same(field)) { text, settings in
-            guard text.isEmpty || (try? Reference(text))?.name == text else {
+            let parsed: Reference? = try? Reference(text)
+            guard text.isEmpty || (parsed != nil && parsed?.tag == nil && parsed?.digest == nil) else {
                 return "a repository as HOST[:PORT]/NAME, without a tag"
             }
-            settings[keyPath: field] = text
+            settings[keyPath: field] = parsed?.name ?? ""
             return nil
         }
     }
@@ -297,7 +356,7 @@ extension Setting {
                 settings[keyPath: field] = nil
                 return nil
             }
-            guard let value = AgentSettings.ListenAddress(text) else { return "host:port, [v6]:port or off" }
+            guard let value = address(text) else { return "host:port, [v6]:port or off" }
             settings[keyPath: field] = value
             return nil
         }

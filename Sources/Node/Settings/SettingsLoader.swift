@@ -1,3 +1,4 @@
+import ChunkModel
 import Glibc
 
 /// Reads the settings of a node from its file, the environment and flags. The environment is stronger than the file,
@@ -31,6 +32,7 @@ package struct SettingsLoader: Sendable {
         let sources = Sources(flags: flags, environment: environment, document: document)
 
         var settings = AgentSettings()
+        settings.warnings = document.warnings
         for setting in SettingsTable.all {
             let given = sources.text(of: setting)
             let value = given?.text ?? setting.defaultText
@@ -119,7 +121,9 @@ package struct SettingsLoader: Sendable {
             bytes += buffer[..<count]
             guard bytes.count <= limit else { throw failure("over \(limit) bytes") }
         }
-        guard let text = String(validating: bytes, as: UTF8.self) else { throw failure("not UTF-8") }
+        guard let text = String(validating: TextFile(bytes).bytes, as: UTF8.self) else {
+            throw failure("not UTF-8; save it as UTF-8")
+        }
         return text
     }
 

@@ -1,3 +1,5 @@
+import OCISpec
+
 /// Flags, checked against the table.
 struct Flags {
     /// The value of `--config`.
@@ -42,7 +44,7 @@ struct Sources {
     /// One entry of `registries`.
     func registry(_ host: String) throws(SettingsError) -> RegistrySettings {
         var registry = RegistrySettings(host: host)
-        registry.mirrors = try hosts(host, "mirrors")
+        registry.mirrors = try mirrors(host)
         registry.tokenServers = try hosts(host, "tokenServers")
         registry.plainHTTP = try bool(host, "plainHTTP")
         registry.insecure = try bool(host, "insecure")
@@ -82,9 +84,28 @@ struct Sources {
         return list
     }
 
+    /// A pull-through cache may keep a registry's repositories below a prefix.
+    private func mirrors(_ host: String) throws(SettingsError) -> [String] {
+        let list: [String] = values(host, "mirrors")
+        for item in list {
+            let parts: [Substring] = item.split(separator: "/", maxSplits: 1, omittingEmptySubsequences: false)
+            let path: Substring = parts.count == 2 ? parts[1] : ""
+            let prefix: Substring = path.hasSuffix("/") ? path.dropLast() : path
+            if RegistryHost.isValid(String(parts[0])), path.isEmpty || Reference.isRepository(String(prefix)) {
+                continue
+            }
+            let advice: String = item.hasPrefix("http://") ? "; for HTTP, set plainHTTP in the mirror's own entry" : ""
+            throw wrong(
+                host, "mirrors",
+                "expected host or host:port with an optional /prefix, without a scheme, found \"\(item.prefix(80))\""
+                    + advice)
+        }
+        return list
+    }
+
     private func bool(_ host: String, _ name: String) throws(SettingsError) -> Bool {
         guard let text = field(host, name) else { return false }
-        guard let value = Bool(text) else {
+        guard let value = Units.bool(text) else {
             throw wrong(host, name, "expected true or false, found \"\(text.prefix(80))\"")
         }
         return value

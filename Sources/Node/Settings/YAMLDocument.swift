@@ -16,15 +16,17 @@ struct YAMLDocument {
     private(set) var lines: [String: Int] = [:]
     /// Hosts under `registries`, sorted.
     private(set) var hosts: [String] = []
+    /// Mistakes that earlier releases accepted.
+    private(set) var warnings: [String] = []
     private var nodes = 0
+    /// Limit of merge keys within merged sections.
+    private static let maxMergeDepth: Int = 16
 
     /// Checks `text`, which came from `file`. An empty file is a document without keys.
     init(_ text: String, file: String) throws(SettingsError) {
         self.file = file
         let root: Node?
-        do { root = try Yams.compose(yaml: text) } catch {
-            throw SettingsError(.syntax, origin: file, "not YAML: \(Self.oneLine("\(error)"))")
-        }
+        do { root = try Yams.compose(yaml: text) } catch { throw YAMLSyntax.error(error, in: text, file: file) }
         guard let root, !Self.isNull(root) else { return }
         guard case .mapping(let top) = root else {
             throw SettingsError(.syntax, origin: file, "expected keys and values at the top level")
@@ -37,19 +39,18 @@ struct YAMLDocument {
     func origin(of key: String) -> String { lines[key].map { "\(file):\($0)" } ?? file }
 
     private mutating func walk(_ mapping: Node.Mapping, prefix: [String]) throws(SettingsError) {
-        for (keyNode, value) in mapping {
+        for (keyNode, value) in try entries(of: mapping) {
             let (name, line) = try name(of: keyNode, prefix: prefix)
             let path = prefix + [name]
             let key = path.joined(separator: ".")
-            guard !name.contains(".") else {
-                throw SettingsError(
-                    .unknownKey, key: key, origin: "\(file):\(line)",
-                    "a section is a key with further keys below it: write \(name.split(separator: ".").joined(separator: ": {")): …"
-                        + String(repeating: "}", count: name.count { $0 == "." }))
-            }
+            // As in Compose files, such a key only holds anchors.
+            if prefix.isEmpty, name.hasPrefix("x-") { continue }
             if path == ["registries"] {
                 try walkRegistries(value, line: line)
             } else if let setting = SettingsTable.all.first(where: { $0.key == key }) {
+                // A key can occur twice: in its section, and with dots.
+                let earlier: String? = values[key]?.first
+                defer { if let earlier { repeated(setting, earlier: earlier, line: line) } }
                 lines[key] = line
                 if setting.isList, case .sequence(let items) = value {
                     values[key] = [
@@ -75,13 +76,44 @@ struct YAMLDocument {
         }
     }
 
+    /// Both lists count, since dropping one could leave private images shared. Of two single values the later counts.
+    private mutating func repeated(_ setting: Setting, earlier: String, line: Int) {
+        if setting.isList { values[setting.key] = [([earlier] + (values[setting.key] ?? [])).joined(separator: ",")] }
+        warnings.append(
+            "\(setting.key): set twice; " + (setting.isList ? "both lists apply" : "\(file):\(line) applies"))
+    }
+
+    /// The entries of a section, with those of its merge key `<<` (yaml.org/type/merge.html): the section's own keys win
+    /// over merged ones, and an earlier merged section over a later one.
+    private mutating func entries(
+        of mapping: Node.Mapping, depth: Int = 0
+    ) throws(SettingsError) -> [(key: Node, value: Node)] {
+        var result: [(key: Node, value: Node)] = mapping.filter { $0.key.scalar?.string != "<<" }
+        guard let merge = mapping.first(where: { $0.key.scalar?.string == "<<" }) else { return result }
+        let origin: String = "\(file):\(merge.key.mark?.line ?? 0)"
+        var names: Set<String?> = Set(result.map { $0.key.scalar?.string })
+        for source in merge.value.sequence.map({ Array($0) }) ?? [merge.value] {
+            guard case .mapping(let section) = source else {
+                throw SettingsError(.syntax, origin: origin, "the merge key << expects a section or a list of sections")
+            }
+            nodes += 1 + section.count
+            guard depth < Self.maxMergeDepth, nodes <= Self.maxNodes else {
+                throw SettingsError(
+                    .syntax, origin: origin,
+                    "merge keys nest more than \(Self.maxMergeDepth) deep or give more than \(Self.maxNodes) keys")
+            }
+            result += try entries(of: section, depth: depth + 1).filter { names.insert($0.key.scalar?.string).inserted }
+        }
+        return result
+    }
+
     private mutating func walkRegistries(_ value: Node, line: Int) throws(SettingsError) {
         if Self.isNull(value) { return }
         guard case .mapping(let registries) = value else {
             throw SettingsError(
                 .wrongValue, key: "registries", origin: "\(file):\(line)", "expected hosts, each with its keys")
         }
-        for (hostNode, entry) in registries {
+        for (hostNode, entry) in try entries(of: registries) {
             let (host, line) = try name(of: hostNode, prefix: ["registries"])
             let key = "registries.\(host)"
             lines[key] = line
@@ -100,7 +132,7 @@ struct YAMLDocument {
 
     private mutating func walkRegistry(_ fields: Node.Mapping, host: String) throws(SettingsError) {
         let known = SettingsTable.registryKeys.map(\.key)
-        for (fieldNode, value) in fields {
+        for (fieldNode, value) in try entries(of: fields) {
             let (field, line) = try name(of: fieldNode, prefix: ["registries", host])
             let key = "registries.\(host).\(field)"
             guard known.contains(field) else {
@@ -138,6 +170,12 @@ struct YAMLDocument {
             throw SettingsError(
                 .syntax, key: prefix.joined(separator: "."), origin: "\(file):\(line)", "a key must be a word")
         }
+        if let odd = name.unicodeScalars.first(where: { !$0.isASCII }) {
+            throw SettingsError(
+                .unknownKey, key: (prefix + [name]).joined(separator: "."), origin: "\(file):\(line)",
+                "the key has the character U+\(String(odd.value, radix: 16, uppercase: true)), which may be invisible "
+                    + "or look like a space or a quote; type the line again")
+        }
         return (name, line)
     }
 
@@ -150,10 +188,6 @@ struct YAMLDocument {
     private static func isNull(_ node: Node) -> Bool {
         guard case .scalar(let scalar) = node, scalar.style == .plain || scalar.style == .any else { return false }
         return ["", "~", "null"].contains(scalar.string)
-    }
-
-    private static func oneLine(_ text: String) -> String {
-        String(text.split(separator: "\n").joined(separator: " ").prefix(300))
     }
 }
 

@@ -67,9 +67,10 @@ enum LimitsText {
     /// Bytes per second, 0 for none; nil when the option was not given.
     static func rate(_ option: String, _ text: String?, atLeast least: UInt64 = 1) throws -> UInt64? {
         guard let text else { return nil }
-        if text == "none" { return 0 }
         guard let rate = Units.rate(text) else {
-            throw ValidationError("\(option): expected a rate such as 50MiB/s, or none; found \"\(text.prefix(80))\"")
+            throw ValidationError(
+                "\(option): expected a rate such as 50MiB/s, or none\(Units.advice(forRate: text)); found \"\(text.prefix(80))\""
+            )
         }
         guard let rate else { return 0 }
         guard rate >= least else {
