@@ -232,9 +232,9 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         ("quota: {highWater: 1GiB, lowWater: 2GiB}", "quota.lowWater", "at most quota.highWater"),
         ("{gate: {deadline: 10s}, fetch: {deadline: 10s}}", "fetch.deadline", "less than gate.deadline"),
         ("gate: {agentUser: 'a b'}", "gate.agentUser", "user name"),
-        ("cluster: {unshared: 'r.example/a, r.example/App'}", "cluster.unshared", "write r.example/app)"),
-        ("cluster: {keyed: 'https://r.example/a'}", "cluster.keyed", "write r.example/a)"),
-        ("cluster: {public: 'r.example/a/'}", "cluster.public", "write r.example/a, and r.example/a/* for"),
+        ("hydrate: {whole: 'r.example/a, r.example/App'}", "hydrate.whole", "write r.example/app)"),
+        ("hydrate: {whole: 'https://r.example/a'}", "hydrate.whole", "write r.example/a)"),
+        ("hydrate: {whole: 'r.example/a/'}", "hydrate.whole", "write r.example/a, and r.example/a/* for"),
     ])
     func aWrongValueNamesKeyAndForm(yaml: String, key: String, expected: String) throws {
         let error = try error(yaml)

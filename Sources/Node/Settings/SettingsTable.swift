@@ -95,7 +95,7 @@ package enum SettingsTable {
             "quota.lowWater", \.quota.lowWaterBytes, "0", 0...(1 << 50),
             "Size of the cache at which the removal stops. 0: nine tenths of `quota.highWater`."
         ).reloaded(),
-        .number(
+        .percentage(
             "quota.minFree", \.quota.minFreePercent, 15, 0...90,
             "Percent of the file system of `stateDir` to keep free. With less, unmounted images are removed, least recently used first. 0: none."
         ).reloaded(),
@@ -132,15 +132,15 @@ package enum SettingsTable {
         .path(
             "cluster.seedsFile", \.cluster.seedsFile, "",
             "File with nodes or DNS names to join through, one per line. It is read again every ten seconds."),
-        .repositories(
+        .sharedRepositories(
             "cluster.public", \.cluster.publicImages,
             "Public repositories: share their data with every node. A final `*` matches any ending. Default: all registries without a login."
         ),
-        .repositories(
+        .protectedRepositories(
             "cluster.keyed", \.cluster.keyedImages,
             "Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with a login."
         ),
-        .repositories(
+        .protectedRepositories(
             "cluster.unshared", \.cluster.unsharedImages, "Repositories whose data is not shared with any node."),
         .rate(
             "cluster.uploadRate", \.cluster.uploadBytesPerSecond, "unlimited",
@@ -240,7 +240,7 @@ package enum SettingsTable {
     package static let registryKeys: [(key: String, form: String, doc: String)] = [
         (
             "mirrors", "list of hosts",
-            "Registries to ask before the host itself, in order. Each may have its own entry. One that fails or is slow is left out for a while."
+            "Registries to ask before the host itself, in order, as `HOST[:PORT][/PREFIX]`. Each may have its own entry. One that fails or is slow is left out for a while."
         ),
         ("plainHTTP", "true, false", "Use HTTP without TLS."),
         ("insecure", "true, false", "Use TLS without checking the server's certificate."),
