@@ -29,10 +29,15 @@ package struct DoctorCommand: AsyncParsableCommand {
         }
         async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
         let checks =
-            try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) } + (await agent)
-        try Console.show(DoctorReply(checks: checks), as: common.output) { Self.text(checks) }
+            try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) }
+            + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) } + (await agent)
+        try Console.show(DoctorReply(checks: checks + [Self.buildTools]), as: common.output) { Self.text(checks) }
         if checks.contains(where: { $0.status == .fail }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
+
+    /// Scripts may select this check by its name before they build an image. It cannot fail, so the table leaves it out.
+    private static let buildTools: DoctorCheck = DoctorCheck(
+        name: "build tools", status: .ok, found: "none needed: chunkctl builds images itself")
 
     static func agentChecks(_ client: ControlClient) async -> [DoctorCheck] {
         do throws(ControlError) {

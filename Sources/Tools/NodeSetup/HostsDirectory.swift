@@ -8,7 +8,7 @@ package struct HostsDirectory: Sendable {
     /// The present configuration of a registry.
     package enum Found: Equatable, Sendable {
         case nothing
-        /// An unchanged file of ours. `isCurrent`: it is equal to the file that would be written now.
+        /// An unchanged file of ours. `isCurrent`: it has the settings that would be written now.
         case ours(isCurrent: Bool)
         /// A file that is not ours, or one of ours with changes.
         case foreign(path: String)
@@ -31,10 +31,8 @@ package struct HostsDirectory: Sendable {
         let place = self.file(file.registry)
         if Directory.exists(place) {
             let bytes = try bytes(place)
-            guard let bytes, let made = HostsFile.madeDirectories(of: bytes) else { return .foreign(path: place) }
-            var expected = file
-            expected.madeDirectories = made
-            return .ours(isCurrent: Array(expected.text.utf8) == bytes)
+            guard let bytes, HostsFile.madeDirectories(of: bytes) != nil else { return .foreign(path: place) }
+            return .ours(isCurrent: file.hasSameSettings(as: bytes))
         }
         // Without a hosts.toml containerd takes certificates from the registry's directory, and settings for all
         // registries from `_default`. With one it ignores both.
@@ -71,7 +69,7 @@ package struct HostsDirectory: Sendable {
             try Self.make(made)
             file.madeDirectories += 1
         }
-        try Directory.replaceFile(self.file(file.registry), Array(file.text.utf8), mode: 0o644)
+        try EditedFile(self.file(file.registry)).write(Array(file.text.utf8), mode: 0o644)
     }
 
     /// Makes a directory that all can read, as in the rest of /etc.

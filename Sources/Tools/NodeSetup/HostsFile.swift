@@ -41,6 +41,14 @@ package struct HostsFile: Equatable, Sendable {
         return "\(Self.mark)\(madeDirectories)\(Self.sum)\(SHA256.hash(Array(body.utf8)))\n\(body)"
     }
 
+    /// Whether a file has the same settings. Comments differ between releases and do not count.
+    package func hasSameSettings(as bytes: [UInt8]) -> Bool {
+        func settings(_ bytes: [UInt8]) -> [ArraySlice<UInt8>] {
+            bytes.split(separator: UInt8(ascii: "\n")).filter { $0.first != UInt8(ascii: "#") }
+        }
+        return settings(Array(text.utf8)) == settings(bytes)
+    }
+
     /// The number of directories that were made for a file of ours. Nil for a file that is not ours or was changed.
     package static func madeDirectories(of bytes: [UInt8]) -> Int? {
         let text = String(decoding: bytes, as: UTF8.self)
