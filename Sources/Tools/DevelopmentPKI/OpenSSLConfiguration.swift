@@ -43,21 +43,23 @@ enum OpenSSLConfiguration {
     }
 
     /// The section that `openssl ca` requires. Its database is thrown away.
-    private static func signing(_ directory: String) -> String {
-        """
-        [ca]
-        default_ca = authority
-        [authority]
-        database = \(directory)/index
-        new_certs_dir = \(directory)
-        rand_serial = yes
-        default_md = sha256
-        policy = policy
-        unique_subject = no
-        x509_extensions = extensions
-        [policy]
-        commonName = supplied
+    private static func signing(_ path: String) -> String {
+        // These characters would start a variable, a comment or a quotation.
+        let directory: String = path.map { ##"\$#"'`"##.contains($0) ? "\\\($0)" : String($0) }.joined()
+        return """
+            [ca]
+            default_ca = authority
+            [authority]
+            database = \(directory)/index
+            new_certs_dir = \(directory)
+            rand_serial = yes
+            default_md = sha256
+            policy = policy
+            unique_subject = no
+            x509_extensions = extensions
+            [policy]
+            commonName = supplied
 
-        """
+            """
     }
 }

@@ -60,11 +60,16 @@ struct Workplace {
         }
     }
 
-    /// Moves a file to its place.
+    /// Moves a file to its place. A file that is replaced keeps its owner and mode, so its readers can still read it.
     func put(_ name: String, as target: String, mode: mode_t, force: Bool) throws(PKIError) {
         let source = at(name)
-        // link(2) fails when the target exists. rename(2) replaces it.
-        guard chmod(source, mode) == 0, (force ? rename(source, target) : link(source, target)) == 0 else {
+        if force {
+            do throws(SystemError) {
+                return try EditedFile(target).write(try readProcFile(source), mode: mode)
+            } catch { throw PKIError(.inputOutput, "\(error)") }
+        }
+        // link(2) fails when the target exists.
+        guard chmod(source, mode) == 0, link(source, target) == 0 else {
             if errno == EEXIST { throw PKIError(.exists, "\(target) exists; --force replaces it") }
             throw PKIError(.inputOutput, "\(target): \(String(cString: strerror(errno)))")
         }

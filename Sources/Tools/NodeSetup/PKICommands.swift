@@ -82,7 +82,7 @@ struct PKIIssueCommand: AsyncParsableCommand {
 
             With --out the CA's certificate is written there as well, as ca.crt. chunkd's user must be able to read the key:
             chown chunkd /etc/chunkd/tls/node-1.key
-            The key is written first and each file whole: a running chunkd takes the new pair up by itself.
+            With --force the files keep their owner and mode, and a running chunkd loads the new pair by itself.
             """)
 
     @Argument(help: "Directory of the CA, from chunkctl pki init.")
@@ -117,13 +117,13 @@ struct PKIIssueCommand: AsyncParsableCommand {
         let (directory, days, force, out, isIndexer) = (directory, days, force, out, indexer)
         let result = try await onPKIThread {
             let authority = try DevelopmentAuthority(directory: directory)
-            if let out { try Directory.create(out, mode: 0o755) }
+            if let out, !Directory.exists(out) { try Directory.create(out, mode: 0o755) }
             let files =
                 isIndexer
                 ? try authority.issue(indexer: node, validity: .days(days), output: out, force: force)
                 : try authority.issue(node, validity: .days(days), output: out, force: force)
             if let out, Directory.resolved(out) != Directory.resolved(directory) {
-                try Directory.replaceFile(out + "/ca.crt", try readProcFile(authority.bundle), mode: 0o644)
+                try EditedFile(out + "/ca.crt").write(try readProcFile(authority.bundle), mode: 0o644)
             }
             let report = try CertificateReport.read(files.certificate, bundle: authority.bundle)[0]
             return PKIResult(certificate: files.certificate, key: files.key, report: report)
@@ -206,13 +206,13 @@ private struct PKIReports: Encodable {
     let certificates: [PKIResult]
 }
 
-private func validateDays(_ days: Int) throws {
+func validateDays(_ days: Int) throws {
     guard (1...36_500).contains(days) else { throw ValidationError("--days: expected 1 to 36500, found \(days)") }
 }
 
 /// Runs blocking work on a thread of its own, since it starts programs and reads files. Errors are converted to
 /// `ToolError`.
-private func onPKIThread<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) async throws -> Value {
+func onPKIThread<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) async throws -> Value {
     do { return try await OwnThread.run(body) } catch let error as PKIError {
         throw ToolError(error.reason, error.message, exit: error.code == .invalidArgument ? .usage : .failed)
     } catch let error as IdentityError {
