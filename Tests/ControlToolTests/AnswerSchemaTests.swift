@@ -55,6 +55,11 @@ import Testing
         try await check("pki init", files.path + "/pki", "--trust-domain", "a.example")
         try await check("pki issue", files.path + "/pki", "node-1")
         try await check("pki inspect", files.path + "/pki/node-1.crt", files.path + "/pki/ca.crt")
+        let hosts: [String] = try ["a", "b"].map { try files.write($0 + "/config.yaml", "gate: {agentUser: root}\n") }
+        let bundle: String = files.path + "/b.join"
+        try await check("cluster init", "--name", "a", "--config", hosts[0])
+        try await check("cluster invite", "b", "--seed", "a.example", "--out", bundle, "--config", hosts[0])
+        try await check("cluster join", bundle, "--config", hosts[1])
 
         let image = "\(registry.host)/team/app:1"
         try files.write("tree/file", String(repeating: "data", count: 50_000))

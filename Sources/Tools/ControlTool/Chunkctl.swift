@@ -21,13 +21,33 @@ struct Chunkctl: AsyncParsableCommand {
             Exit status: 0 done, 1 failed, 2 wrong usage or configuration.
             """,
         version: "chunkctl \(chunkdVersion)",
-        subcommands: [
-            ImageCommand.self, MountCommand.self, UmountCommand.self, ImagesCommand.self, StatCommand.self,
-            PeersCommand.self, FaultsCommand.self, EventsCommand.self, SpansCommand.self, TopCommand.self,
-            ExplainCommand.self, DrainCommand.self, LimitsCommand.self, PKICommand.self, PrefetchCommand.self,
-            VerifyCommand.self, PinCommand.self, UnpinCommand.self, GarbageCommand.self, TraceCommand.self,
-            MirrorCommand.self, DoctorCommand.self, SupportBundleCommand.self, VersionCommand.self,
-            GateOptionsCommand.self, SnapshotOptionsCommand.self, CompletionsCommand.self,
+        groupedSubcommands: [
+            CommandGroup(
+                name: "Image",
+                subcommands: [
+                    ImageCommand.self, MountCommand.self, UmountCommand.self, ImagesCommand.self, TraceCommand.self,
+                ]),
+            CommandGroup(
+                name: "Cache",
+                subcommands: [
+                    PrefetchCommand.self, PinCommand.self, UnpinCommand.self, VerifyCommand.self, GarbageCommand.self,
+                    DrainCommand.self, LimitsCommand.self,
+                ]),
+            CommandGroup(
+                name: "Monitoring",
+                subcommands: [StatCommand.self, TopCommand.self, PeersCommand.self, EventsCommand.self]),
+            CommandGroup(
+                name: "Troubleshooting",
+                subcommands: [
+                    DoctorCommand.self, ExplainCommand.self, FaultsCommand.self, SpansCommand.self,
+                    SupportBundleCommand.self, VersionCommand.self,
+                ]),
+            CommandGroup(
+                name: "Setup",
+                subcommands: [
+                    ClusterSetupCommand.self, PKICommand.self, MirrorCommand.self, GateOptionsCommand.self,
+                    SnapshotOptionsCommand.self, CompletionsCommand.self,
+                ]),
         ])
 }
 

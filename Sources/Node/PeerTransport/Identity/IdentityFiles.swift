@@ -79,6 +79,11 @@ package struct IdentityFiles: Sendable, Equatable {
             denied: denied ?? [])
     }
 
+    /// Throws when the files do not make an identity.
+    package func check(trustDomain: TrustDomain) throws(IdentityError) {
+        _ = try load(trustDomain: trustDomain, generation: 0) { Int64(time(nil)) }
+    }
+
     /// Reads a file and calls `body` with its bytes. Errors name the file.
     private func named<Value>(
         _ path: String, _ body: ([UInt8]) throws(IdentityError) -> Value
