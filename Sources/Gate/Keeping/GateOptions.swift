@@ -1,3 +1,4 @@
+import ChunkModel
 import Glibc
 
 /// chunkgate's settings: a few flags, each also a `CHUNKD_…` variable. It reads no file, so that the trusted process
@@ -86,7 +87,7 @@ package struct GateOptions: Equatable, Sendable {
             return $1.isEmpty || $1.hasPrefix("/")
         },
         Option(flag: "--engine", help: "NAME how reads wait: auto, fanotify, fuse, loop or tree (default auto)") {
-            assign(&$0.engine, Engine(rawValue: $1))
+            assign(&$0.engine, Engine(rawValue: $1.lowercased()))
         },
         Option(flag: "--shards", help: "N fanotify groups, 1-32 (default 4)") {
             assign(&$0.shards, Int($1).flatMap { (1...32).contains($0) ? $0 : nil })
@@ -98,10 +99,8 @@ package struct GateOptions: Equatable, Sendable {
             assign(&$0.agentAwayDeadlineMilliseconds, milliseconds($1))
         },
         Option(flag: "--read-ahead", help: "SIZE read-ahead of the mounts, e.g. 512KiB (default 512KiB)") {
-            guard $1.hasSuffix("KiB"), let value = Int($1.dropLast(3)), (4...16384).contains(value) else {
-                return false
-            }
-            $0.readAheadKiB = value
+            guard let bytes = Quantity.bytes($1), (4 << 10...16 << 20).contains(bytes) else { return false }
+            $0.readAheadKiB = Int(bytes >> 10)
             return true
         },
         Option(flag: "--indexers", help: "PATH certificates of indexers (default /etc/chunkd/indexers.pem)") {
@@ -109,7 +108,7 @@ package struct GateOptions: Equatable, Sendable {
             return $1.isEmpty || $1.hasPrefix("/")
         },
         Option(flag: "--log-format", help: "FORMAT text or json (default: text on a terminal)") {
-            guard let format = LogFormat(rawValue: $1) else { return false }
+            guard let format = LogFormat(rawValue: $1.lowercased()) else { return false }
             $0.logFormat = format
             return true
         },
@@ -121,15 +120,10 @@ package struct GateOptions: Equatable, Sendable {
         return true
     }
 
-    /// `30s`, `500ms`, `2m`; at most an hour.
+    /// `30s`, `500ms`, `1m30s`; at most an hour.
     private static func milliseconds(_ text: String) -> Int? {
-        for (suffix, factor) in [("ms", 1), ("s", 1000), ("m", 60_000)] where text.hasSuffix(suffix) {
-            guard let value = Int(text.dropLast(suffix.count)), value > 0, value <= 3_600_000 / factor else {
-                return nil
-            }
-            return value * factor
-        }
-        return nil
+        guard let value = Quantity.microseconds(text), (1000...3_600_000_000).contains(value) else { return nil }
+        return Int(value / 1000)
     }
 
     /// Reads `--flag value`, `--flag=value` and `CHUNKD_FLAG` variables. Flags win over variables.
@@ -188,7 +182,7 @@ package struct GateOptions: Equatable, Sendable {
                 }
                 return
             }
-            guard let value = parts.count == 2 ? parts[1] : rest.popFirst() else {
+            guard let value = (parts.count == 2 ? parts[1] : rest.popFirst()).map(PathArgument.path) else {
                 return refused.append("\(option.flag) needs a value")
             }
             if set(option, value, "\(option.flag) \(value)") { variables[option.variable] = value }
@@ -233,6 +227,7 @@ package struct GateOptions: Equatable, Sendable {
               print this
 
         Every option is also a variable: --state-dir is CHUNKD_STATE_DIR. Flags win.
+        In a flag, a PATH may be a file URL, such as file:///data%20disk.
 
         EXAMPLES:
           chunkgate

@@ -86,9 +86,11 @@ package struct SnapshotterCommand: ParsableCommand {
         let signals = try Signals(blocking: [SIGTERM, SIGINT])
         let log = try Log(format: logFormat.map { $0 == .json ? .json : .text })
         let logger = log.logger("chunksnap")
+        let runDirectory: String = PathArgument.path(of: runDir)
         let program = SnapshotterProgram(
-            stateDirectory: Directory.resolved(stateDir), runDirectory: runDir,
-            controlSocket: controlSocket ?? runDir + "/control.sock", idMapsSkipSubmounts: idMapsSkipSubmounts,
+            stateDirectory: Directory.resolved(PathArgument.path(of: stateDir)), runDirectory: runDirectory,
+            controlSocket: controlSocket.map(PathArgument.path) ?? runDirectory + "/control.sock",
+            idMapsSkipSubmounts: idMapsSkipSubmounts,
             logger: logger)
         Task.detached {
             do { try await program.run() } catch { logger.critical("cannot go on", metadata: ["error": "\(error)"]) }

@@ -227,7 +227,8 @@ struct GateOptionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "gate-options", abstract: "Print the options that start chunkgate with this configuration.",
         discussion: """
-            chunkgate reads no file. Its unit starts it with what this prints.
+            chunkgate reads no file. Its unit starts it with what this prints. A path with spaces or quotes is printed
+            as a file URL, such as file:///data%20disk, so that it stays one word.
 
             EXAMPLES:
               exec chunkgate $(chunkctl gate-options)
@@ -238,7 +239,7 @@ struct GateOptionsCommand: ParsableCommand {
     func run() throws {
         let settings = try common.settings()
         try Console.show(OptionsOutput(arguments: settings.gateArguments), as: common.output) {
-            settings.gateArguments.joined(separator: " ")
+            settings.gateArguments.map(PathArgument.word).joined(separator: " ")
         }
     }
 }
@@ -262,7 +263,9 @@ struct SnapshotOptionsCommand: ParsableCommand {
                 "disabled", "containerd is not served: snapshotter.enabled is false",
                 hint: "set it to true to start chunksnap")
         }
-        try Console.show(OptionsOutput(arguments: arguments), as: common.output) { arguments.joined(separator: " ") }
+        try Console.show(OptionsOutput(arguments: arguments), as: common.output) {
+            arguments.map(PathArgument.word).joined(separator: " ")
+        }
     }
 }
 
