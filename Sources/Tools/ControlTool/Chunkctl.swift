@@ -107,7 +107,9 @@ package enum ChunkctlProgram {
             }
             Console.note(text ?? known.description)
         } else {
-            Console.note(isUsage ? message : "chunkctl: \(known)")
+            // The message may have a name from an image, which must not start a line of its own.
+            let line: String = "chunkctl: " + TerminalText.escaped(known.message)
+            Console.note(isUsage ? message : known.hint.isEmpty ? line : line + "\n" + known.hint)
         }
         return known.exit.rawValue
     }

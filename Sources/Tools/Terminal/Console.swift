@@ -15,7 +15,7 @@ package enum Console {
     package static func show(_ value: some Encodable, as format: OutputFormat, text: () -> String) throws {
         switch format {
         case .json: try write(String(decoding: try ControlJSON.encode(Versioned(value), pretty: true), as: UTF8.self))
-        case .table: try write(hasColour ? Table.coloured(text()) : text())
+        case .table: try writeLine(hasColour ? Table.coloured(safe(text())) : safe(text()))
         }
     }
 
@@ -34,12 +34,22 @@ package enum Console {
     }
 
     /// Prints a line of a result. A closed pipe (`chunkctl … | head`) is no error, since its reader wants no more.
-    package static func write(_ text: String) throws(ToolError) {
+    package static func write(_ text: String) throws(ToolError) { try writeLine(safe(text)) }
+
+    private static func writeLine(_ text: String) throws(ToolError) {
         guard let code = StandardStreams.write(text + "\n", to: STDOUT_FILENO), code != EPIPE else { return }
         throw ToolError(SystemError(code, "write", "standard output"))
     }
 
-    package static func note(_ text: String) { put(text + "\n", to: STDERR_FILENO) }
+    /// Further lines of a message of chunkctl are indented, so that none can pass for a message of its own.
+    package static func note(_ text: String) {
+        let lines: [Substring] = safe(text).unicodeScalars.split(separator: "\n", omittingEmptySubsequences: false)
+            .map { Substring($0) }
+        put(lines.joined(separator: text.hasPrefix("chunkctl: ") ? "\n  " : "\n") + "\n", to: STDERR_FILENO)
+    }
+
+    /// Results and notes pass through here, since any of them may quote an image, a server or a user.
+    private static func safe(_ text: String) -> String { TerminalText.escaped(text, keeping: ["\n", "\t"]) }
 
     /// Starts over at the top of a terminal's screen: CSI H, CSI J.
     package static func clear() {
@@ -90,7 +100,7 @@ package final class ProgressLine: Sendable {
             state.last = now
             state.drawn = terminal
             let line = state.meter.line(report, now: now - begun)
-            let text = part.map { "\($0): \(line)" } ?? line
+            let text = Table.plain(part.map { "\($0): \(line)" } ?? line)
             guard terminal else { return Console.note(text) }
             // A line wider than the terminal would continue on the next one, which is not redrawn. CSI K clears the
             // rest of a longer earlier line.

@@ -1,3 +1,5 @@
+import LinuxSystem
+
 /// Plain text tables and figures for people. Pure: the same value gives the same text.
 package enum Table {
     /// Columns aligned by display width of ASCII, two spaces apart; no trailing spaces. `right` columns (by index) are
@@ -22,11 +24,8 @@ package enum Table {
     /// Replaces each control character with `?`, since names of processes and texts from servers must not control the
     /// terminal.
     package static func plain(_ text: String) -> String {
-        func isControl(_ scalar: Unicode.Scalar) -> Bool {
-            scalar.value < 0x20 || (0x7F...0x9F).contains(scalar.value)
-        }
-        guard text.unicodeScalars.contains(where: isControl) else { return text }
-        return String(String.UnicodeScalarView(text.unicodeScalars.map { isControl($0) ? "?" : $0 }))
+        guard text.unicodeScalars.contains(where: \.controlsTerminal) else { return text }
+        return String(String.UnicodeScalarView(text.unicodeScalars.map { $0.controlsTerminal ? "?" : $0 }))
     }
 
     /// Shows words that mean trouble in red (SGR 31), if a cell begins with one.

@@ -38,7 +38,8 @@ package struct ToolError: Error, Equatable, Sendable, CustomStringConvertible {
             let exit: Exit = error.code == .invalidRequest ? .usage : .failed
             self.init(error.code.rawValue, error.message, hint: error.hint, exit: exit)
         case let error as SettingsError:
-            self.init("configuration", error.description, hint: "see docs/reference/configuration.md", exit: .usage)
+            let hint: String = "see docs/reference/configuration.md"
+            self.init("configuration", error.description, hint: error.message.contains(hint) ? "" : hint, exit: .usage)
         case let error as SystemError:
             self.init("system", error.description, hint: error.name == "EPERM" ? "run it as root" : "")
         case let error as ImageBuildError:
