@@ -1,3 +1,5 @@
+import Glibc
+
 /// Decides which proxy a request goes through (the conventions of `http_proxy`, `https_proxy`, `no_proxy`).
 ///
 /// This is decided here and not by libcurl, so that the answer is one value that the address policy can rely on. Value
@@ -7,7 +9,7 @@ package struct ProxySettings: Sendable, Equatable {
     package var http: String?
     package var https: String?
     /// `*`, host names (the name itself and everything below it, a leading `.` or `*.` is ignored), IPv4 or IPv6 addresses, or
-    /// IPv4 CIDR blocks; each with an optional `:PORT`.
+    /// CIDR blocks; each with an optional `:PORT`.
     package var noProxy: [String]
 
     package init(http: String? = nil, https: String? = nil, noProxy: [String] = []) {
@@ -36,6 +38,13 @@ package struct ProxySettings: Sendable, Equatable {
             guard UInt16(name[name.index(after: colon)...]) == port else { return false }
             name = name[..<colon]
         }
+        if let address = ipv6(host) {
+            let parts: [Substring] = name.split(separator: "/", maxSplits: 1, omittingEmptySubsequences: false)
+            guard let network = ipv6(parts[0]), let bits = parts.count == 2 ? Int(parts[1]) : 128,
+                (0...128).contains(bits)
+            else { return false }
+            return (network ^ address).leadingZeroBitCount >= bits
+        }
         if let slash = name.firstIndex(of: "/") {
             guard let bits = Int(name[name.index(after: slash)...]), (0...32).contains(bits),
                 let network = ipv4(name[..<slash]), let address = ipv4(host)
@@ -44,10 +53,17 @@ package struct ProxySettings: Sendable, Equatable {
         }
         if name.hasPrefix("*.") { name = name.dropFirst() }
         while name.hasPrefix(".") { name = name.dropFirst() }
-        let bare = host.hasPrefix("[") ? String(host.dropFirst().dropLast()) : host
-        if name.hasPrefix("[") { name = name.dropFirst().dropLast() }
         guard !name.isEmpty else { return false }
-        return bare == name || bare.hasSuffix("." + name) && ipv4(bare) == nil
+        return host == name || host.hasSuffix("." + name) && ipv4(host) == nil
+    }
+
+    /// An IPv6 address, with or without brackets.
+    private static func ipv6(_ text: some StringProtocol) -> UInt128? {
+        let bare: String =
+            text.hasPrefix("[") && text.hasSuffix("]") ? String(text.dropFirst().dropLast()) : String(text)
+        var bytes: [UInt8] = [UInt8](repeating: 0, count: 16)
+        guard inet_pton(AF_INET6, bare, &bytes) == 1 else { return nil }
+        return bytes.reduce(0) { $0 << 8 | UInt128($1) }
     }
 
     private static func ipv4(_ text: some StringProtocol) -> UInt32? {
