@@ -29,7 +29,7 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "snapshot-filter", run: fuzzSnapshotFilter),
         FuzzTarget(name: "mirror-request", run: fuzzMirrorRequest),
     ] + layerFuzzTargets + deflateFuzzTargets + peerFuzzTargets + gossipFuzzTargets + traceFuzzTargets
-    + textFuzzTargets
+    + textFuzzTargets + fstabFuzzTargets
 
 /// Ends the program where libFuzzer reports it as a crash.
 func require(_ condition: Bool, _ what: @autoclosure () -> String) {
