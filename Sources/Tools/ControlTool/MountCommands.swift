@@ -4,6 +4,7 @@ import ChunkModel
 import ControlAPI
 import Glibc
 import LinuxSystem
+import NodeSetup
 import OCISpec
 import RegistryClient
 import Settings
@@ -69,6 +70,9 @@ struct MountCommand: AsyncParsableCommand {
 
     func run() async throws {
         let target = try MountPoints.resolve(directory: directory)
+        if persist, let obstacle = Fstab.obstacle(at: target, options: persistentOptions()) {
+            throw ToolError("invalid_argument", "--persist: /etc/fstab cannot have \(obstacle)", exit: .usage)
+        }
         let mounts = try MountPoints.current()
         let present = ifNeeded ? mounts.top(at: target).flatMap { mounts.image(of: $0) } : nil
         if present == nil { try mounts.checkFree(target) }

@@ -22,11 +22,6 @@ enum PersistentMounts {
     }
 
     static func add(_ reference: String, at directory: String, options: [String]) async throws {
-        if let obstacle = Fstab.obstacle(at: directory, options: options) {
-            throw ToolError(
-                "invalid_argument", "mounted, but not for the next start: \(path) cannot have \(obstacle)",
-                hint: "use another path")
-        }
         let line = Fstab.line(reference, at: directory, options: options)
         do {
             let isAdded = try await change { $0.add(reference, at: directory, options: options) }
