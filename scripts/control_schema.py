@@ -17,6 +17,7 @@ ANSWERS = {
     "stat": "StatReply", "peers": "PeersReply", "faults": "FaultsReply", "events": "EventsReply",
     "events --follow": "NodeEvent", "spans": "SpansReply", "top": "RatesOutput", "explain": "ExplainReply",
     "drain": "DrainReply", "limits": "LimitsReply", "pki init": "PKIResult", "pki issue": "PKIResult",
+    "cluster init": "MemberOutput", "cluster invite": "InviteOutput", "cluster join": "MemberOutput",
     "pki inspect": "PKIReports", "prefetch": "PrefetchReply", "verify": "VerifyReply", "pin": "PinReply", "unpin": "PinReply",
     "gc": "GarbageReply", "trace record": "TraceRecordOutput", "trace attach": "TraceAttachOutput",
     "trace show": "TraceShowOutput", "mirror install": "MirrorReply", "mirror remove": "MirrorReply",
