@@ -72,7 +72,7 @@ func equal<T: Equatable>(_ value: T, _ expected: T, _ location: SourceLocation =
                 #expect(isTaken == (waiting.reduce(0) { $0 + $1.count } < 100))
                 if isTaken { waiting[at].append(id) }
             case 1:
-                let mayStart = active[at] < [3, 2, 1][lanes[at].priority.rawValue]
+                let mayStart = active[at] < [3, 2, 1, 12][lanes[at].priority.rawValue]
                 let expected = mayStart ? waiting[at].first : nil
                 equal(budget.start(lanes[at]), expected)
                 if expected != nil {

@@ -167,19 +167,18 @@ func equal<T: Equatable>(_ value: T, _ expected: T, _ location: SourceLocation =
         #expect(!allows(local, "169.254.169.254"))
     }
 
-    @Test func rememberedRedirectsExpireAndAreBounded() throws {
+    @Test func rememberedRedirectsAreKeptWhileUsedAndAreBounded() throws {
         let url = try HTTPURL("https://r.example/a")
         let endpoint = Endpoint(key: "r.example", origin: url.origin, prefix: "", isMirror: false)
         let policy = RedirectPolicy(start: url, endpoint: url.origin)
         var cache = RedirectCache()
-        let start = ContinuousClock.now
         let key = RedirectCache.Key(endpoint: endpoint, target: "x")
-        cache.store(policy, for: key, now: start)
-        #expect(cache.find(key, now: start + .seconds(60)) != nil)
-        #expect(cache.find(key, now: start + .seconds(120)) == nil)
-        for number in 0..<1000 {
-            cache.store(policy, for: RedirectCache.Key(endpoint: endpoint, target: "\(number)"), now: start)
+        cache.store(policy, for: key)
+        for number in 0..<RedirectCache.maxEntries + 10 {
+            cache.store(policy, for: RedirectCache.Key(endpoint: endpoint, target: "\(number)"))
+            #expect(cache.find(key) != nil)
         }
+        #expect(cache.find(RedirectCache.Key(endpoint: endpoint, target: "0")) == nil)
         #expect(cache.count <= RedirectCache.maxEntries)
     }
 }

@@ -93,7 +93,8 @@ package final class AgentRuntime: Sendable {
         disk = try WorkQueue("disk", threads: Self.diskThreads)
         let layerWork = try WorkQueue("layers", threads: Self.decodeThreads)
         decoders = try DecodePool(threads: Self.decodeThreads)
-        registry = RegistryClient(configuration: configuration.registry, observer: metrics.observe)
+        registry = RegistryClient(
+            configuration: configuration.registry, spoolDirectory: directory, observer: metrics.observe)
         pipeline = FetchPipeline()
         let (stream, continuation) = AsyncStream.makeStream(of: GateClient.Notice.self)
         notices = stream
@@ -213,7 +214,8 @@ package final class AgentRuntime: Sendable {
                 arena: arena,
                 slots: Slots(SlotPool.Limits()),
                 decoders: decoders, limits: limits, readAhead: readAhead,
-                hydrationRate: settings.hydrate.rateBytesPerSecond, makeRoom: { await images.makeRoom() },
+                hydrationRate: settings.hydrate.rateBytesPerSecond,
+                makeRoom: { [registry] in registry.dropTemporaryCopies() ? true : await images.makeRoom() },
                 findDescription: { await images.findDescription(of: $0) }, peers: cluster, spans: spans))
     }
 

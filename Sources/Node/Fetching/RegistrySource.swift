@@ -15,7 +15,7 @@ package struct RegistrySource: ChunkSource {
                 let result = try await client.blobRange(
                     request.stored.digest, of: request.reference, range: request.storedRange,
                     totalSize: request.stored.size, priority: request.priority, control: control,
-                    bypassingCaches: request.plan.bypassCaches, sink: sink)
+                    bypassingCaches: request.plan.bypassCaches, waitsForCache: false, sink: sink)
                 return RangeEnd("registry/" + result.host)
             } catch {
                 return RangeEnd(
@@ -30,9 +30,10 @@ package struct RegistrySource: ChunkSource {
         switch error.code {
         case .unauthorized where error.mayPass: .transient(retryAfter: nil)
         case .unauthorized, .notFound, .tooLarge, .redirectRefused, .realmRefused, .credentials, .configuration,
-            .localFile, .digestMismatch, .sizeMismatch, .invalidDocument, .noMatchingPlatform:
+            .digestMismatch, .sizeMismatch, .invalidDocument, .noMatchingPlatform:
             .permanent
-        case .cancelled, .unreachable, .rateLimited, .serverError, .unexpectedStatus, .malformedResponse, .circuitOpen:
+        case .cancelled, .unreachable, .rateLimited, .serverError, .unexpectedStatus, .malformedResponse, .circuitOpen,
+            .localFile:
             .transient(retryAfter: error.retryAfter)
         }
     }

@@ -297,11 +297,13 @@ struct TokenRequest: Sendable {
         let isTrusted =
             url.origin.host == key.endpoint.origin.host
             || host.tokenServers.contains { $0.lowercased() == authority || $0.lowercased() == url.origin.host }
-        guard credential == nil || isTrusted || followsContainerd else {
+        let isKnown: Bool = Self.isUsualServer(url.origin, of: key.endpoint.origin)
+        guard credential == nil || isTrusted || isKnown || followsContainerd else {
             throw RegistryError(
                 .realmRefused,
                 "\(key.endpoint.key) sends us to the token server \(authority), which is not among its configured "
-                    + "token servers: credentials are not sent there")
+                    + "token servers: credentials are not sent there. To allow it, add it to "
+                    + "registries.\(key.endpoint.key).tokenServers")
         }
         var query: [(String, String)] = []
         if let service { query.append(("service", service)) }
@@ -333,6 +335,17 @@ struct TokenRequest: Sendable {
         method = .get
         self.headers = headers
         body = .none
+    }
+
+    /// Whether a token server is where a well-known product puts it. GitLab serves `registry.DOMAIN` and issues tokens
+    /// at `DOMAIN` or `gitlab.DOMAIN`. Unlike a configured server, such a one has its address checked.
+    private static func isUsualServer(_ server: HTTPURL.Origin, of registry: HTTPURL.Origin) -> Bool {
+        let prefix: String = "registry."
+        let domain: String = String(registry.host.dropFirst(prefix.count))
+        guard server.scheme == .https, registry.scheme == .https, registry.host.hasPrefix(prefix), domain.contains(".")
+        else { return false }
+        return [domain, "gitlab." + domain].contains(server.host)
+            || (domain, server.host) == ("digitalocean.com", "api.digitalocean.com")
     }
 
     private static func chain(

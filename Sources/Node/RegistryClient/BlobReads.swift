@@ -11,8 +11,7 @@ package struct RangeResult: Sendable, Equatable {
     package let host: String
     /// Number of HTTP exchanges.
     package let exchanges: Int
-    /// Whether the host sent the whole blob, so that most of it was thrown away. Such a blob should be read in one
-    /// request, not in ranges.
+    /// Whether the host sent the whole blob.
     package let isRangeIgnored: Bool
 }
 
@@ -23,11 +22,12 @@ extension RegistryClient {
     /// the blob's size from its descriptor, checked against what the registry says. The sink is called on the transfer
     /// thread: `.stop` ends the read without an error; after `.pause` the control's `resume()` offers the same bytes
     /// again. `bypassingCaches` asks the registry itself, past mirrors, remembered redirects and HTTP caches. It is for
-    /// a retry after wrong bytes.
+    /// a retry after wrong bytes. `waitsForCache` keeps trying while a pull-through cache fetches the blob; a caller
+    /// with retries and other sources of its own turns it off.
     package func blobRange(
         _ digest: Digest, of reference: Reference, range: Range<UInt64>, totalSize: UInt64? = nil,
         priority: TransferPriority = .onDemand, control: TransferControl? = nil, bypassingCaches: Bool = false,
-        sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+        waitsForCache: Bool = true, sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     ) async throws(RegistryError) -> RangeResult {
         guard range.upperBound <= totalSize ?? UInt64(Int64.max) else {
             throw RegistryError(
@@ -35,23 +35,38 @@ extension RegistryClient {
         }
         guard !range.isEmpty else { return RangeResult(host: reference.registry, exchanges: 0, isRangeIgnored: false) }
         let progress = RangeProgress(RangeReader(wanted: range, totalSize: totalSize), sink: sink)
-        return try await overEndpoints(reference.registry, bypassingCaches: bypassingCaches) {
-            (endpoint, attempts) throws(RegistryError) in
-            let repository = endpoint.repository(reference.repository)
-            let target = "\(repository)/blobs/\(digest)"
-            guard let url = endpoint.url(target) else {
-                throw RegistryError(.configuration, "no URL for \(OCISpecError.quote(target))")
+        // A read of the first byte only checks what a blob is, or that it exists.
+        let spooledSize: UInt64? = range == 0..<1 ? nil : totalSize
+        let end: ContinuousClock.Instant = .now + longWait
+        while true {
+            let warmed: Int = blobs.withLock { $0.warmed }
+            do throws(RegistryError) {
+                return try await overEndpoints(reference.registry, bypassingCaches: bypassingCaches) {
+                    (endpoint, attempts) throws(RegistryError) in
+                    let repository = endpoint.repository(reference.repository)
+                    let key = RedirectCache.Key(endpoint: endpoint, target: "\(repository)/blobs/\(digest)")
+                    guard let url = endpoint.url(key.target) else {
+                        throw RegistryError(.configuration, "no URL for \(OCISpecError.quote(key.target))")
+                    }
+                    var call = RegistryCall(
+                        endpoint: endpoint, chain: RedirectPolicy(start: url, endpoint: endpoint.origin),
+                        scopes: ["repository:\(repository):pull"], operation: .range,
+                        priority: priority, bufferSize: .blob, total: nil, control: control)
+                    if bypassingCaches {
+                        call.headers = [("Cache-Control", "no-cache")]
+                        // The wrong bytes may have come from there.
+                        redirects.withLock { $0.remove(key) }
+                    } else {
+                        call.redirectKey = key
+                    }
+                    let target = BlobTarget(key: key, spooledSize: spooledSize, bypassesCaches: bypassingCaches)
+                    return try await readRange(call, target, progress, attempts: attempts)
+                }
+            } catch {
+                guard waitsForCache, [.unreachable, .circuitOpen].contains(error.code), Self.retriesEnd == nil,
+                    ContinuousClock.now < end, await waitForCache(of: reference.registry, warmed: warmed)
+                else { throw Task.isCancelled ? .cancellation : error }
             }
-            var call = RegistryCall(
-                endpoint: endpoint, chain: RedirectPolicy(start: url, endpoint: endpoint.origin),
-                scopes: ["repository:\(repository):pull"], operation: .range,
-                priority: priority, bufferSize: .blob, total: nil, control: control)
-            if bypassingCaches {
-                call.headers = [("Cache-Control", "no-cache")]
-            } else {
-                call.redirectKey = RedirectCache.Key(endpoint: endpoint, target: target)
-            }
-            return try await readRange(call, progress, attempts: attempts)
         }
     }
 
@@ -60,7 +75,7 @@ extension RegistryClient {
 
     /// Reads a range. Each request begins at the end of the last response, until the range is complete.
     private func readRange(
-        _ call: RegistryCall, _ progress: RangeProgress, attempts: Int
+        _ call: RegistryCall, _ target: BlobTarget, _ progress: RangeProgress, attempts: Int
     ) async throws(RegistryError) -> RangeResult {
         var call = call
         var attempt = 1
@@ -70,15 +85,23 @@ extension RegistryClient {
             let asked = progress.begin()
             call.range = asked
             do throws(CallFailure) {
-                let result = try await perform(call, sink: progress.sink(asked: asked))
+                let result: CallResult
+                switch try await answer(call, target, wanted: progress.rest, sink: progress.sink(asked: asked)) {
+                case .response(let response): result = response
+                case .spool(let spool):
+                    try await read(spool, call, progress)
+                    return RangeResult(host: call.endpoint.origin.authority, exchanges: exchanges, isRangeIgnored: true)
+                }
                 exchanges += result.exchanges
                 if let error = progress.refusal {
-                    throw CallFailure(error: error, origin: result.url.origin, isRetriable: false)
+                    // The host of an expired URL may answer with a page of its own.
+                    redirects.withLock { $0.remove(target.key) }
+                    throw CallFailure(error: error, origin: result.url.origin, isRetriable: result.isRemembered)
                 }
                 guard result.status == 200 || result.status == 206 else {
                     throw CallFailure(error: statusError(call, result), origin: result.url.origin, isRetriable: false)
                 }
-                if progress.isRangeIgnored { noteIgnoredRange(result.url.origin) }
+                if progress.isRangeIgnored { noteIgnoredRange(call.endpoint.origin) }
                 if progress.isDone {
                     return RangeResult(
                         host: result.url.origin.authority, exchanges: exchanges, isRangeIgnored: progress.isRangeIgnored
@@ -97,12 +120,24 @@ extension RegistryClient {
                 if progress.position > before, !call.endpoint.isMirror { attempt = 1 }
                 attempt += 1
                 // A firewall on the way may have forgotten all idle connections.
-                if error.error.transfer == .firstByteTimeout { call.usesNewConnection = true }
-                guard attempt <= attempts, try await waits(for: error, attempt: attempt) else { throw error.error }
+                let isSilent: Bool = error.error.transfer == .firstByteTimeout
+                if isSilent { call.usesNewConnection = true }
+                let retries: Bool = attempt <= attempts ? try await waits(for: error, attempt: attempt) : false
+                // A client that is configured not to retry sends nothing more by itself.
+                if isSilent, configuration.retry.maxAttempts > 1 { noteTimeout(call, target, isLastAttempt: !retries) }
+                guard retries else { throw error.error }
             }
         }
         throw RegistryError(
             .malformedResponse, "\(call.url.redacted): more than \(Self.maxResponses) responses for one range")
+    }
+
+    /// Reads the rest of a range from the copy of its blob. A download that broke is started again by the retry.
+    private func read(_ spool: BlobSpool, _ call: RegistryCall, _ progress: RangeProgress) async throws(CallFailure) {
+        noteIgnoredRange(call.endpoint.origin)
+        do throws(RegistryError) { try await spool.read(progress, control: call.control) } catch {
+            throw CallFailure(error: error, origin: call.endpoint.origin, isRetriable: error.code == .unreachable)
+        }
     }
 
     /// Whether the registry, or a mirror of it, has answered anything since this client was made.
@@ -120,8 +155,7 @@ extension RegistryClient {
         if isNew { observer(.rangeIgnored(host: origin.authority)) }
     }
 
-    /// Whether the registry, or a mirror of it, has answered a range with a whole blob. Its blobs should then be read
-    /// in one request.
+    /// Whether the registry, or a mirror of it, has answered a range with a whole blob.
     package func ignoresRanges(_ registry: String) -> Bool {
         guard let endpoints = try? configuration.pullEndpoints(of: registry) else { return false }
         return endpoints.contains { endpoint in withHealth(endpoint.origin) { $0.ignoresRange } }
@@ -208,6 +242,8 @@ final class RangeProgress: Sendable {
     }
 
     var position: UInt64 { state.withLock { $0.reader.position } }
+    /// The part of the range that the sink has not taken yet.
+    var rest: Range<UInt64> { state.withLock { $0.reader.position..<$0.reader.wanted.upperBound } }
     var isDone: Bool { isStopped.withLock { $0 } || state.withLock { $0.reader.isDone } }
     var isRangeIgnored: Bool { state.withLock { $0.reader.isRangeIgnored } }
     /// The reason why the head of the running response was refused.
@@ -219,6 +255,12 @@ final class RangeProgress: Sendable {
             state.refusal = nil
             return state.reader.request
         }
+    }
+
+    /// Continues from a copy of the blob, whose pieces go to `take`. Returns the range that is still wanted.
+    func beginCopy() -> Range<UInt64> {
+        state.withLock { $0.reader.acceptCopy() }
+        return rest
     }
 
     func sink(asked: Range<UInt64>?) -> TransferSink {
@@ -240,7 +282,7 @@ final class RangeProgress: Sendable {
             body: { self.take($0) })
     }
 
-    private func take(_ piece: UnsafeRawBufferPointer) -> SinkDecision {
+    func take(_ piece: UnsafeRawBufferPointer) -> SinkDecision {
         let kept = state.withLock { $0.reader.keep(piece.count) }
         let decision = kept.isEmpty ? .continue : next(UnsafeRawBufferPointer(rebasing: piece[kept]))
         switch decision {

@@ -80,7 +80,9 @@ struct CredentialFallback {
             }
             (outcome, status) = (.success(result), result.status)
         } catch {
-            guard [.unauthorized, .realmRefused, .credentials].contains(error.error.code) else {
+            guard [.unauthorized, .realmRefused, .credentials].contains(error.error.code),
+                error.origin == call.endpoint.origin
+            else {
                 return .failure(error)
             }
             (outcome, status) = (.failure(error), error.error.status)

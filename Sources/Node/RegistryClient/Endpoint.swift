@@ -13,6 +13,8 @@ struct Endpoint: Hashable, Sendable {
     var mayHaveLogin = true
     /// Nil unless it comes from `hostsDir`.
     var route: Route?
+    /// The endpoint that redirected a request to this one, if that is how it was reached.
+    var redirectedFrom: String?
 
     /// The repository's name at this endpoint.
     func repository(_ name: String) -> String { prefix.isEmpty ? name : prefix + "/" + name }

@@ -18,6 +18,8 @@ struct RegistryCall: Sendable {
     var priority = TransferPriority.onDemand
     var bufferSize = TransferRequest.BufferSize.document
     var total: Duration? = RegistryCall.documentTime
+    /// Replaces the configured time until the first byte of the response.
+    var firstByte: Duration?
     /// The key under which the redirect of this blob is remembered and reused.
     var redirectKey: RedirectCache.Key?
     var control: TransferControl?
@@ -69,55 +71,18 @@ struct CallResult: Sendable {
     /// The URL that answered.
     let url: HTTPURL
     let exchanges: Int
+    /// Whether the URL was a remembered redirect.
+    var isRemembered: Bool = false
 
     var status: Int { result.head.status }
-}
-
-/// The recent redirects of blobs, so that not every range asks the registry again. Pure; `now` is an argument.
-struct RedirectCache {
-    struct Key: Hashable, Sendable {
-        let endpoint: Endpoint
-        let target: String
-    }
-
-    private struct Entry {
-        let policy: RedirectPolicy
-        let stored: ContinuousClock.Instant
-    }
-
-    /// Limit of remembered blobs: 64 images of a few blobs each.
-    static let maxEntries = 256
-    /// Presigned URLs are valid for minutes at least. One that expires earlier is noticed by its 403.
-    static let lifetime = Duration.seconds(120)
-    private var entries: [Key: Entry] = [:]
-
-    mutating func store(_ policy: RedirectPolicy, for key: Key, now: ContinuousClock.Instant) {
-        if entries.count >= Self.maxEntries {
-            entries = entries.filter { now < $0.value.stored + Self.lifetime }
-            if entries.count >= Self.maxEntries { entries = [:] }
-        }
-        entries[key] = Entry(policy: policy, stored: now)
-    }
-
-    mutating func find(_ key: Key, now: ContinuousClock.Instant) -> RedirectPolicy? {
-        guard let entry = entries[key] else { return nil }
-        guard now < entry.stored + Self.lifetime else {
-            entries[key] = nil
-            return nil
-        }
-        return entry.policy
-    }
-
-    mutating func remove(_ key: Key) { entries[key] = nil }
-    var count: Int { entries.count }
 }
 
 extension RegistryClient {
     /// Limit of bytes that are read from an error response for its message.
     private static var maxErrorBody: Int { 16_384 }
-    /// Limit of exchanges per call: 5 redirects, twice because a remembered redirect may have expired, and one answer
-    /// to a challenge.
-    private static var maxExchanges: Int { 2 * (RedirectPolicy.maxHops + 1) + 1 }
+    /// Limit of exchanges per call: 5 redirects, twice because a remembered redirect may have expired, and the
+    /// answers to two challenges.
+    private static var maxExchanges: Int { 2 * (RedirectPolicy.maxHops + 1) + 2 }
 
     /// Performs a call: authenticates, follows redirects, starts again at the registry when a remembered redirect has
     /// expired. `sink` gets only the final response. Statuses of 429 and 5xx, and failures of the transfer, are
@@ -133,26 +98,48 @@ extension RegistryClient {
     func perform(_ call: RegistryCall, as login: Login?, sink: TransferSink) async throws(CallFailure) -> CallResult {
         var chain = call.chain
         var isRemembered = false
-        if let key = call.redirectKey, let known = redirects.withLock({ $0.find(key, now: .now) }) {
+        if let key = call.redirectKey, let known = redirects.withLock({ $0.find(key) }) {
             (chain, isRemembered) = (known, true)
         }
         let tokenKey = TokenKey(endpoint: call.endpoint, scopes: call.scopes, chosen: login)
         var authorization = try await authorization(call, chain, tokenKey)
         var hasAnswered = false
+        // The last other host whose challenge was answered.
+        var challenger: HTTPURL.Origin?
+        func restart() async throws(CallFailure) {
+            (chain, isRemembered) = (call.chain, false)
+            authorization = try await self.authorization(call, chain, tokenKey)
+        }
         for exchange in 1...Self.maxExchanges {
             let result: TransferResult
             do throws(CallFailure) {
-                result = try await send(call, chain, chain.keepsCredentials ? authorization : nil, sink)
+                result = try await send(
+                    call, chain, authorization, isRemembered ? sink : remembering(chain, call, sink))
             } catch {
-                // The registry may redirect to another host now.
-                if isRemembered, error.error.code != .cancelled, let key = call.redirectKey {
-                    redirects.withLock { $0.remove(key) }
-                }
-                throw error
+                guard error.error.code != .cancelled, let key = call.redirectKey else { throw error }
+                redirects.withLock { [isRemembered] in $0.noteFailure(key, wasRemembered: isRemembered) }
+                // The registry may redirect to another host now. Other failures get there with their retry.
+                let isUnusable: Bool =
+                    error.error.code == .circuitOpen || [.certificate, .addressRefused].contains(error.error.transfer)
+                guard isRemembered, isUnusable else { throw error }
+                try await restart()
+                continue
             }
             try refuseLogin(call, result)
-            let done = CallResult(result: result, url: chain.current, exchanges: exchange)
+            let done = CallResult(result: result, url: chain.current, exchanges: exchange, isRemembered: isRemembered)
             switch result.head.status {
+            case 300..<500 where isRemembered:
+                // A signed URL has expired, and its host refuses it or redirects to a login page.
+                if let key = call.redirectKey { redirects.withLock { $0.noteRefusal(of: done.url, for: key) } }
+                try await restart()
+            case 401 where !chain.keepsCredentials && call.isAuthenticated:
+                let challenges: [AuthChallenge] = AuthChallenge.parse(result.head.values("WWW-Authenticate"))
+                guard !challenges.isEmpty else { return done }
+                let isRepeated: Bool = challenger == chain.current.origin
+                let answer: String? = try await answerRedirected(
+                    challenges, call, at: chain.current, rejected: authorization, isRepeated: isRepeated)
+                guard let answer else { return done }
+                (authorization, challenger) = (answer, chain.current.origin)
             case 401 where chain.keepsCredentials && call.isAuthenticated:
                 guard !hasAnswered else {
                     let refused = try await asFailure(call) { () throws(RegistryError) in
@@ -176,14 +163,11 @@ extension RegistryClient {
                     throw failure(call, error)
                 }
                 (authorization, hasAnswered) = (renewed, true)
-            case 400..<500 where isRemembered && result.head.status != 416 && result.head.status != 429:
-                // A presigned URL that has expired: start at the registry again.
-                if let key = call.redirectKey { redirects.withLock { $0.remove(key) } }
-                chain = call.chain
-                isRemembered = false
-                authorization = try await self.authorization(call, chain, tokenKey)
             case 301, 302, 303, 307, 308:
-                guard call.isAuthenticated, call.method == .get || call.method == .head else { return done }
+                // Only 307 and 308 keep the method and the body (RFC 9110 section 15.4).
+                guard call.isAuthenticated, call.method == .get || call.method == .head || done.status >= 307 else {
+                    return done
+                }
                 guard let location = result.head.first("Location") else {
                     throw failure(
                         call, RegistryError(.malformedResponse, "\(chain.current.origin): redirect without Location"))
@@ -193,13 +177,16 @@ extension RegistryClient {
                 } catch {
                     throw failure(call, error)
                 }
+                if !chain.keepsCredentials {
+                    // The endpoint redirects only a request that it accepts.
+                    if hasAnswered, done.url.origin == call.endpoint.origin {
+                        await authenticator.accepted(authorization, tokenKey)
+                    }
+                    authorization = try await self.authorization(call, chain, tokenKey)
+                }
             default:
-                if hasAnswered, done.status < 400 { await authenticator.accepted(authorization, tokenKey) }
-                // Only a redirect to another origin is remembered. A redirect on the endpoint's own origin costs just
-                // one more request.
-                if let key = call.redirectKey, !isRemembered, !chain.keepsCredentials, (200..<300).contains(done.status)
-                {
-                    redirects.withLock { $0.store(chain, for: key, now: .now) }
+                if hasAnswered, chain.keepsCredentials, done.status < 400 {
+                    await authenticator.accepted(authorization, tokenKey)
                 }
                 return done
             }
@@ -208,14 +195,51 @@ extension RegistryClient {
             call, RegistryError(.redirectRefused, "\(call.endpoint.origin): too many exchanges for one request"))
     }
 
-    /// The Authorization value to send before the registry asks for it; nil when there is none.
+    /// A sink that remembers where a blob was found as soon as the response begins, so that parallel ranges can go
+    /// there directly.
+    private func remembering(_ chain: RedirectPolicy, _ call: RegistryCall, _ sink: TransferSink) -> TransferSink {
+        guard let key = call.redirectKey else { return sink }
+        return TransferSink(
+            head: { [self] head in
+                if (200..<300).contains(head.status) {
+                    redirects.withLock { chain.current == call.url ? $0.remove(key) : $0.store(chain, for: key) }
+                }
+                return sink.head(head)
+            }, body: sink.body)
+    }
+
+    /// The Authorization value to send to the chain's current host before it asks for one; nil when there is none.
     private func authorization(
         _ call: RegistryCall, _ chain: RedirectPolicy, _ key: TokenKey
     ) async throws(CallFailure) -> String? {
-        guard call.isAuthenticated, chain.keepsCredentials else { return nil }
+        guard call.isAuthenticated else { return nil }
+        guard chain.keepsCredentials else {
+            // An object store refuses a signed URL that comes with an Authorization header.
+            guard RegistryCall.repository(in: chain.current) != nil else { return nil }
+            return try? await authenticator.known(
+                configuration.tokenKey(at: chain.current, after: call), fetch: fetchToken)
+        }
         return try await asFailure(call) { () throws(RegistryError) in
             try await authenticator.known(key, fetch: fetchToken)
         }
+    }
+
+    /// Answers the challenge of a host to which the call was redirected. Nil when it has refused an answer already.
+    private func answerRedirected(
+        _ challenges: [AuthChallenge], _ call: RegistryCall, at url: HTTPURL, rejected: String?, isRepeated: Bool
+    ) async throws(CallFailure) -> String? {
+        let key: TokenKey = configuration.tokenKey(at: url, after: call)
+        do throws(RegistryError) {
+            if isRepeated {
+                if let refusal = try await authenticator.refused(rejected, key) { throw refusal }
+                return nil
+            }
+            let value: String = try await authenticator.answer(challenges, key, rejected: rejected, fetch: fetchToken)
+            if try await authenticator.shown(key).login != nil {
+                redirectingToPrivate.withLock { _ = $0.insert(call.endpoint.key) }
+            }
+            return value
+        } catch { throw CallFailure(error: error, origin: url.origin, isRetriable: false) }
     }
 
     /// Makes one exchange, counts it in the host's health and reports it to the observer.
@@ -237,15 +261,12 @@ extension RegistryClient {
         timeouts.total = call.total
         // One of containerd's hosts may be the only source that is reachable.
         if call.endpoint.isMirror, call.endpoint.route == nil { timeouts.beImpatient() }
-        // The target of a redirect has its own TLS settings. If it has none and is on the registry's host, it uses the
-        // registry's settings.
-        let isConfigured = configuration.hosts[origin.authority] != nil
-        let sharesHost = origin.host == call.endpoint.origin.host && !isConfigured
+        if let firstByte = call.firstByte { timeouts.firstByte = firstByte }
+        let (security, settingsKey) = await self.security(for: origin, in: call)
         var request = TransferRequest(
             call.method, url: chain.current.description, headers: headers, body: call.body, range: call.range,
             priority: call.priority,
-            security: configuration.security(
-                sharesHost ? call.endpoint.key : origin.authority, route: call.endpoint.route),
+            security: security,
             proxy: configuration.proxy.proxy(forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port),
             timeouts: timeouts, addressPolicy: addressPolicy(chain), bufferSize: call.bufferSize)
         request.usesNewConnection = call.usesNewConnection
@@ -276,7 +297,7 @@ extension RegistryClient {
                 }
             throw CallFailure(
                 error: RegistryError(
-                    code, error.message + Self.advice(on: error, call.endpoint.key), transfer: error.code),
+                    code, error.message + Self.advice(on: error, settingsKey), transfer: error.code),
                 origin: origin,
                 isRetriable: error.isTransient)
         }
@@ -301,8 +322,9 @@ extension RegistryClient {
         _ call: RegistryCall, _ origin: HTTPURL.Origin, _ repository: String?
     ) throws(CallFailure) {
         let blob = repository == nil ? nil : call.blob
-        // A ping is always sent, because a person waits for the answer.
-        guard call.operation != .ping,
+        // A ping is always sent, because a person waits for the answer. So is the request that warms a cache, whose
+        // silence has opened the circuit.
+        guard call.operation != .ping, call.priority != .warming,
             case .refuse(let wait) = withHealth(origin, repository, { $0.admit(now: self.now, blob: blob) })
         else { return }
         let reason = withHealth(origin, repository) { $0.lastFailure }
@@ -318,7 +340,7 @@ extension RegistryClient {
     private static func advice(on error: TransferError, _ registry: String) -> String {
         switch error.code {
         case .certificate:
-            ": check the server's certificate, this node's clock, and the registry's caFile (the CAs that are trusted instead of the system's)"
+            ": check the server's certificate, this node's clock, and registries.\(registry).caFile (the CAs that are trusted instead of the system's)"
         // OpenSSL's messages for an answer that is not TLS.
         case .tls
         where error.message.contains("wrong version number") || error.message.contains("packet length too long"):

@@ -1,5 +1,6 @@
 import LinuxSystem
 import OCISpec
+import Synchronization
 
 /// Records whether each image can be pulled without credentials. That decides how it is shared with peers, so the
 /// record outlives restarts and the credentials themselves. Thread-safe.
@@ -95,10 +96,11 @@ extension RegistryClient {
     /// that cannot be determined.
     private func hasNoConfiguredCredentials(_ reference: Reference) async -> Bool {
         let (configuration, authenticator): (RegistryConfiguration, Authenticator) = (configuration, authenticator)
+        let redirecting: Set<String> = redirectingToPrivate.withLock { $0 }
         return await onOwnThread {
             guard let endpoints = try? configuration.pullEndpoints(of: reference.registry) else { return false }
             return endpoints.allSatisfy { endpoint in
-                configuration.host(endpoint.key).clientCertificateFile == nil
+                configuration.host(endpoint.key).clientCertificateFile == nil && !redirecting.contains(endpoint.key)
                     && authenticator.hasNone(endpoint, reference.repository)
             }
         }

@@ -95,6 +95,12 @@ struct RangeReader: Sendable {
         (responseOffset, responseEnd) = (0, .max)
     }
 
+    /// Continues with pieces from a copy of the whole blob. They begin at `position`.
+    mutating func acceptCopy() {
+        isRangeIgnored = true
+        (responseOffset, responseEnd) = (position, .max)
+    }
+
     /// The wanted part of a piece of `count` bytes, as offsets in the piece; empty when nothing is wanted. Does not
     /// change `position`.
     func keep(_ count: Int) -> Range<Int> {

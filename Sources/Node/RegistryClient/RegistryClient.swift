@@ -26,6 +26,13 @@ package final class RegistryClient: Sendable {
     let observer: @Sendable (RegistryEvent) -> Void
     let transfers: TransferClient
     let redirects = Mutex(RedirectCache())
+    /// Endpoints that redirect to a host which needed configured credentials. Their images are not public.
+    let redirectingToPrivate: Mutex<Set<String>> = Mutex([])
+    let delegatedAuthorities: DelegatedAuthorities = DelegatedAuthorities()
+    let blobs: Mutex<BlobHistory> = Mutex(BlobHistory())
+    let blobsChanged: Notifier = Notifier()
+    /// Nil when whole blobs that answer a range request are not kept.
+    let spools: BlobSpools?
     let health = Mutex<[HealthKey: HostHealth]>([:])
     /// Registries on this machine, and whether each speaks plain HTTP.
     let localRegistries = Mutex<[String: Bool]>([:])
@@ -35,9 +42,12 @@ package final class RegistryClient: Sendable {
     let started = ContinuousClock.now
 
     /// Starts the client's transfer thread. The observer is called on any thread and must not block.
+    /// `spoolDirectory` takes temporary copies of blobs whose registry ignores Range.
     package init(
-        configuration: RegistryConfiguration, observer: @escaping @Sendable (RegistryEvent) -> Void = { _ in }
+        configuration: RegistryConfiguration, spoolDirectory: String? = nil,
+        observer: @escaping @Sendable (RegistryEvent) -> Void = { _ in }
     ) {
+        spools = spoolDirectory.map { BlobSpools(directory: $0) }
         setup = Mutex(Setup(configuration))
         self.observer = observer
         transfers = TransferClient(limits: configuration.limits)
@@ -51,6 +61,7 @@ package final class RegistryClient: Sendable {
         setup = Mutex(Setup(configuration))
         observer = other.observer
         transfers = other.transfers
+        spools = nil
     }
 
     /// Takes over another configuration, except its `limits`. Running requests keep the configuration with which they

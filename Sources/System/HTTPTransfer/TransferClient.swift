@@ -58,13 +58,28 @@ package final class TransferClient: Sendable {
     }
 }
 
+private final class ResumeListener: Sendable {
+    struct Handler: Sendable { let call: (@Sendable () -> Void)? }
+
+    let handler: Mutex<Handler> = Mutex(Handler(call: nil))
+}
+
 /// Resumes or cancels one exchange. Safe from any thread.
 package struct TransferControl: Sendable {
     let id: UInt64
     let mailbox: Mailbox
+    fileprivate let listener: ResumeListener = ResumeListener()
 
     /// Offers a paused sink the same piece again. Does nothing when the exchange is not paused or has ended.
-    package func resume() { _ = mailbox.post(.resume(id)) }
+    package func resume() {
+        _ = mailbox.post(.resume(id))
+        let handler: ResumeListener.Handler = listener.handler.withLock { $0 }
+        handler.call?()
+    }
+    /// Sets a function that `resume` calls too, for a sink that is fed from elsewhere than an exchange.
+    package func onResume(_ handler: (@Sendable () -> Void)?) {
+        listener.handler.withLock { $0 = ResumeListener.Handler(call: handler) }
+    }
     /// Ends the exchange with `cancelled`; does nothing when it has ended.
     package func cancel() { _ = mailbox.post(.cancel(id)) }
 }

@@ -93,6 +93,8 @@ package struct TransferLimits: Sendable, Equatable {
             case .onDemand: onDemandPerOrigin
             case .prefetch: prefetchPerOrigin
             case .bulk: bulkPerOrigin
+            // They transfer nothing while they wait, and an image may have many cold layers.
+            case .warming: 4 * onDemandPerOrigin
             }
         return max(1, budget)
     }

@@ -88,6 +88,8 @@ package enum TransferPriority: Int, Sendable, CaseIterable {
     case prefetch
     /// Whole layers, for minutes.
     case bulk
+    /// Requests that wait for minutes while a cache fetches a blob.
+    case warming
 }
 
 /// The timeouts of an exchange, on the monotonic clock.

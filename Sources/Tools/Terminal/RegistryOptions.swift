@@ -53,7 +53,8 @@ package struct RegistryOptions: ParsableArguments {
                 configuration.hosts[registry] = host
             }
         }
-        return RegistryClient(configuration: configuration)
+        let temporary: String? = Environment.all["TMPDIR"].flatMap { $0.isEmpty ? nil : $0 }
+        return RegistryClient(configuration: configuration, spoolDirectory: temporary ?? "/var/tmp")
     }
 
     /// The files in which `docker login`, `podman login` and `skopeo login` store logins (containers-auth.json(5)), in

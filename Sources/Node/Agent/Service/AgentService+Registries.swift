@@ -41,6 +41,15 @@ extension AgentService {
             checks.append(
                 DoctorCheck(name: "registries", status: .ok, found: "not asked, since there are many: \(rest)"))
         }
+        let withoutRanges: [String] = all.filter { registry.ignoresRanges($0) }
+        if !withoutRanges.isEmpty {
+            checks.append(
+                DoctorCheck(
+                    name: "range requests", status: .warn,
+                    found: "\(withoutRanges.joined(separator: ", ")) or a mirror answered a range with a whole blob",
+                    advice: "such blobs are downloaded whole, so first reads are slow and need twice the disk space. "
+                        + "Warm the cache, or enable range requests (docs/use/registries.md)"))
+        }
         let problems: [String] = await registry.problems()
         if !problems.isEmpty {
             checks.append(

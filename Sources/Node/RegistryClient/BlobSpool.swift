@@ -1,0 +1,145 @@
+import HTTPTransfer
+import LinuxSystem
+import Synchronization
+
+/// A temporary copy of a blob that a registry sent whole in answer to a range request. Ranges are read from it while
+/// it is still being downloaded. Its bytes are **not** verified. Thread-safe.
+final class BlobSpool: Sendable {
+    private struct State {
+        var written: UInt64 = 0
+        /// Set when the download has ended before the end of the blob.
+        var failure: RegistryError?
+        var served: RangeSet<UInt64> = RangeSet()
+        var readers: Int = 0
+        var lastUse: ContinuousClock.Instant = .now
+        /// Whether new readers no longer find it.
+        var isRetired: Bool = false
+    }
+
+    /// Bytes that a reader gets at a time, as from libcurl.
+    private static let pieceSize: UInt64 = UInt64(TransferRequest.BufferSize.blob.rawValue)
+    /// Time for which an unused copy is kept: once all of it has been read, and otherwise.
+    private static let (spentLifetime, idleLifetime): (Duration, Duration) = (.seconds(30), .seconds(900))
+
+    let size: UInt64
+    /// Whether it was requested past mirrors and caches.
+    let bypassedCaches: Bool
+    private let file: File
+    private let state: Mutex<State> = Mutex(State())
+    private let changed: Notifier = Notifier()
+
+    init(_ file: File, size: UInt64, bypassedCaches: Bool) {
+        self.file = file
+        self.size = size
+        self.bypassedCaches = bypassedCaches
+    }
+
+    /// Bytes that the file has yet to grow by.
+    var unwritten: UInt64 { state.withLock { $0.failure == nil ? size - $0.written : 0 } }
+    var failure: RegistryError? { state.withLock { $0.failure } }
+
+    /// The time of the last use; nil while it is being read or downloaded.
+    var idleSince: ContinuousClock.Instant? {
+        state.withLock { $0.readers == 0 && ($0.written == size || $0.failure != nil) ? $0.lastUse : nil }
+    }
+
+    func isExpired(now: ContinuousClock.Instant) -> Bool {
+        guard let idleSince else { return false }
+        return now - idleSince >= (hasServed(0..<size) ? Self.spentLifetime : Self.idleLifetime)
+    }
+
+    func hasServed(_ range: Range<UInt64>) -> Bool { state.withLock { RangeSet(range).isSubset(of: $0.served) } }
+
+    /// Ends the download as soon as it has no readers.
+    func retire() { state.withLock { $0.isRetired = true } }
+
+    // MARK: Writing
+
+    /// Appends the next bytes, on the transfer thread; they go to the page cache. False when no more are wanted.
+    func append(_ piece: UnsafeRawBufferPointer) -> Bool {
+        guard let offset = state.withLock({ $0.isRetired && $0.readers == 0 ? nil : $0.written }) else { return false }
+        do throws(SystemError) { try file.writeAll(piece, at: offset) } catch {
+            end(RegistryError(.localFile, "the temporary copy of a blob cannot be written: \(error)"))
+            return false
+        }
+        state.withLock { state in
+            state.written += UInt64(piece.count)
+            state.lastUse = .now
+        }
+        changed.notify()
+        return true
+    }
+
+    /// Ends the download. `error` counts only if bytes are missing.
+    func end(_ error: RegistryError?) {
+        state.withLock { state in
+            guard state.written < size, state.failure == nil else { return }
+            let reason: String = error.map { ": " + $0.message } ?? ""
+            // The error is never that of the request: its cancellation is not the readers' own.
+            state.failure = RegistryError(
+                error?.code == .localFile ? .localFile : .unreachable,
+                "the download of a whole blob ended at byte \(state.written) of \(size)\(reason)")
+        }
+        changed.notify()
+    }
+
+    // MARK: Reading
+
+    /// Gives the rest of a range to its sink, and waits for bytes that have not arrived yet.
+    func read(_ progress: RangeProgress, control: TransferControl?) async throws(RegistryError) {
+        let wanted: Range<UInt64> = progress.beginCopy()
+        let resumes: Resumes = Resumes()
+        control?.onResume { resumes.add() }
+        state.withLock { $0.readers += 1 }
+        defer {
+            control?.onResume(nil)
+            let served: Range<UInt64> = wanted.lowerBound..<progress.position
+            state.withLock { state in
+                state.readers -= 1
+                state.lastUse = .now
+                state.served.insert(contentsOf: served)
+            }
+        }
+        while !progress.isDone {
+            let bytes: [UInt8] = try await piece(of: progress.position..<wanted.upperBound)
+            var seen: Int = resumes.count
+            while bytes.withUnsafeBytes({ progress.take($0) }) == .pause {
+                guard await resumes.changed.wait(until: { resumes.count != seen }) else { throw .cancellation }
+                seen = resumes.count
+            }
+        }
+    }
+
+    /// The first bytes of a range, at least one.
+    private func piece(of range: Range<UInt64>) async throws(RegistryError) -> [UInt8] {
+        await changed.wait { state.withLock { $0.written > range.lowerBound || $0.failure != nil } }
+        let (written, failure) = state.withLock { ($0.written, $0.failure) }
+        guard !Task.isCancelled else { throw .cancellation }
+        guard written > range.lowerBound else { throw failure ?? .cancellation }
+        let count: Int = Int(min(min(written, range.upperBound) - range.lowerBound, Self.pieceSize))
+        let bytes: [UInt8]? = await onOwnThread { [file] in try? file.bytes(at: range.lowerBound, count: count) }
+        guard let bytes, bytes.count == count else {
+            let error: RegistryError = RegistryError(.localFile, "the temporary copy of a blob cannot be read")
+            state.withLock { $0.failure = error }
+            throw error
+        }
+        return bytes
+    }
+
+    /// Counts how often a paused sink was resumed.
+    private final class Resumes: Sendable {
+        let changed: Notifier = Notifier()
+        private let value: Mutex<Int> = Mutex(0)
+
+        var count: Int { value.withLock { $0 } }
+
+        func add() {
+            value.withLock { $0 += 1 }
+            changed.notify()
+        }
+    }
+}
+
+extension RegistryError {
+    static var cancellation: RegistryError { RegistryError(.cancelled, "cancelled", transfer: .cancelled) }
+}

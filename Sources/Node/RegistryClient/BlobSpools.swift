@@ -1,0 +1,84 @@
+import Glibc
+import LinuxSystem
+import Synchronization
+
+/// The temporary copies of blobs whose registry ignores Range. The files have no names, so nothing is left of them
+/// when the process ends. Thread-safe.
+final class BlobSpools: Sendable {
+    typealias Key = RedirectCache.Key
+
+    /// Limit of copies, each with a file descriptor: two images with the greatest number of layers.
+    private static let maxSpools: Int = 256
+    private static let sweepInterval: Duration = .seconds(10)
+
+    private let directory: String
+    private let spools: Mutex<[Key: BlobSpool]> = Mutex([:])
+
+    init(directory: String) { self.directory = directory }
+
+    /// The copy from which a range can be read. A read that bypasses caches follows wrong bytes, so it discards a copy
+    /// that they may have come from.
+    func find(_ key: Key, for range: Range<UInt64>, bypassingCaches: Bool) -> BlobSpool? {
+        guard let spool = spools.withLock({ $0[key] }) else { return nil }
+        let isSuspect: Bool = bypassingCaches && (!spool.bypassedCaches || spool.hasServed(range))
+        guard spool.failure != nil || isSuspect || range.upperBound > spool.size else { return spool }
+        remove { $0 === spool }
+        return nil
+    }
+
+    /// The copy for a response that begins now, and whether the response has to fill it. Nil when there is no room.
+    func begin(_ key: Key, size: UInt64, bypassedCaches: Bool) -> (spool: BlobSpool, isNew: Bool)? {
+        if let spool = spools.withLock({ $0[key] }), spool.failure == nil, spool.size == size,
+            spool.bypassedCaches || !bypassedCaches
+        {
+            return (spool, false)
+        }
+        while !hasRoom(for: size) {
+            guard dropOldest() else { return nil }
+        }
+        let path: String = "\(directory)/.chunkd-blob-\(UInt64.random(in: 0...UInt64.max))"
+        guard let file = try? File(path: path, flags: O_RDWR | O_CREAT | O_EXCL) else { return nil }
+        unlink(path)
+        let spool: BlobSpool = BlobSpool(file, size: size, bypassedCaches: bypassedCaches)
+        spools.withLock { $0.updateValue(spool, forKey: key) }?.retire()
+        Task { [weak self, weak spool] in
+            while spool != nil, self != nil {
+                try await Task.sleep(for: Self.sweepInterval)
+                self?.remove { $0 === spool && $0.isExpired(now: .now) }
+            }
+        }
+        return (spool, true)
+    }
+
+    /// Drops the copies that are not in use. False when there are none.
+    func dropIdle() -> Bool { remove { $0.idleSince != nil } }
+
+    private func dropOldest() -> Bool {
+        let all: [BlobSpool] = spools.withLock { Array($0.values) }
+        let idle: [(ContinuousClock.Instant, BlobSpool)] = all.compactMap { spool in
+            spool.idleSince.map { ($0, spool) }
+        }
+        guard let oldest = idle.min(by: { $0.0 < $1.0 })?.1 else { return false }
+        return remove { $0 === oldest }
+    }
+
+    /// A copy must leave room for the blob's chunks, and a twentieth of the file system for others.
+    private func hasRoom(for size: UInt64) -> Bool {
+        guard let space = try? FileSystemSpace(at: directory), size < space.free / 2 else { return false }
+        let all: [BlobSpool] = spools.withLock { Array($0.values) }
+        let promised: UInt64 = all.reduce(0) { $0 + $1.unwritten }
+        return all.count < Self.maxSpools && space.free > 2 * (size + promised) + space.total / 20
+    }
+
+    @discardableResult
+    private func remove(where isRemoved: (BlobSpool) -> Bool) -> Bool {
+        // The files are closed outside the lock.
+        let removed: [Key: BlobSpool] = spools.withLock { spools in
+            let removed: [Key: BlobSpool] = spools.filter { isRemoved($0.value) }
+            for key in removed.keys { spools[key] = nil }
+            return removed
+        }
+        for spool in removed.values { spool.retire() }
+        return !removed.isEmpty
+    }
+}
