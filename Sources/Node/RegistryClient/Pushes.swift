@@ -9,6 +9,13 @@ package enum BlobSource: Sendable {
     /// `length` bytes from `offset` of an open file that outlives the call.
     case file(descriptor: Int32, offset: Int64, length: Int64)
 
+    var size: Int64 {
+        switch self {
+        case .bytes(let bytes): Int64(bytes.count)
+        case .file(_, _, let length): length
+        }
+    }
+
     var body: TransferRequest.Body {
         switch self {
         case .bytes(let bytes): .bytes(bytes)
@@ -22,7 +29,8 @@ extension RegistryClient {
     /// Whether the repository has the blob. Asks the registry itself, not a mirror.
     package func blobExists(_ digest: Digest, in reference: Reference) async throws(RegistryError) -> Bool {
         let call = try await pushCall(reference, .head, "blobs/\(digest)")
-        return try await document(call, attempts: configuration.retry.maxAttempts, limit: 0, expected: [200, 404])
+        // Some registries do not allow HEAD for blobs.
+        return try await document(call, attempts: configuration.retry.maxAttempts, limit: 0, expected: [200, 404, 405])
             .status == 200
     }
 
@@ -38,8 +46,47 @@ extension RegistryClient {
         }
         var open = try await pushCall(reference, .post, "blobs/uploads/" + query)
         if let mountFrom { open.scopes = (open.scopes + ["repository:\(mountFrom):pull"]).sorted() }
-        return try await retrying(attempts: configuration.retry.maxAttempts) { () throws(CallFailure) in
-            try await upload(source, digest: digest, to: reference, open: open, mayMount: mountFrom != nil)
+        var attempt: Int = 1
+        while true {
+            let started: ContinuousClock.Instant = .now
+            do throws(CallFailure) {
+                return try await upload(source, digest: digest, to: reference, open: open, mayMount: mountFrom != nil)
+            } catch {
+                let elapsed: Duration = ContinuousClock.now - started
+                guard error.isRetriable else { throw error.error }
+                attempt += 1
+                let retries: Bool =
+                    attempt <= configuration.retry.maxAttempts ? try await waits(for: error, attempt: attempt) : false
+                let patience: Duration = commitPatience(after: error.error, elapsed: elapsed, size: source.size)
+                if await hasArrived(digest, in: reference, within: patience) { return true }
+                guard retries else { throw error.error }
+            }
+        }
+    }
+
+    /// The time for which a blob may still appear after its upload has failed. A proxy that gives up on a slow commit
+    /// answers 504 or drops the connection, while the registry behind it goes on.
+    private func commitPatience(after error: RegistryError, elapsed: Duration, size: Int64) -> Duration {
+        // A small blob is sent again sooner than it is waited for.
+        guard size >= 1 << 20 else { return .zero }
+        if error.status == 504 { return longWait / 10 + Self.commitTime(of: size) }
+        return error.status == 502 || error.transfer != nil ? min(elapsed, longWait / 10) : .zero
+    }
+
+    /// The time that a registry needs to copy a blob within its object store, at a slow 10 MiB/s.
+    private static func commitTime(of size: Int64) -> Duration { .seconds(size / (10 << 20)) }
+
+    /// Asks for a blob at growing intervals, and at least once. False when that fails too.
+    private func hasArrived(_ digest: Digest, in reference: Reference, within limit: Duration) async -> Bool {
+        let end: ContinuousClock.Instant = .now + limit
+        var pause: Duration = configuration.retry.baseDelay
+        while true {
+            guard let call = try? await pushCall(reference, .head, "blobs/\(digest)"),
+                let answer = try? await document(call, attempts: 1, limit: 0, expected: [200, 404])
+            else { return false }
+            if answer.status == 200 { return true }
+            guard ContinuousClock.now + pause < end, (try? await Task.sleep(for: pause)) != nil else { return false }
+            pause = min(pause * 2, configuration.retry.maxDelay)
         }
     }
 
@@ -68,11 +115,15 @@ extension RegistryClient {
         call.body = source.body
         call.bufferSize = .blob
         call.total = nil
+        // A registry on an object store copies the blob to its final place before it answers.
+        call.firstByte = longWait + Self.commitTime(of: source.size)
         call.scopes = ["repository:\(reference.repository):pull,push"]
         call.chain = chain
         let done = try await perform(call, sink: Self.errorText)
-        guard done.status == 201 else { throw failure(call, statusError(call, done)) }
-        return true
+        guard done.status != 201 else { return true }
+        // 404 and 408: the registry has ended the session. A new one may succeed.
+        throw CallFailure(
+            error: statusError(call, done), origin: done.url.origin, isRetriable: [404, 408].contains(done.status))
     }
 
     /// The session's URL with the digest added, as text.
@@ -108,6 +159,8 @@ extension RegistryClient {
         var call = try await pushCall(reference, .put, "manifests/\(name)")
         call.headers = [("Content-Type", mediaType)]
         call.body = .bytes(bytes)
+        // A registry checks every blob of a manifest before it answers.
+        call.firstByte = longWait / 10
         let result = try await document(
             call, attempts: configuration.retry.maxAttempts, limit: 65_536, expected: [200, 201])
         if let said = result.result.head.first("Docker-Content-Digest"), Digest(said) != digest {
