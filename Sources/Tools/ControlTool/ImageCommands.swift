@@ -5,6 +5,7 @@ import ControlAPI
 import Glibc
 import ImageBuild
 import OCISpec
+import Settings
 
 struct ImageCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
@@ -75,6 +76,11 @@ struct ImageBuildCommand: AsyncParsableCommand {
     @Option(help: "zstd level, 1 to 19 (default: 3).")
     var level: Int?
 
+    @Option(
+        help: ArgumentHelp(
+            "Split a directory's data into blobs of at most this size (default: 4GiB).", valueName: "size"))
+    var maxBlobSize: String?
+
     @Option(help: ArgumentHelp("Directory for temporary files (default: TMPDIR, or /var/tmp).", valueName: "path"))
     var tempDir: String?
 
@@ -88,6 +94,17 @@ struct ImageBuildCommand: AsyncParsableCommand {
         }
         _ = try config.changes()
         _ = try platforms()
+        _ = try blobLimit()
+    }
+
+    private func blobLimit() throws -> UInt64? {
+        guard let maxBlobSize else { return nil }
+        guard let size = Units.size(maxBlobSize), size >= BuildOptions.minMaxBlobSize else {
+            throw ValidationError(
+                "--max-blob-size: expected \(Units.sizeForm) of at least "
+                    + "\(Units.text(size: BuildOptions.minMaxBlobSize)), found \(OCISpecError.quote(maxBlobSize))")
+        }
+        return size
     }
 
     private func platforms() throws -> [Platform] {
@@ -105,10 +122,15 @@ struct ImageBuildCommand: AsyncParsableCommand {
         options.platforms = try platforms()
         options.config = try config.changes()
         options.reusedTag = reuse
+        options.maxBlobSize = try blobLimit()
         options.temporaryDirectory = tempDir
         let from = try ImageSource(argument: source)
         let to = try ImageDestination(argument: destination)
-        Self.noteLayout(from)
+        switch from {
+        case .layout where maxBlobSize != nil, .registry where maxBlobSize != nil:
+            throw ValidationError("--max-blob-size applies to a directory; a converted image has one blob per layer")
+        default: Self.noteLayout(from)
+        }
         let client = try registry.client(common, for: source, destination)
         let builder = ImageBuilder(options: options, registry: client)
         let progress = ProgressLine(common.output)

@@ -13,6 +13,11 @@ package struct BuildOptions: Sendable {
         var compression: ChunkdImage.Compression { self == .raw ? .raw : .zstd }
     }
 
+    /// GHCR has the lowest known limits: 10 GB for a blob, and 10 minutes for its upload. 4 GiB need 7 MB/s.
+    package static let defaultMaxBlobSize: UInt64 = 4 << 30
+    /// A blob must hold a part of a file and the chunks at its two ends, of 1 MiB each.
+    package static let minMaxBlobSize: UInt64 = 4 << 20
+
     package var format: BlobFormat = .zstd(level: 3)
     package var chunking: ContentChunker.Parameters = .standard
     /// The platforms to take from a source with several platforms; empty means all Linux platforms. One platform gives
@@ -23,6 +28,9 @@ package struct BuildOptions: Sendable {
     package var config = ConfigChanges()
     /// Tag of an earlier image at the destination. Its blobs are reused for the data that they contain.
     package var reusedTag: String?
+    /// Limit of a directory's blobs in bytes, as they are stored. Nil means `defaultMaxBlobSize`, or more for a tree
+    /// that would need too many blobs.
+    package var maxBlobSize: UInt64?
     /// Directory for temporary files; nil means TMPDIR, or /var/tmp. The files need as much room as
     /// the image, and the layers of an image from a registry.
     package var temporaryDirectory: String?

@@ -51,8 +51,14 @@ enum ImageSink: Sendable {
             let file = try File(path: path, flags: O_RDONLY)
             defer { withExtendedLifetime(file) {} }
             let source = BlobSource.file(descriptor: file.descriptor, offset: 0, length: Int64(descriptor.size))
-            return try await wrapping(reference) {
-                try await client.push(source, digest: descriptor.digest, to: reference)
+            do throws(RegistryError) {
+                return try await client.push(source, digest: descriptor.digest, to: reference)
+            } catch {
+                guard error.status == 413 else { throw registryFailure(error, reference) }
+                throw ImageBuildError(
+                    .registry,
+                    "\(reference): the registry does not accept a blob of \(descriptor.size) bytes; for a directory, set "
+                        + "--max-blob-size to its limit", cause: error)
             }
         }
     }

@@ -44,28 +44,71 @@ struct PackedTree: Sendable {
         self.blobs = blobs
     }
 
-    /// Packs a directory's tree. Data that `earlier` blobs contain is not stored again.
+    /// Packs a directory's tree into files whose names begin with `path`. Data that `earlier` blobs contain is not
+    /// stored again.
     init(
         _ source: DirectoryTree, reusing earlier: [PackedBlob], _ packer: BlobPacker, to path: String,
         _ cancellation: Cancellation, _ progress: @Sendable (BuildProgress) -> Void
     ) throws {
         let data = source.data
-        func cut(_ phase: BuildProgress.Phase, _ add: BlobPacker.Add) throws {
-            try data.cut(packer.options.chunking, cancellation, { progress(.init(phase, $0, of: data.size)) }, add)
+        let split: BlobSplit = try BlobSplit(source.tree, size: data.size, limit: packer.options.maxBlobSize)
+        func cut(_ range: Range<UInt64>, _ phase: BuildProgress.Phase, _ add: BlobPacker.Add) throws {
+            try data.cut(
+                range, packer.options.chunking, cancellation, { progress(.init(phase, $0, of: data.size)) }, add)
+        }
+        var blobs: [PackedBlob] = []
+        func pack(_ feed: (BlobPacker.Add) throws -> Void) throws {
+            guard let blob = try packer.pack(to: "\(path)-\(blobs.count)", feed) else { return }
+            // Only a sparse file of hundreds of GiB has parts that exceed a small limit.
+            guard blob.description.descriptor.size <= split.storedLimit else {
+                throw ImageBuildError(
+                    .limitExceeded,
+                    "a part of a file needs a blob of \(blob.description.descriptor.size) bytes: raise --max-blob-size")
+            }
+            blobs.append(blob)
         }
         if data.size > 0, !earlier.isEmpty {
-            let index = try packer.index { try cut(.compare, $0) }
-            let plan = try ReusePlan(index, parts: ReusePlan.parts(of: source.tree), earlier: earlier.map(\.index))
+            let index = try packer.index { add in
+                for range in split.ranges { try cut(range, .compare, add) }
+            }
+            let plan = try ReusePlan(
+                index, parts: ReusePlan.parts(of: source.tree), earlier: earlier.map(\.index), split: split)
             if !plan.kept.isEmpty {
-                let size = plan.fresh.reduce(0) { $0 + UInt64($1.count) }
-                let new = try packer.pack(to: path) { add in
-                    try data.read(plan.fresh, cancellation, { progress(.init(.pack, $0, of: size)) }, add)
+                let sizes: [UInt64] = plan.fresh.map { $0.reduce(0) { $0 + UInt64($1.count) } }
+                let total: UInt64 = sizes.reduce(0, +)
+                blobs = plan.kept.map { earlier[$0] }
+                for (number, chunks) in plan.fresh.enumerated() {
+                    let done: UInt64 = sizes[..<number].reduce(0, +)
+                    try pack {
+                        try data.read(chunks, cancellation, { progress(.init(.pack, done + $0, of: total)) }, $0)
+                    }
                 }
-                try self.init(plan.placed(source.tree), plan.kept.map { earlier[$0] } + (new.map { [$0] } ?? []))
+                try self.init(plan.placed(source.tree), distinctOf: blobs)
                 return
             }
         }
-        let blob = data.size == 0 ? nil : try packer.pack(to: path) { try cut(.pack, $0) }
-        try self.init(source.tree, blob.map { [$0] } ?? [])
+        for range in split.ranges { try pack { try cut(range, .pack, $0) } }
+        try self.init(split.placed(source.tree), distinctOf: blobs)
+    }
+
+    /// Lists equal blobs once, as a manifest must.
+    private init(_ tree: FileTree, distinctOf blobs: [PackedBlob]) throws {
+        var distinct: [PackedBlob] = []
+        let devices: [UInt16] = blobs.map { blob in
+            if let known = distinct.firstIndex(where: { $0.rawDigest == blob.rawDigest }) { return UInt16(known + 1) }
+            distinct.append(blob)
+            return UInt16(distinct.count)
+        }
+        var tree: FileTree = tree
+        if distinct.count < blobs.count {
+            tree.replaceExtents { _, extents in
+                extents.map { extent in
+                    var extent: FileTree.Extent = extent
+                    extent.device = devices[Int(extent.device) - 1]
+                    return extent
+                }
+            }
+        }
+        try self.init(tree, distinct)
     }
 }

@@ -8,28 +8,32 @@ internal import ErofsFormat
 /// stored chunks as in the earlier blobs. So a tree that is built again on top of its own image finds all its data there, and
 /// gives the same image.
 struct ReusePlan {
-    /// Maximum number of blobs in an image that reuses others. A node fetches two small parts per blob before its first
-    /// mount.
+    /// Maximum number of blobs in an image that reuses others, if its data would fit into one. A node fetches two small
+    /// parts per blob before its first mount.
     static let maxBlobs = 8
 
     /// A place on a device of the new image.
-    private struct Place: Equatable {
-        /// From 1. The devices are the kept blobs, followed by one device with the fresh chunks.
+    struct Place: Equatable {
+        /// From 1. The devices are the kept blobs, followed by those with the fresh chunks.
         let device: Int
         let offset: UInt64
     }
 
     /// Numbers of the earlier blobs that the new image keeps, ascending.
     let kept: [Int]
-    /// Ranges of the new data that must be stored, one per chunk, ascending.
-    let fresh: [Range<UInt64>]
+    /// Ranges of the new data that must be stored, one per chunk, ascending, for each new blob.
+    let fresh: [[Range<UInt64>]]
     private let places: [Range<UInt64>: Place]
 
     /// - Parameters:
     ///   - data: the chunks of the new data.
     ///   - parts: ranges of the new data that must each stay in one piece.
     ///   - earlier: the chunks of the earlier image's blobs.
-    init(_ data: ChunkIndex, parts: [Range<UInt64>], earlier: [ChunkIndex]) throws(ChunkIndex.Invalid) {
+    ///   - split: the blobs that the data would have without reuse.
+    init(
+        _ data: ChunkIndex, parts: [Range<UInt64>], earlier: [ChunkIndex], split: BlobSplit
+    ) throws(ChunkIndex.Invalid) {
+        let maxBlobs: Int = min(Self.maxBlobs + split.ranges.count - 1, Limits.maxBlobsPerImage)
         let wanted = Set((0..<data.count).map { data[$0].digest })
         let blobs = earlier.map { KnownBlob($0, wanted) }
         var kept = Array(earlier.indices)
@@ -42,6 +46,7 @@ struct ReusePlan {
             return nil
         }
         var found: [Place?] = []
+        var groups: [Group] = []
         while true {
             found = parts.map(place)
             var used = [UInt64](repeating: 0, count: kept.count)
@@ -50,32 +55,68 @@ struct ReusePlan {
             }
             // Drop a blob that is mostly unused. Otherwise all later images would keep it, and nodes that fetch whole
             // images would fetch it.
-            let isCrowded = kept.count + (found.contains(nil) ? 1 : 0) > Self.maxBlobs
+            groups = Self.groups(of: zip(parts, found).filter { $0.1 == nil }.map(\.0), in: data, split.rawLimit)
+            let isCrowded = kept.count + groups.count > maxBlobs
             let leaving = kept.indices.filter { isCrowded || used[$0] * 2 < earlier[kept[$0]].rawSize }
             guard let least = leaving.min(by: { used[$0] < used[$1] }) else { break }
             kept.remove(at: least)
         }
-        let missing = zip(parts, found).filter { $0.1 == nil }.map(\.0)
-        // Offsets of the fresh chunks in their blob, by their numbers in `data`.
-        var starts: [Int: UInt64] = [:]
-        var end: UInt64 = 0
-        let chunks = Set(missing.flatMap { data.chunks(covering: $0) }).sorted().map { number in
-            starts[number] = end
-            end += UInt64(data[number].size)
-            return (end: end, digest: data[number].digest, range: data[number].range)
-        }
         self.kept = kept
-        fresh = chunks.map(\.range)
-        // Search the new blob like an earlier one, since for the next image it is an earlier one.
-        let new = KnownBlob(try ChunkIndex(chunks: chunks.map { (end: $0.end, digest: $0.digest) }), wanted)
+        fresh = groups.map { $0.chunks.map { data[$0].range } }
         var places: [Range<UInt64>: Place] = [:]
-        for (part, known) in zip(parts, found) {
-            let first = data.chunks(covering: part).lowerBound
-            let own = starts[first].map { $0 + part.lowerBound - data[first].range.lowerBound }
-            places[part] =
-                known ?? (new.offset(of: part, in: data) ?? own).map { Place(device: kept.count + 1, offset: $0) }
+        for (part, known) in zip(parts, found) { places[part] = known }
+        var new: [KnownBlob] = []
+        for group in groups {
+            // Offsets of the fresh chunks in their blob, by their numbers in `data`.
+            var starts: [Int: UInt64] = [:]
+            var end: UInt64 = 0
+            let chunks = group.chunks.map { number in
+                starts[number] = end
+                end += UInt64(data[number].size)
+                return (end: end, digest: data[number].digest)
+            }
+            // Search the new blobs like earlier ones, since for the next image they are earlier ones.
+            new.append(KnownBlob(try ChunkIndex(chunks: chunks), wanted))
+            for part in group.parts {
+                let first = data.chunks(covering: part).lowerBound
+                let own = starts[first].map { $0 + part.lowerBound - data[first].range.lowerBound }
+                let known: Place? = new.indices.lazy.compactMap { [new, kept] number in
+                    new[number].offset(of: part, in: data).map { Place(device: kept.count + number + 1, offset: $0) }
+                }.first
+                places[part] = known ?? own.map { Place(device: kept.count + new.count, offset: $0) }
+            }
         }
         self.places = places
+    }
+
+    /// The content of one new blob.
+    private struct Group {
+        var parts: [Range<UInt64>] = []
+        /// Numbers of the chunks that cover the parts, ascending, and their size in bytes.
+        var chunks: [Int] = []
+        var size: UInt64 = 0
+    }
+
+    /// Divides parts into blobs of at most `limit` bytes. A chunk that spans the parts of two blobs is in both.
+    private static func groups(of parts: [Range<UInt64>], in data: ChunkIndex, _ limit: UInt64) -> [Group] {
+        var groups: [Group] = []
+        var group: Group = Group()
+        for part in parts.sorted(by: { $0.lowerBound < $1.lowerBound }) {
+            func missing() -> (chunks: [Int], size: UInt64) {
+                let last: Int = group.chunks.last ?? -1
+                let chunks: [Int] = data.chunks(covering: part).filter { $0 > last }
+                return (chunks, chunks.reduce(0) { $0 + UInt64(data[$1].size) })
+            }
+            if !group.parts.isEmpty, group.size + missing().size > limit {
+                groups.append(group)
+                group = Group()
+            }
+            let (chunks, size) = missing()
+            group.parts.append(part)
+            group.chunks += chunks
+            group.size += size
+        }
+        return group.parts.isEmpty ? groups : groups + [group]
     }
 
     /// The ranges on the device that hold parts of files (`FileTree.partSize`).
@@ -103,12 +144,15 @@ struct ReusePlan {
     }
 
     /// The tree with its data at the planned places.
-    func placed(_ tree: FileTree) -> FileTree {
+    func placed(_ tree: FileTree) -> FileTree { Self.moving(tree) { places[$0] } }
+
+    /// The tree with each part of its files at another place.
+    static func moving(_ tree: FileTree, to places: (Range<UInt64>) -> Place?) -> FileTree {
         var tree = tree
         tree.replaceExtents { size, extents in
             var out: [FileTree.Extent] = []
             for var part in extents.flatMap({ Self.parts(of: $0, size) }) {
-                guard let place = places[Self.range(part)] else { preconditionFailure("a part without a place") }
+                guard let place = places(Self.range(part)) else { preconditionFailure("a part without a place") }
                 part.device = UInt16(place.device)
                 part.block = UInt32(place.offset / UInt64(Limits.blockSize))
                 if let last = out.last, last.device == part.device, last.block + last.count == part.block,

@@ -105,24 +105,25 @@ struct TreeData: Sendable {
         } catch { throw DirectoryTree.failure(error) }
     }
 
-    /// Reads the device, and passes on its chunks. `progress` gets the bytes read so far.
+    /// Reads a range of the device, and passes on its chunks. `progress` gets the offset that has been reached.
     func cut(
-        _ parameters: ContentChunker.Parameters, _ cancellation: Cancellation, _ progress: (UInt64) -> Void,
-        _ add: BlobPacker.Add
+        _ range: Range<UInt64>, _ parameters: ContentChunker.Parameters, _ cancellation: Cancellation,
+        _ progress: (UInt64) -> Void, _ add: BlobPacker.Add
     ) throws {
         var edges: [UInt64] = []
         for piece in pieces where piece.count >= parameters.min {
             edges += [piece.start, (piece.start + piece.count + Self.block - 1) / Self.block * Self.block]
         }
         var chunker = ContentChunker(parameters)
-        for edge in edges { chunker.add(edge: edge) }
+        let (base, length): (UInt64, UInt64) = (range.lowerBound, UInt64(range.count))
+        for edge in edges where edge > base && edge <= range.upperBound { chunker.add(edge: edge - base) }
         var reader = Reader(data: self)
         // The beginning of a chunk whose end is not read yet.
         var rest: ArraySlice<UInt8> = []
-        while chunker.offset < size {
+        while chunker.offset < length {
             try cancellation.check()
             let bytes = try reader.bytes(
-                at: chunker.offset, count: Int(min(Self.step, size - chunker.offset)), after: rest)
+                at: base + chunker.offset, count: Int(min(Self.step, length - chunker.offset)), after: rest)
             let start = chunker.offset - UInt64(rest.count)
             var ends: [Int] = []
             bytes.withUnsafeBytes { raw in
@@ -134,7 +135,7 @@ struct TreeData: Sendable {
                 first = end
             }
             rest = bytes[first...]
-            progress(chunker.offset)
+            progress(base + chunker.offset)
         }
         if !rest.isEmpty { try add(rest) }
     }
