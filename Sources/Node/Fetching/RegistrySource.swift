@@ -29,6 +29,7 @@ package struct RegistrySource: ChunkSource {
     private static func failure(of error: RegistryError) -> FetchFailure {
         switch error.code {
         case .unauthorized where error.mayPass: .transient(retryAfter: nil)
+        case .unexpectedStatus where error.status == 410 || error.status == 451: .permanent
         case .unauthorized, .notFound, .tooLarge, .redirectRefused, .realmRefused, .credentials, .configuration,
             .digestMismatch, .sizeMismatch, .invalidDocument, .noMatchingPlatform:
             .permanent
