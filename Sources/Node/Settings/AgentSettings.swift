@@ -46,6 +46,10 @@ package struct AgentSettings: Equatable, Sendable {
         /// The limit; nil for none.
         package var rateBytesPerSecond: UInt64?
         package var delay = Duration.zero
+        /// Whether `delay` was left at `auto`.
+        package var isDelayAutomatic: Bool = false
+        /// The delay for images of containers.
+        package var containerDelay: Duration { isDelayAutomatic ? min(delay, .seconds(1)) : delay }
         /// Repositories whose images are fetched as a whole right after the mount.
         package var wholeImages: [RepositoryPattern] = []
     }
@@ -62,6 +66,9 @@ package struct AgentSettings: Equatable, Sendable {
         package var stores: [String] = []
         package var rangeMaxBytes: UInt64 = 0
         package var deadline = Duration.zero
+        /// How long a read waits for unavailable sources. It has no effect unless it is longer than `Gate.deadline`.
+        package var outageDeadline: Duration = .zero
+        package var isOutageDeadlineAutomatic: Bool = false
     }
 
     /// Limits for fetching chunks, over all images; nil for none. `chunkctl limits` changes them until chunkd restarts.
@@ -134,6 +141,7 @@ package struct AgentSettings: Equatable, Sendable {
         package var engine = GateEngine.auto
         package var shards = 0
         package var deadline = Duration.zero
+        package var isDeadlineAutomatic: Bool = false
         package var agentAwayDeadline = Duration.zero
         /// Kernel read-ahead of a mount.
         package var readAheadBytes: UInt64 = 0
@@ -261,6 +269,10 @@ package struct AgentSettings: Equatable, Sendable {
         if controlSocket.isEmpty { controlSocket = runDirectory + "/control.sock" }
         if snapshotter.socket.isEmpty { snapshotter.socket = runDirectory + "/snapshotter.sock" }
         if quota.lowWaterBytes == 0 { quota.lowWaterBytes = quota.highWaterBytes / 10 * 9 }
+        // Deadlines that an operator has chosen keep their meaning.
+        if fetch.isOutageDeadlineAutomatic, !gate.isDeadlineAutomatic || fetch.deadline != .zero {
+            fetch.outageDeadline = .zero
+        }
         // This leaves time for the verdict on its way back, so that readers learn the reason and not only that time is
         // up.
         if fetch.deadline == .zero { fetch.deadline = gate.deadline / 6 * 5 }

@@ -53,6 +53,11 @@ package enum SettingsTable {
             "fetch.deadline", \.fetch.deadline, "0", .zero...(.seconds(3600)),
             "How long to try to fetch a chunk before the read fails. Must be less than `gate.deadline`; 0 means 5/6 of it."
         ),
+        .automaticDuration(
+            "fetch.outageDeadline", \.fetch.outageDeadline, \.fetch.isOutageDeadlineAutomatic, "10m",
+            .zero...(.seconds(3600)),
+            "How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` or `fetch.deadline` is set."
+        ),
         .rate(
             "limits.download", \.limits.downloadBytesPerSecond, "unlimited",
             "Maximum rate of downloads from registries and peers together; at least 1MiB/s.",
@@ -75,9 +80,9 @@ package enum SettingsTable {
         .rate(
             "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s", "Maximum rate of hydration, over all images."
         ).reloaded(),
-        .duration(
-            "hydrate.delay", \.hydrate.delay, "10s", .zero...(.seconds(86400)),
-            "Wait this long after the mount before fetching the rest."
+        .automaticDuration(
+            "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),
+            "Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts."
         ).reloaded(),
         .repositories(
             "hydrate.whole", \.hydrate.wholeImages,
@@ -222,13 +227,13 @@ package enum SettingsTable {
         .inEnvironment(as: "engine"),
         .number("gate.shards", \.gate.shards, 4, 1...32, "Number of fanotify groups that chunkgate opens.")
             .inEnvironment(as: "shards"),
-        .duration(
-            "gate.deadline", \.gate.deadline, "30s", .seconds(1)...(.seconds(3600)),
-            "How long a read may wait for its bytes before it fails with EIO. Time without chunkd does not count once it is back."
+        .automaticDuration(
+            "gate.deadline", \.gate.deadline, \.gate.isDeadlineAutomatic, "30s", .seconds(1)...(.seconds(3600)),
+            "How long a read may wait for its bytes before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage."
         ).inEnvironment(as: "deadline"),
         .duration(
             "gate.agentAwayDeadline", \.gate.agentAwayDeadline, "120s", .seconds(1)...(.seconds(3600)),
-            "How long a read may wait while chunkd is not running. No read waits longer than both deadlines together."
+            "How long a read may wait while chunkd is not running. Outside an outage, no read waits longer than both deadlines together."
         ).inEnvironment(as: "agentAwayDeadline"),
         .size(
             "gate.readAhead", \.gate.readAheadBytes, "512KiB", (4 << 10)...(16 << 20),
