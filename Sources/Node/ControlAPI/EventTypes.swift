@@ -36,6 +36,8 @@ package struct NodeEvent: Codable, Equatable, Sendable {
         case draining
         /// An access trace was recorded on this node, or the chunks that a trace names were fetched.
         case traceRecorded, traceReplayed
+        /// A mounted image cannot be completed.
+        case imageStranded
         case other
 
         package init(from decoder: any Decoder) throws {

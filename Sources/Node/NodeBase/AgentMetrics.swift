@@ -30,6 +30,7 @@ package final class AgentMetrics: Sendable {
     let gateGauges: [GateProtocol.Counter: Gauge]
     package let evictedBytes: Counter
     package let diskShort: Gauge
+    package let strandedImages: Gauge
     package let scrubbedBytes: Counter
     package let spansDropped: Counter
     package let catalogueErrors: MetricFamily<Counter>
@@ -90,6 +91,9 @@ package final class AgentMetrics: Sendable {
         evictedBytes = registry.counter("chunkd_evicted_bytes_total", "Bytes freed by removing unmounted images.")
         diskShort = registry.gauge(
             "chunkd_disk_short", "1 while less of the disk is free than there should be and no image can be removed.")
+        strandedImages = registry.gauge(
+            "chunkd_stranded_images",
+            "Mounted images that cannot be completed: their sources or the disk space are gone.")
         scrubbedBytes = registry.counter(
             "chunkd_scrubbed_bytes_total", "Bytes on disk hashed in the background to find damage.")
         spansDropped = registry.counter(
