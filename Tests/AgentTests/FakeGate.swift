@@ -232,6 +232,8 @@ final class FakeGate: Sendable {
                 limit: GateProtocol.maxFrameSize, maxDescriptors: GateProtocol.maxDescriptors),
                 let (request, number) = try? GateProtocol.decodeRequest(message.bytes), let self
             {
+                // A request without a number wants no reply.
+                if case .extendDeadline = request, number == 0 { continue }
                 let frames = self.answer(request, message.descriptors).map {
                     GateProtocol.encode($0.0, number: $0.isReply ? number : 0)
                 }
@@ -298,6 +300,7 @@ final class FakeGate: Sendable {
                     }
                 }
                 return [(.blocked(waits), true)]
+            case .extendDeadline: return [Self.refusal(0, "")]
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]

@@ -24,6 +24,7 @@ import Testing
             .snapshotUsage(id: 5),
             .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,
             .openNamed(manifest: digest, mount: true, names: [digest, digest]),
+            .extendDeadline(from: 30_000, to: 600_000),
         ]
     }
 

@@ -8,11 +8,15 @@ import Synchronization
 final class DeadlineWatch: Sendable {
     private static let tickMilliseconds = 250
     private let deadline: Mutex<ReaderDeadline>
+    private let kept: KeptExtension
     private let shards: [Shard]
     private let log: GateLog
 
-    init(_ deadline: ReaderDeadline, shards: [Shard], log: GateLog) {
+    init(_ deadline: ReaderDeadline, kept: KeptExtension, shards: [Shard], log: GateLog) {
+        var deadline: ReaderDeadline = deadline
+        deadline.extended = kept.read()
         self.deadline = Mutex(deadline)
+        self.kept = kept
         self.shards = shards
         self.log = log
     }
@@ -31,6 +35,20 @@ final class DeadlineWatch: Sendable {
 
     func agentArrived() { deadline.withLock { $0.agentArrived(at: .now) } }
     func agentLeft() { deadline.withLock { $0.agentLeft() } }
+
+    /// Lets readers wait `to` milliseconds. Returns the reason for a refusal. A deadline that is not the one in chunkd's
+    /// configuration was given to chunkgate itself, and stays in force.
+    func extend(from: Int, to: Int) -> String? {
+        let own: Int = deadline.withLock { $0.connectedMilliseconds }
+        guard from == own else { return "its --deadline is \(own)ms, and chunkd's configuration says \(from)ms" }
+        guard to <= ReaderDeadline.Extension.maxMilliseconds else { return "\(to)ms is more than an hour" }
+        let extended: ReaderDeadline.Extension = ReaderDeadline.Extension(at: .now, milliseconds: to)
+        deadline.withLock { $0.extended = extended }
+        do throws(SystemError) { try kept.write(extended) } catch {
+            log.log(.warning, "the extended deadline would not outlast this process", ["error": "\(error)"])
+        }
+        return nil
+    }
 
     private func denyOverdue(at now: Monotonic) {
         let (cutoff, isConnected) = deadline.withLock { ($0.cutoff(at: now), $0.isAgentConnected) }

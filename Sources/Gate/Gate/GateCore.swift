@@ -59,7 +59,7 @@ final class GateCore: Sendable {
             ReaderDeadline(
                 connectedMilliseconds: options.deadlineMilliseconds,
                 awayMilliseconds: options.agentAwayDeadlineMilliseconds),
-            shards: shards, log: log)
+            kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: shards, log: log)
         blobs = BlobTable(shards: shards, files: engine.deviceFiles)
         switch engine {
         case .events(let groups):

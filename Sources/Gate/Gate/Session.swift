@@ -206,6 +206,12 @@ final class AgentServer: Sendable {
         case .listBlocked:
             outbox.send(.blocked(gate.blockedReaders()), number: number)
             return true
+        case .extendDeadline(let from, let to):
+            let refusal: String? = gate.deadlines.extend(from: Int(from), to: Int(to))
+            guard number.number != 0 else { return true }
+            outbox.send(
+                .reply(errno: refusal == nil ? 0 : UInt32(EINVAL), value: 0, message: refusal ?? ""), number: number)
+            return true
         case .hello: return false
         case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile:

@@ -98,7 +98,7 @@ package final class Shard: Sendable {
             return access.deny(.busy)
         }
         counters.add(.misses)
-        park(access, chunks, of: open, since: since, pid: pid)
+        park(access, chunks, bytes: range, of: open, since: since, pid: pid)
     }
 
     /// Those of `chunks` that no reader has asked for before.
@@ -107,14 +107,16 @@ package final class Shard: Sendable {
     }
 
     private func park(
-        _ access: consuming PendingAccess, _ chunks: Range<Int>, of open: OpenBlob, since: Monotonic?, pid: Int32
+        _ access: consuming PendingAccess, _ chunks: Range<Int>, bytes: Range<UInt64>, of open: OpenBlob,
+        since: Monotonic?, pid: Int32
     ) {
         // The resident chunks are checked again under the lock. A fill makes its chunk resident first and takes the
         // lock second. So either the chunk is seen here, or the fill finds the reader parked.
         var token: PendingAccess? = consume access
         let outcome = misses.withLock { table in
             let absent = chunks.filter { !open.blob.resident.contains($0) }
-            let outcome = table.park(&token, of: chunks, for: absent.map(open.address), since: since, pid: pid)
+            let outcome = table.park(
+                &token, of: chunks, bytes: bytes, for: absent.map(open.address), since: since, pid: pid)
             // A miss that came after the answer to the chunk's fill would make chunkd fetch the chunk again.
             if case .waits(let asked) = outcome { report(chunks, of: open, missing: asked) }
             return outcome
@@ -149,13 +151,18 @@ package final class Shard: Sendable {
             if open.blob.resident.containsAll(waiter.chunks) {
                 waiter.allow()
             } else if let access = waiter.take() {
-                park(access, waiter.chunks, of: open, since: waiter.since, pid: waiter.pid)
+                park(access, waiter.chunks, bytes: waiter.bytes, of: open, since: waiter.since, pid: waiter.pid)
             }
         }
     }
 
     /// Denies the readers of a chunk that cannot be had.
     func failed(_ address: GateProtocol.ChunkAddress, errno: Int32) {
+        if errno == ETIMEDOUT {
+            // chunkd's time counts from the chunk's first reader. Later readers have time left, and all are denied by
+            // their own deadlines.
+            return misses.withLock { if $0.isAwaited(address) { outbox.accesses([(address, isMiss: true)]) } }
+        }
         let verdict: ReadRefusal = errno == ENOSPC || errno == EDQUOT ? .noSpace : .io
         for waiter in misses.withLock({ $0.failed(address) }) {
             counters.add(.denied)

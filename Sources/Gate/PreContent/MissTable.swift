@@ -8,6 +8,10 @@ package final class Waiter {
     fileprivate let blob: UInt32
     /// All chunks that its access covers, resident by now or not.
     package let chunks: Range<Int>
+    /// The bytes of the blob that it reads.
+    package let bytes: Range<UInt64>
+    /// Whether it asks again for bytes of a failed request, which makes it the last request of its read.
+    fileprivate let isRepeat: Bool
     /// Chunks not resident yet.
     fileprivate var remaining: Int
     fileprivate var settled = false
@@ -17,12 +21,14 @@ package final class Waiter {
     package let pid: Int32
 
     fileprivate init(
-        _ access: consuming PendingAccess, blob: UInt32, chunks: Range<Int>, remaining: Int, since: Monotonic,
-        pid: Int32
+        _ access: consuming PendingAccess, blob: UInt32, chunks: Range<Int>, bytes: Range<UInt64>, isRepeat: Bool,
+        remaining: Int, since: Monotonic, pid: Int32
     ) {
         self.access = consume access
         self.blob = blob
         self.chunks = chunks
+        self.bytes = bytes
+        self.isRepeat = isRepeat
         self.remaining = remaining
         self.since = since
         self.pid = pid
@@ -69,17 +75,23 @@ package struct MissTable {
     /// Parks a reader of `chunks` for the absent ones among them and takes its access. A late reader, and one too many,
     /// is not parked. `since` is nil for a reader that comes now.
     package mutating func park(
-        _ access: inout PendingAccess?, of chunks: Range<Int>, for absent: [Address], since: Monotonic?, pid: Int32,
-        now: Monotonic = .now
+        _ access: inout PendingAccess?, of chunks: Range<Int>, bytes: Range<UInt64>, for absent: [Address],
+        since: Monotonic?, pid: Int32, now: Monotonic = .now
     ) -> Outcome {
         guard let blob = absent.first?.blob else { return .waits(asked: []) }
-        let start = since ?? failures.start(of: absent, pid: pid, now: now)
-        if start < cutoff { return .late }
+        let start = since ?? failures.start(of: absent, bytes: bytes, pid: pid, now: now)
+        let isRepeat: Bool = failures.isRepeat(absent, bytes: bytes, start: start)
+        if start < cutoff {
+            failures.deniedAtOnce(absent, bytes: bytes, isRepeat: isRepeat, pid: pid, now: now)
+            return .late
+        }
         guard readers[blob, default: 0] < Self.maxReadersPerBlob, waits + absent.count <= Self.maxWaits else {
             return .crowded
         }
         guard let access = access.take() else { return .waits(asked: []) }
-        let waiter = Waiter(access, blob: blob, chunks: chunks, remaining: absent.count, since: start, pid: pid)
+        let waiter = Waiter(
+            access, blob: blob, chunks: chunks, bytes: bytes, isRepeat: isRepeat, remaining: absent.count, since: start,
+            pid: pid)
         readers[blob, default: 0] += 1
         waits += absent.count
         var new: [Address] = []
@@ -108,7 +120,9 @@ package struct MissTable {
             // A quick failure costs the rest of the read little time, and the second request of the kernel may succeed.
             if now.milliseconds(since: waiter.since) >= FailedReads.memoryMilliseconds {
                 let first = UInt32(waiter.chunks.lowerBound)
-                failures.failed(chunk, first: first, pid: waiter.pid, since: waiter.since, now: now)
+                failures.failed(
+                    chunk, first: first, bytes: waiter.bytes, isRepeat: waiter.isRepeat, pid: waiter.pid,
+                    since: waiter.since, now: now)
             }
             denied.append(settle(waiter))
         }
@@ -123,7 +137,9 @@ package struct MissTable {
         var denied: [Waiter] = []
         for (chunk, waiters) in waiting {
             for waiter in waiters where waiter.since < cutoff {
-                failures.failed(chunk, pid: waiter.pid, since: waiter.since, now: now)
+                failures.failed(
+                    chunk, bytes: waiter.bytes, isRepeat: waiter.isRepeat, pid: waiter.pid, since: waiter.since,
+                    now: now)
                 if !waiter.settled { denied.append(settle(waiter)) }
             }
             let left = waiters.filter { !$0.settled }
@@ -146,6 +162,8 @@ package struct MissTable {
         readers[waiter.blob] = left == 0 ? nil : left
         return waiter
     }
+
+    package func isAwaited(_ chunk: Address) -> Bool { waiting[chunk]?.contains { !$0.settled } ?? false }
 
     /// All chunks that readers wait for, in address order.
     package var outstanding: [Address] {

@@ -8,11 +8,29 @@ import LinuxSystem
 /// - While chunkd is away, the longer `away` deadline counts from when the reader began to wait.
 /// - A chunkd that starts and dies over and over would restart the first count each time. So no reader waits longer
 ///   than both deadlines together.
+/// - While sources are unavailable, chunkd repeats an `Extension`. It counts for as long as a reader could wait that
+///   arrived with it, so it outlasts a restart of chunkd and lapses when chunkd hangs.
 package struct ReaderDeadline: Sendable {
-    private let connectedMilliseconds: Int
+    /// chunkd's latest request to let readers wait longer.
+    package struct Extension: Equatable, Sendable {
+        /// Limit of `milliseconds`: an hour.
+        package static let maxMilliseconds: Int = 3_600_000
+
+        package let at: Monotonic
+        /// How long a reader may wait in total.
+        package let milliseconds: Int
+
+        package init(at: Monotonic, milliseconds: Int) {
+            self.at = at
+            self.milliseconds = milliseconds
+        }
+    }
+
+    package let connectedMilliseconds: Int
     private let awayMilliseconds: Int
     /// The time when the connected chunkd arrived; nil while none is connected.
     private var arrival: Monotonic?
+    package var extended: Extension?
 
     package init(connectedMilliseconds: Int, awayMilliseconds: Int) {
         self.connectedMilliseconds = connectedMilliseconds
@@ -26,6 +44,12 @@ package struct ReaderDeadline: Sendable {
 
     /// Readers that began to wait before this point have waited too long.
     package func cutoff(at now: Monotonic) -> Monotonic {
+        let usual: Monotonic = usualCutoff(at: now)
+        guard let extended, extended.at >= usual else { return usual }
+        return min(usual, now.subtracting(milliseconds: extended.milliseconds))
+    }
+
+    private func usualCutoff(at now: Monotonic) -> Monotonic {
         guard let arrival else { return now.subtracting(milliseconds: awayMilliseconds) }
         let recent = now.subtracting(milliseconds: connectedMilliseconds)
         return arrival < recent ? recent : recent.subtracting(milliseconds: awayMilliseconds)

@@ -7,7 +7,7 @@ extension GateProtocol {
         // 19 and 20 were `keepListener` and `keptListener`, from the time when chunkd served containerd itself.
         case snapshotterHello = 21
         case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOrdinary, layerIndex,
-            layerHeaders, offerLayer, openLayers, openChain, removeLayers, openNamed
+            layerHeaders, offerLayer, openLayers, openChain, removeLayers, openNamed, extendDeadline
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -99,6 +99,10 @@ extension GateProtocol {
             out = header(.snapshotterHello, number)
             out.integer(revision)
         case .keepPorts: out = header(.keepPorts, number)
+        case .extendDeadline(let from, let to):
+            out = header(.extendDeadline, number)
+            out.integer(from)
+            out.integer(to)
         case .beginLayer(let layer): out = header(.beginLayer, number, layer)
         case .appendLayer(let layer, let count):
             out = header(.appendLayer, number, layer)
@@ -161,6 +165,7 @@ extension GateProtocol {
         case .listBlocked: request = .listBlocked
         case .snapshotterHello: request = .snapshotterHello(revision: try reader.u32())
         case .keepPorts: request = .keepPorts
+        case .extendDeadline: request = .extendDeadline(from: try reader.u32(), to: try reader.u32())
         case .beginLayer: request = .beginLayer(try reader.sha256())
         case .appendLayer: request = .appendLayer(try reader.sha256(), count: try reader.u32())
         case .endLayer: request = .endLayer(try reader.sha256())

@@ -204,7 +204,8 @@ package enum GateProtocol {
         case closeImage(manifest: Digest)
         /// The chunk's raw bytes lie at the start of `slot`. → `filled`
         case fill(at: ChunkAddress, slot: UInt32, length: UInt32, repair: Bool)
-        /// No source could give the chunk: blocked readers get EIO. No reply.
+        /// No source could give the chunk: blocked readers get EIO. With ETIMEDOUT they keep waiting until their own
+        /// deadlines, and the gate sends the miss again; earlier gates deny them. No reply.
         case fail(at: ChunkAddress, errno: UInt32)
         /// Copy from a resident chunk of the same digest. → `filled` with `noSlot`
         case copy(to: ChunkAddress, from: ChunkAddress)
@@ -272,6 +273,10 @@ package enum GateProtocol {
         /// Like `openImage`. The blobs of a new image get these names in place of their digests, so that it shares them
         /// with ordinary images. → `image`, or `reply`
         case openNamed(manifest: Digest, mount: Bool, names: [Digest])
+        /// Readers are waiting for a source that is unavailable: let them wait `to` milliseconds instead of `from`. It
+        /// lapses after one deadline unless it is repeated. → `reply`, if the request has a number; EINVAL when the
+        /// gate's deadline is not `from`, or `to` is more than an hour
+        case extendDeadline(from: UInt32, to: UInt32)
     }
 
     /// Frames from chunkgate to chunkd. `request` is 0 in frames that answer no request.
