@@ -1,5 +1,17 @@
 /// Limits of one `FetchScheduler`. docs/internals/scheduler.md says what each of them is for.
 package struct FetchLimits: Sendable, Equatable {
+    /// How long readers wait while sources are unreachable or throttled.
+    package struct Outage: Sendable, Equatable {
+        package let deadline: Duration
+        /// The gate's usual deadline, which has to be extended before it is over.
+        package let gateDeadline: Duration
+
+        package init(deadline: Duration, gateDeadline: Duration) {
+            self.deadline = deadline
+            self.gateDeadline = gateDeadline
+        }
+    }
+
     // MARK: Sizes
 
     /// Stored bytes of one registry range. It is long, since a request costs a registry more than a few megabytes of
@@ -38,6 +50,11 @@ package struct FetchLimits: Sendable, Equatable {
     /// Longest time of a demand miss. The gate's own deadline is a little later. Peers have as long for a chunk that no
     /// reader here waits for.
     package var deadline = Duration.seconds(25)
+    /// Replaces `deadline` as the time after which a reader's chunk fails; nil when reads do not wait through outages.
+    package var outage: Outage?
+    package var readerDeadline: Duration { outage?.deadline ?? deadline }
+    /// Time without a single chunk from any source after which a blob is reported as unavailable.
+    package var unavailableAfter: Duration = .seconds(600)
     /// Time after which a reader is slow. Background work goes on then, since this reader's registry is in trouble and
     /// the others are not. If the reader waits for another chunk with the same bytes, its own image's sources are
     /// asked.

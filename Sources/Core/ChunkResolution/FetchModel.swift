@@ -78,11 +78,14 @@ package struct LocatedChunk: Equatable, Sendable {
     package let again: Duration?
     /// The time that a peer which fetches the chunks itself may take for each further chunk.
     package let wait: Duration
+    /// Whether a peer probably has the chunk, even if it cannot be asked now: it is in back-off, busy or restarting.
+    package let expectsPeer: Bool
 
     package init(
         _ key: ChunkKey, _ sources: [FetchSource], hedgeAfter: Duration? = nil, again: Duration? = nil,
-        wait: Duration = .zero
+        wait: Duration = .zero, expectsPeer: Bool = false
     ) {
+        self.expectsPeer = expectsPeer
         self.key = key
         self.sources = sources
         self.hedgeAfter = hedgeAfter

@@ -60,9 +60,12 @@ extension FetchScheduler {
         for _ in 1..<max(1, state.rounds) where delay < limits.registryTurn { delay *= 2 }
         delay = min(delay, limits.registryTurn)
         delay += delay * Int(nextRandom() % 256) / 1024
-        // A source's own wish counts. A reader cannot wait for long, and asks some times before its deadline.
+        // A source's own wish counts. A reader asks some times before its deadline, and does not let one source's wish
+        // keep it from the others.
         if let retryAfter {
-            delay = max(delay, min(retryAfter, state.rank == .demand ? limits.deadline / 4 : limits.deadline))
+            let isAlone: Bool = !state.expectsPeer && origins.count(of: key.blob) <= 1
+            let time: Duration = isAlone ? limits.readerDeadline : limits.deadline
+            delay = max(delay, min(retryAfter, state.rank == .demand ? time / 4 : limits.deadline))
         }
         states[key]?.phase = .waiting
         timers.add(.retry(key, serial: state.serial), at: now + delay)
@@ -76,8 +79,11 @@ extension FetchScheduler {
         state.turns = 0
         state.bypassCaches = false
         states[key] = state
-        guard !state.sources.isEmpty else { return give(up: key, reason) }
-        enqueue(key, atFront: false)
+        guard state.sources.isEmpty else { return enqueue(key, atFront: false) }
+        guard state.rank == .demand, state.expectsPeer else { return give(up: key, reason) }
+        states[key]?.refusals += 1
+        states[key]?.rounds = state.refusals + 1
+        pauseBeforeRetry(key, .permanent, clock)
     }
 
     /// xorshift64, which is used only for jitter.
@@ -96,6 +102,7 @@ extension FetchScheduler {
         if status == .mismatch, let from, let peer = from.peer { return distrust(peer, key, from) }
         if status == .writeFailed { endStream(bringing: key, from, errno) }
         noteJudged(key, status, from, now)
+        if status == .resident { losses.noteArrived(key, from: from) }
         guard let state = states[key] else { return }
         switch state.phase {
         case .copying:
@@ -241,8 +248,19 @@ extension FetchScheduler {
         case .noSource, .refused, .attempts, .mismatch, .quarantined: if followOthers(key) { return }
         case .deadline, .write, .noSpace, .overload, .unknownBlob: break
         }
+        if let loss: Loss = Self.loss(reason, state) { losses.note(key, loss, now: clock) }
         if state.rank == .demand { out.append(.fail(key, state.refusal, reason)) }
         settle(key, resident: false)
+    }
+
+    /// What a failure says about the chunk's sources; nil when it has another cause.
+    private static func loss(_ reason: FailureReason, _ state: State) -> Loss? {
+        switch reason {
+        case .refused, .noSource: state.expectsPeer ? .unavailable : .refused
+        case .mismatch: state.expectsPeer ? .unavailable : .damaged
+        case .attempts, .deadline, .quarantined: .unavailable
+        case .write, .noSpace, .overload, .unknownBlob: nil
+        }
     }
 
     private mutating func settle(_ key: ChunkKey, resident: Bool, from source: FetchSource? = nil) {
@@ -340,6 +358,7 @@ extension FetchScheduler {
             give(up: key, .unknownBlob)
         }
         quarantines[blob] = nil
+        losses.forget(blob)
         inGate = inGate.filter { $0.key.blob != blob }
         layouts[blob] = nil
         layoutsByOrigin[blob] = nil

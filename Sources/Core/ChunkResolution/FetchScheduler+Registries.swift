@@ -6,10 +6,8 @@ extension FetchScheduler {
     /// unless all did.
     func placed(_ sources: [FetchSource], for key: ChunkKey) -> [FetchSource] {
         guard let at = sources.firstIndex(of: .registry) else { return sources }
-        let own = origins.ordered(key.blob)
-        guard let first = own.first else { return sources }
-        let refused = states[key]?.refused ?? []
-        let left = refused.isEmpty ? own : own.filter { !refused.contains($0) }
+        let left: [Origin] = origins.ordered(key.blob, without: states[key]?.refused ?? [])
+        guard let first: Origin = left.first ?? origins.ordered(key.blob).first else { return sources }
         return sources[..<at] + (left.isEmpty ? [first] : left).map { .registry($0) } + sources[(at + 1)...]
     }
 
@@ -18,10 +16,14 @@ extension FetchScheduler {
     mutating func retry(_ key: ChunkKey, _ source: FetchSource, _ failure: FetchFailure, _ now: Duration) {
         guard var state = states[key] else { return }
         leadNext(after: key, now)
-        let others = state.sources.filter { $0.origin != nil && $0 != source }
+        var others = state.sources.filter { $0.origin != nil && $0 != source }
         let lastResorts = state.sources.filter { $0.origin == nil }
         let isRefused = failure.isRefusal
         if isRefused, let origin = source.origin { state.refused.append(origin) } else { state.turns += 1 }
+        // Repositories beyond the first few, and those that became known meanwhile, take the place of the refusing ones.
+        if isRefused, others.isEmpty {
+            others = origins.ordered(key.blob, without: state.refused).map { .registry($0) }
+        }
         state.sources = others + (isRefused && !others.isEmpty ? [] : [source])
         if !others.isEmpty, isRefused || state.turns <= others.count {
             state.sources += lastResorts
@@ -30,9 +32,11 @@ extension FetchScheduler {
         }
         state.turns = 0
         state.rounds += 1
+        state.refusals = isRefused ? state.refusals + 1 : 0
         states[key] = state
-        // After a refusal the node goes on trying while peers may yet have the chunk.
-        guard state.rank == .demand || state.rounds < limits.attempts, !isRefused || state.knowsPeers else {
+        // After a refusal the node waits for a peer that has the chunk. Peers that only might have it get a few rounds.
+        let mayBeAtPeers: Bool = state.expectsPeer || state.knowsPeers && state.refusals <= limits.attempts
+        guard state.rank == .demand || state.rounds < limits.attempts, !isRefused || mayBeAtPeers else {
             return give(up: key, isRefused ? .refused : .attempts)
         }
         // Peers that have never given anything get their turn after every other round of the registries.

@@ -55,6 +55,7 @@ extension FetchScheduler {
         if rank == .demand {
             states[key]?.attempts = 0
             states[key]?.rounds = 0
+            states[key]?.refusals = 0
             startDeadline(key, now)
             if state.knowsPeers { startPeersTime(key, now) }
         }
@@ -93,7 +94,7 @@ extension FetchScheduler {
 
     private mutating func startDeadline(_ key: ChunkKey, _ now: Duration) {
         guard let serial = states[key]?.serial else { return }
-        timers.add(.deadline(key, serial: serial), at: now + limits.deadline)
+        timers.add(.deadline(key, serial: serial), at: now + limits.readerDeadline)
         timers.add(.slow(key, serial: serial), at: now + limits.slowAfter)
     }
 
@@ -110,6 +111,7 @@ extension FetchScheduler {
         states[key]?.turns = 0
         states[key]?.hedgeAfter = located.hedgeAfter
         states[key]?.peerWait = located.wait
+        states[key]?.expectsPeer = located.expectsPeer
         if mayAskPeers, let again = located.again { return pause(key, again, now) }
         if mayAskPeers, state.rank != .demand, state.peerTries >= limits.peerTries, sources.first?.peer != nil {
             // No reader is blocked, so the registry is not asked: other nodes in the same position would ask it as

@@ -114,6 +114,10 @@ package struct FetchScheduler {
         var refusal = GateProtocol.Refusal.inputOutput
         /// Whether a peer was ever named as its source.
         var knowsPeers = false
+        /// `LocatedChunk.expectsPeer`, when it was last located.
+        var expectsPeer: Bool = false
+        /// Times in a row that no repository was left because all had refused the chunk.
+        var refusals: Int = 0
         var peerTries = 0
         /// The time from which on no peer is asked.
         var peersUntil = Duration.zero
@@ -192,6 +196,7 @@ package struct FetchScheduler {
     var ranges: [UInt64: Range] = [:]
     var flights: [Digest: Flight] = [:]
     var quarantines: [BlobID: [Origin: Quarantine]] = [:]
+    var losses: LossBook = LossBook()
     var copiesInFlight = 0
     var nextRange: UInt64 = 1
     var nextSerial: UInt64 = 1
@@ -248,6 +253,10 @@ package struct FetchScheduler {
     package var isIdle: Bool { states.isEmpty && ranges.isEmpty }
     /// Blobs with a source that sent wrong bytes and has not put them right since, ascending.
     package var quarantined: [BlobID] { quarantines.keys.sorted() }
+    /// Blobs that cannot be completed from their sources at present, ascending.
+    package func lost(now: Duration) -> [(key: ChunkKey, loss: Loss)] {
+        losses.list(now: now, unavailableAfter: limits.unavailableAfter)
+    }
     /// Whether the chunk is wanted or on its way already.
     package func isPending(_ key: ChunkKey) -> Bool { states[key] != nil }
 

@@ -49,8 +49,10 @@ struct OriginBook {
         var failed: Duration?
     }
 
-    /// Limit of repositories per blob: 8 × 3 s of `FetchLimits.registryTurn` fill a reader's deadline.
+    /// Limit of repositories in one round: 8 × 3 s of `FetchLimits.registryTurn` fill a reader's deadline.
     static let limit = 8
+    /// Limit of repositories per blob. The others move up when the first ones refuse or fail.
+    static let maxKnown: Int = 64
 
     private var origins: [BlobID: [BlobOrigin]] = [:]
     private var records: [Origin: Record] = [:]
@@ -61,7 +63,7 @@ struct OriginBook {
     /// of the order, so that many unconfirmed names displace none that works.
     mutating func set(_ list: [BlobOrigin], of blob: BlobID) {
         for entry in list where entry.isStore { stores.insert(entry.origin) }
-        origins[blob] = list.isEmpty ? nil : Array(sorted(list).prefix(Self.limit))
+        origins[blob] = list.isEmpty ? nil : Array(sorted(list).prefix(Self.maxKnown))
     }
 
     mutating func forget(_ blob: BlobID) { origins[blob] = nil }
@@ -69,9 +71,10 @@ struct OriginBook {
     func count(of blob: BlobID) -> Int { origins[blob]?.count ?? 0 }
 
     /// The repositories of a blob in the order in which they are asked; empty when none was named.
-    func ordered(_ blob: BlobID) -> [Origin] {
-        guard let list = origins[blob] else { return [] }
-        return list.count == 1 ? [list[0].origin] : sorted(list).map(\.origin)
+    func ordered(_ blob: BlobID, without refused: [Origin] = []) -> [Origin] {
+        guard var list = origins[blob] else { return [] }
+        if !refused.isEmpty { list.removeAll { refused.contains($0.origin) } }
+        return list.count == 1 ? [list[0].origin] : sorted(list).prefix(Self.limit).map(\.origin)
     }
 
     mutating func noteWorked(_ origin: Origin, _ now: Duration) { records[origin] = Record(worked: now) }

@@ -40,6 +40,10 @@ struct PeerRecord: Sendable {
     /// Consecutive failures.
     var failures = 0
     var backOffUntil = Duration.zero
+    /// The length of its last back-off.
+    var backOffSpan: Duration = .zero
+    /// Whether it has refused this node (403) since it last gave something.
+    var isRefusing: Bool = false
     /// Until then it is asked only when the registry fails or takes long.
     var tricklesUntil = Duration.zero
     var quarantine: (reason: String, until: Duration)?
@@ -58,9 +62,10 @@ struct PeerRecord: Sendable {
     }
 
     func isUsable(_ now: Duration) -> Bool {
-        if let quarantine, now < quarantine.until { return false }
-        return now >= backOffUntil
+        !isQuarantined(now) && now >= backOffUntil
     }
+
+    func isQuarantined(_ now: Duration) -> Bool { quarantine.map { now < $0.until } ?? false }
 
     /// Seconds until `bytes` more would have come from it.
     func expectedTime(bytes: Int) -> Double {

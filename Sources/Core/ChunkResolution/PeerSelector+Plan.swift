@@ -12,6 +12,8 @@ extension PeerSelector {
         package var again: Duration?
         /// The time that a node which fetches the chunk itself may take, chunk by chunk.
         package var wait = Duration.zero
+        /// See `LocatedChunk.expectsPeer`.
+        package var expectsPeer: Bool = false
         /// Whether there are nodes above this one that are not asked to fetch, because they are busy or are asked for
         /// chunks that they have. They come between the peers to ask and the registry.
         var isBelowOthers = false
@@ -23,7 +25,7 @@ extension PeerSelector {
         package func located(_ key: ChunkKey, locals: [FetchSource] = []) -> LocatedChunk {
             LocatedChunk(
                 key, locals + sources + [.registry] + lastResort, hedgeAfter: hedgeAfter,
-                again: locals.isEmpty ? again : nil, wait: wait)
+                again: locals.isEmpty ? again : nil, wait: wait, expectsPeer: expectsPeer)
         }
     }
 
@@ -100,7 +102,37 @@ extension PeerSelector {
         let trickling = plan.sources.filter { source in source.peer.map { trickles($0, now) } == true }
         plan.sources.removeAll(where: trickling.contains)
         plan.lastResort += trickling
+        addReserves(to: &plan, run, known, index, now, chosen: chosen)
         return plan
+    }
+
+    /// Adds the peers that may have the chunk although they were not chosen, and says whether one is worth waiting for.
+    /// A back-off only decides the order: a read must not fail while such a peer has its chunk.
+    private func addReserves(
+        to plan: inout Plan, _ run: Run, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration,
+        chosen: [NodeName]
+    ) {
+        func isWilling(_ name: NodeName) -> Bool {
+            peers[name].map { !$0.isQuarantined(now) && !$0.isRefusing } ?? true
+        }
+        func mayHave(_ name: NodeName) -> Bool {
+            isWilling(name) && !outlook.isAbsent(name, run.blob, segment: run.segment, now: now)
+        }
+        plan.expectsPeer = chosen.contains(where: mayHave)
+        // Chosen peers that fail go into back-off, and the next plan has the reserves.
+        guard !plan.expectsPeer else { return }
+        let reserves: [ContentIndex.Holder] = index.holders(
+            ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: mayHave)
+        let departed: [NodeName] = outlook.departed(
+            chunk: run.chunk, of: run.chunkCount, in: run.blob, atLeast: limits.likely, now: now)
+        plan.expectsPeer = reserves.contains { $0.probability >= limits.likely } || departed.contains(where: isWilling)
+        let listed: [NodeName] = (plan.sources + plan.lastResort).compactMap(\.peer)
+        // The peer that was asked longest ago comes first, so that all get their turn.
+        func order(_ name: NodeName) -> (Duration, NodeName) { (peers[name]?.lastUse ?? .zero, name) }
+        let others: [NodeName] = reserves.map(\.node).filter { !listed.contains($0) && !known.isBusy($0, now) }
+        plan.lastResort += others.sorted { order($0) < order($1) }.prefix(limits.candidates).map {
+            .peer($0, fetch: false)
+        }
     }
 
     private func trickles(_ peer: NodeName, _ now: Duration) -> Bool { now < peers[peer]?.tricklesUntil ?? .zero }

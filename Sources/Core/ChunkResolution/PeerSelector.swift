@@ -1,5 +1,5 @@
 package import ChunkModel
-internal import ContentIndex
+package import ContentIndex
 
 /// Chooses the peers to ask for a chunk, and their order, and learns from the results.
 ///
@@ -50,6 +50,9 @@ package struct PeerSelector: Sendable {
         /// `maxQuarantine`.
         package var maxBackOff = Duration.seconds(600)
         package var maxQuarantine = Duration.seconds(86_400)
+
+        /// The time for which a peer that has left, died or restarted is expected back with its chunks.
+        package var restartTime: Duration = .seconds(120)
 
         // MARK: Busy peers
 
@@ -114,6 +117,7 @@ package struct PeerSelector: Sendable {
     /// Peers that may not be asked, or lately might not. They are few, and the check of any other peer costs nothing.
     private(set) var troubled: Set<NodeName> = []
     var notes: [SegmentNotes.Key: SegmentNotes] = [:]
+    var outlook: PeerOutlook = PeerOutlook()
     /// Time to the first chunk when a node above has to fetch it. It is much the same for all such nodes.
     var climb: Estimate
     private var random: SplitMix64
@@ -151,11 +155,11 @@ package struct PeerSelector: Sendable {
         case .served(let came, let firstByte, let elapsed):
             if fetch { climb.add(firstByte / .seconds(1)) }
             note(blob, segment, now) { $0.noteServed(peer) }
-            if isUsable(peer, now: now), troubled.remove(peer) != nil { troubles += 1 }
             // A parent sends chunks as they reach it, so its pace is that of the registry.
             let isSlow = !fetch && PeerRecord.isSlow(came, elapsed - firstByte, limits)
             change(peer, now) { record in
-                if !isSlow { record.failures = 0 }
+                if !isSlow { (record.failures, record.backOffUntil) = (0, .zero) }
+                record.isRefusing = false
                 if Double(came) >= limits.minThroughput * (elapsed / .seconds(1)) { record.tricklesUntil = .zero }
                 record.lastServed = now
                 record.bytesServed += UInt64(max(0, came))
@@ -164,11 +168,13 @@ package struct PeerSelector: Sendable {
                     record.noteThroughput(came, (elapsed - firstByte) / .seconds(1))
                 }
             }
+            if isUsable(peer, now: now), troubled.remove(peer) != nil { troubles += 1 }
             // Its readers would have had the bytes from another source long before.
             if isSlow { backOff(peer, from: limits.stallBackOff, now) }
         case .absent:
             // The information that named this peer was wrong or early. The peer is not asked for this segment again
             // until something may have changed.
+            outlook.noteAbsent(peer, blob, segment: segment, until: now + limits.passedFor)
             note(blob, segment, now) { notes in
                 if fetch {
                     notes.notePassed(peer, until: now + limits.passedFor)
@@ -188,7 +194,9 @@ package struct PeerSelector: Sendable {
             // this peer will soon give.
             let wish = limits.minBusy * Double.random(in: 0.5..<1.5, using: &random)
             noteBusy(peer, blob, segment, fetch: fetch, wish: wish, now)
-        case .refused: backOff(peer, from: limits.stallBackOff, now)
+        case .refused:
+            change(peer, now) { $0.isRefusing = true }
+            backOff(peer, from: limits.stallBackOff, now)
         case .failed: backOff(peer, from: limits.firstBackOff, now)
         case .stalled: noteStalled(peer, blob, segment, now)
         case .trickled(let lag):
@@ -258,6 +266,13 @@ package struct PeerSelector: Sendable {
         troubles += 1
     }
 
+    /// Notes what a peer had before it left, died or restarted.
+    package mutating func noteDeparted(
+        _ peer: NodeName, with records: [(blob: WireID, record: ContentRecord)], now: Duration
+    ) {
+        outlook.noteDeparted(peer, with: records, now: now, until: now + limits.restartTime)
+    }
+
     /// Whether the peer may be asked now.
     package func isUsable(_ peer: NodeName, now: Duration) -> Bool {
         !troubled.contains(peer) || (peers[peer]?.isUsable(now) ?? true)
@@ -266,11 +281,16 @@ package struct PeerSelector: Sendable {
     private mutating func backOff(_ peer: NodeName, from first: Duration, _ now: Duration) {
         let longest = limits.maxBackOff
         change(peer, now) { record in
-            var span = first
-            for _ in 0..<min(record.failures, 16) where span < longest { span *= 2 }
-            record.failures += 1
             record.failed += 1
-            record.backOffUntil = now + min(span, longest)
+            // Requests that fail during a back-off were in flight together, or were a last resort: it is one incident.
+            if now >= record.backOffUntil {
+                record.backOffSpan = min(max(first, record.failures == 0 ? .zero : record.backOffSpan * 2), longest)
+                record.failures += 1
+                record.backOffUntil = now + record.backOffSpan
+            } else if first > record.backOffSpan {
+                record.backOffSpan = min(first, longest)
+                record.backOffUntil = now + record.backOffSpan
+            }
         }
         troubled.insert(peer)
         troubles += 1

@@ -83,6 +83,9 @@ package struct ContentIndex: Sendable {
     package private(set) var refusedCount = 0
     /// A number that grows when a node becomes live, is gone, or changes its zone.
     private var standings: UInt64 = 0
+    /// The records that the last few restarted nodes had before, until they are taken.
+    private var beforeRestart: [(node: NodeName, records: [(blob: WireID, record: ContentRecord)])] = []
+    private static let maxRestarts: Int = 8
 
     package init(limits: Limits = Limits()) { self.limits = limits }
 
@@ -122,7 +125,15 @@ package struct ContentIndex: Sendable {
     private mutating func begin(_ number: UInt32, boot: UInt64) {
         nodes[number].boot = boot
         guard nodes[number].told > 0 else { return }
+        let name: NodeName = nodes[number].name
+        beforeRestart = beforeRestart.suffix(Self.maxRestarts - 1) + [(name, records(of: name))]
         drop { $0.node == number && $0.isTold }
+    }
+
+    /// The records that a node had before it restarted. It probably still has that content, and will tell it again.
+    package mutating func takeRecords(beforeRestartOf name: NodeName) -> [(blob: WireID, record: ContentRecord)] {
+        defer { beforeRestart.removeAll { $0.node == name } }
+        return beforeRestart.filter { $0.node == name }.flatMap(\.records)
     }
 
     /// A number that changes whenever the set of live nodes interested in the blob changes, or one of them changes its

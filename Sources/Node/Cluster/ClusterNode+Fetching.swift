@@ -19,14 +19,22 @@ extension ClusterNode: PeerFetcher {
         .Plan]
     {
         let time = now
-        return state.withLock { state in
+        var plans: [PeerSelector.Plan] = state.withLock { state in
             let index = state.index
             state.swarms[blob]?.chooseID(for: own, in: index)
             guard let swarm = state.swarms[blob] else { return chunks.map { _ in PeerSelector.Plan() } }
             for (chunk, _) in chunks { state.swarms[blob]?.inFlight[chunk] = time }
             return state.selector.plan(chunks, of: swarm.id, layout: layout, index: state.index, now: time)
         }
+        if time < Self.joinTime, state.withLock({ $0.swarms[blob] == nil || $0.index.liveCount <= 1 }) {
+            for number in plans.indices { plans[number].expectsPeer = true }
+        }
+        return plans
     }
+
+    /// Time after its start in which a node may not have found the peers of its images yet. A registry's refusal is not
+    /// final until then.
+    private static let joinTime: Duration = .seconds(10)
 
     package func begin(_ request: SourceRequest) -> SourceExchange? {
         guard let handle = try? client.begin() else { return nil }

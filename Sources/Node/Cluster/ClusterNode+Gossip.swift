@@ -1,6 +1,7 @@
 import ChunkModel
-import ControlAPI
 import ChunkResolution
+import ContentIndex
+import ControlAPI
 import Glibc
 import LinuxSystem
 import Logging
@@ -28,7 +29,7 @@ extension ClusterNode: GossipHandler {
         if isStopped == true { return false }
         // This does not use `handle`, which wakes this same thread.
         let time = now
-        perform(state.withLock { $0.take(.tick, now: time) })
+        perform(state.withLock { Self.take(.tick, &$0, now: time) })
         return true
     }
 
@@ -36,7 +37,21 @@ extension ClusterNode: GossipHandler {
     func handle(_ event: Membership.Event) -> [Membership.Directive] {
         let time = now
         defer { alarm.update { $0.isRung = true } }
-        return state.withLock { $0.take(event, now: time) }
+        return state.withLock { Self.take(event, &$0, now: time) }
+    }
+
+    /// Passes an event to the state. Peers that it shows to have left or restarted are expected back with their content.
+    private static func take(
+        _ event: Membership.Event, _ state: inout ClusterState, now: Duration
+    ) -> [Membership.Directive] {
+        let directives: [Membership.Directive] = state.take(event, now: now)
+        for case .changed(let member) in directives where member.record.name != state.selector.own {
+            let name: NodeName = member.record.name
+            var content: [(blob: WireID, record: ContentRecord)] = state.index.takeRecords(beforeRestartOf: name)
+            if !state.index.isLive(name) { content += state.index.records(of: name) }
+            if !content.isEmpty { state.selector.noteDeparted(name, with: content, now: now) }
+        }
+        return directives
     }
 
     /// Carries out the membership's directives. A frame to `asker`, whose request is being answered, is returned

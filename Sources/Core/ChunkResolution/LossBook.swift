@@ -1,0 +1,41 @@
+/// The reason why a blob cannot be completed.
+package enum Loss: Equatable, Sendable {
+    /// Every repository has refused a chunk, and no peer is known to have it.
+    case refused
+    /// The only source of a chunk sends wrong bytes.
+    case damaged
+    /// No source has given a chunk for `FetchLimits.unavailableAfter`.
+    case unavailable
+}
+
+/// The chunks that could not be fetched: one per blob, which stands for the others until it arrives.
+struct LossBook {
+    private struct Entry {
+        let chunk: Int
+        let loss: Loss
+        let since: Duration
+    }
+
+    private var entries: [BlobID: Entry] = [:]
+
+    /// An outage does not replace an earlier entry, so that the time of its beginning is kept.
+    mutating func note(_ key: ChunkKey, _ loss: Loss, now: Duration) {
+        guard loss != .unavailable || entries[key.blob] == nil else { return }
+        entries[key.blob] = Entry(chunk: key.chunk, loss: loss, since: now)
+    }
+
+    /// Notes that a chunk is resident. `source` is nil when it is not known.
+    mutating func noteArrived(_ key: ChunkKey, from source: FetchSource?) {
+        guard let entry: Entry = entries[key.blob] else { return }
+        // A repository that gives one chunk has all of them. A peer may lack the others.
+        let isBack: Bool = source?.origin != nil && entry.loss != .damaged
+        if isBack || entry.chunk == key.chunk { entries[key.blob] = nil }
+    }
+
+    mutating func forget(_ blob: BlobID) { entries[blob] = nil }
+
+    func list(now: Duration, unavailableAfter: Duration) -> [(key: ChunkKey, loss: Loss)] {
+        entries.filter { $0.value.loss != .unavailable || now - $0.value.since >= unavailableAfter }
+            .map { (key: ChunkKey($0.key, $0.value.chunk), loss: $0.value.loss) }.sorted { $0.key < $1.key }
+    }
+}
