@@ -40,17 +40,24 @@ private func second(_ seconds: Double) -> Monotonic { Monotonic(nanoseconds: UIn
     private let chunk: [GateProtocol.ChunkAddress] = [.init(blob: 1, chunk: 0)]
     private var failures: FailedReads = FailedReads()
 
+    @Test mutating func aReadWithoutReadAheadIsOneRequest() {
+        failures.failed(chunk[0], bytes: 0..<4096, pid: 7, since: second(0), now: second(30))
+        #expect(failures.start(of: chunk, bytes: 4096..<8192, pid: 7, now: second(30)) == second(30))
+        #expect(failures.start(of: chunk, bytes: 0..<4096, pid: 7, now: second(30)) == second(0))
+    }
+
     @Test(arguments: [Int32(7), 0]) mutating func theNextFileInTheSameChunkIsANewRead(pid: Int32) {
-        failures.failed(chunk[0], bytes: 0..<8192, pid: pid, since: second(0), now: second(25))
+        failures.failed(chunk[0], bytes: 0..<131_072, pid: pid, since: second(0), now: second(25))
         failures.prune(at: second(29)) { _ in true }
-        failures.failed(chunk[0], bytes: 8192..<16384, pid: pid, since: second(0), now: second(30))
+        failures.failed(chunk[0], bytes: 131_072..<262_144, pid: pid, since: second(0), now: second(30))
         // The rest of the window, then the page itself.
-        for (bytes, isRepeat): (Range<UInt64>, Bool) in [(16384..<20480, false), (0..<4096, true)] {
+        for (bytes, isRepeat): (Range<UInt64>, Bool) in [(262_144..<393_216, false), (0..<4096, true)] {
             #expect(failures.start(of: chunk, bytes: bytes, pid: pid, now: second(30)) == second(0))
             #expect(failures.isRepeat(chunk, bytes: bytes, start: second(0)) == isRepeat)
             failures.deniedAtOnce(chunk, bytes: bytes, isRepeat: isRepeat, pid: pid, now: second(30))
         }
-        #expect(failures.start(of: chunk, bytes: 20480..<24576, pid: pid, now: second(30)) == second(30))
-        #expect(failures.start(of: chunk, bytes: 16384..<20480, pid: 8, now: second(30)) == second(0), "a failed page")
+        #expect(failures.start(of: chunk, bytes: 393_216..<397_312, pid: pid, now: second(30)) == second(30))
+        #expect(
+            failures.start(of: chunk, bytes: 262_144..<266_240, pid: 8, now: second(30)) == second(0), "a failed page")
     }
 }

@@ -1,4 +1,5 @@
 import ChunkModel
+import Glibc
 import LinuxSystem
 
 /// Requests that failed a moment ago, with the time from which each had waited.
@@ -36,6 +37,7 @@ package struct FailedReads {
         }
     }
 
+    private static let pageSize: Int = sysconf(Int32(_SC_PAGESIZE))
     /// Limit of failed requests that are remembered per blob: two for each reader that may wait, 48 bytes each.
     private static let maxRequests: Int = 2 * MissTable.maxReadersPerBlob
 
@@ -79,6 +81,8 @@ package struct FailedReads {
         blobs[chunk.blob, default: OfBlob()].add(Request(bytes: bytes, chunk: chunk.chunk, failure: failure))
         if isRepeat {
             blobs[chunk.blob]?.endRead(of: pid)
+        } else if let bytes, bytes.count <= Self.pageSize {
+            // Nothing was read ahead. If this was not the last request, the next one repeats its bytes.
         } else if pid != 0 {
             blobs[chunk.blob, default: OfBlob()].readers[pid] = failure
         } else {
