@@ -111,6 +111,9 @@ private struct Outage {
             },
             answer: { source, _ in source == peer ? .bytes : isRotten ? .wrongBytes : .failure(.permanent) })
         #expect(isResident && outage.failure == nil && outage.now < .seconds(95) && outage.requests.count < 50)
+        #expect(outage.scheduler.quarantined.isEmpty != isRotten, "a peer's bytes do not clear the registry")
+        _ = outage.scheduler.handle(.tick, now: outage.now + .seconds(60))
+        #expect(outage.scheduler.quarantined.isEmpty)
     }
 
     @Test(arguments: [false, true]) func theWaitEndsWhenThePeerIsNoLongerExpected(isRotten: Bool) throws {

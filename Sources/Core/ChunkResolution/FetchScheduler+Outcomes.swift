@@ -117,8 +117,13 @@ extension FetchScheduler {
         }
         switch status {
         case .resident:
-            noteGood(key)
             let source = from ?? state.sources.first
+            if source?.peer != nil, quarantines[key.blob] != nil {
+                // A peer's bytes do not show that the registry is repaired, so its quarantine runs its course.
+                timers.add(.release(key), at: now + limits.quarantine.longest)
+            } else {
+                noteGood(key)
+            }
             endOthers(key, state, cameFrom: source)
             settle(key, resident: true, from: source)
         case .mismatch: judgeMismatch(key, state, from, isPastCaches: false, now)
@@ -308,6 +313,7 @@ extension FetchScheduler {
                 }
                 states[key]?.isSlow = true
                 slowReaders += 1
+            case .release(let key): noteGood(key)
             case .deadline(let key, let serial):
                 guard let state = states[key], state.serial == serial, state.rank == .demand else { continue }
                 expire(key, state)
@@ -342,7 +348,9 @@ extension FetchScheduler {
         }
         states.removeAll()
         for rank in queues.indices { queues[rank].removeAll() }
-        timers.removeAll()
+        while let next: Duration = timers.next, let timer: Timer = timers.popDue(next) {
+            if case .release(let key) = timer { noteGood(key) }
+        }
         flights.removeAll()
         inGate.removeAll()
         waitingForRoom.removeAll()

@@ -151,6 +151,8 @@ package struct FetchScheduler {
         case lastResort(ChunkKey, serial: UInt64, range: UInt64)
         case lead(ChunkKey, serial: UInt64)
         case slow(ChunkKey, serial: UInt64)
+        /// Takes a chunk that a peer has given out of its quarantines.
+        case release(ChunkKey)
     }
 
     struct Range {

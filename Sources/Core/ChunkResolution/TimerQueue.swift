@@ -28,6 +28,4 @@ struct TimerQueue<Value> {
         guard let next, next <= now else { return nil }
         return heap.popMin()?.value
     }
-
-    mutating func removeAll() { heap = Heap() }
 }
