@@ -19,7 +19,8 @@ import Testing
         // The same bytes in another image: a copy.
         let other = try await TestImage.push(
             raw, to: "\(workshop.host)/test/other:1", compressed: false, host: workshop.host)
-        try await workshop.run(workshop.settings { $0.fetch.deadline = .seconds(5) }, attempts: 1) { agent in
+        let settings = workshop.settings { ($0.fetch.deadline, $0.fetch.outageDeadline) = (.seconds(5), .zero) }
+        try await workshop.run(settings, attempts: 1) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let read = { (image: TestImage, chunk: Int) in
                 let (blob, range) = (image.blob, image.range(chunk..<chunk + 1))

@@ -37,6 +37,7 @@ extension AgentRuntime {
         var limits = FetchLimits()
         limits.rangeBytes = Int(clamping: settings.fetch.rangeMaxBytes)
         limits.deadline = settings.fetch.deadline
+        limits.outage = OutageLimit.outage(settings, hungTaskPanic: OutageLimit.hungTaskPanic())
         // Half of the requests are for readers, which come first. Background fetches get up to three: few, so that
         // their ranges are long, but enough for their latencies to overlap.
         limits.demandRanges = max(1, settings.fetch.parallel / 2)

@@ -263,13 +263,13 @@ package final class Catalogue: Sendable {
             isPinned: row["pinned"], bootstrapSize: UInt64(clamping: row["bootstrapSize"] as Int64), blobs: blobs)
     }
 
-    private func read<Value: Sendable>(
+    func read<Value: Sendable>(
         _ body: @escaping @Sendable (Database) throws -> Value
     ) async throws(CatalogueError) -> Value {
         do { return try await pool.read(body) } catch { throw CatalogueError(error, path: path) }
     }
 
-    private func write<Value: Sendable>(
+    func write<Value: Sendable>(
         _ body: @escaping @Sendable (Database) throws -> Value
     ) async throws(CatalogueError) -> Value {
         do { return try await pool.write(body) } catch { throw CatalogueError(error, path: path) }

@@ -59,6 +59,14 @@ enum Schema {
                 table.primaryKey(["manifest", "repository"])
             }
         }
+        if try !database.tableExists("layerSource") {
+            if isAlone { try database.execute(sql: "PRAGMA temp_store = MEMORY") }
+            try database.create(table: "layerSource", options: isAlone ? .temporary : []) { table in
+                table.column("digest", .text).notNull()
+                table.column("repository", .text).notNull()
+                table.primaryKey(["digest", "repository"])
+            }
+        }
         if isNew || !isAlone { try takeOverRepositories(database) }
     }
 

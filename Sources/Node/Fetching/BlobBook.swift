@@ -50,6 +50,8 @@ package struct BlobDescription: Sendable {
         self.manifest = manifest
     }
 
+    package var storedDigest: Digest { stored.digest }
+
     /// The best of the repositories. It tells people where the image is from.
     var reference: Reference { origins[0].reference }
 

@@ -43,12 +43,36 @@ extension FetchEngine {
             (repositories.origin(of: $0.reference, own: own, taken: taken), $0.isProven)
         }
         book[id].images = others + [.init(isMounted: isMounted, origins: origins, given: description)]
+        addLayerSources(to: id)
         tellOrigins(of: id)
         book[id].isRefused = false
         let waiting = book[id].waiting
         book[id].waiting = []
         guard let handle = book[id].handle else { return }
         for chunk in waiting { noteMiss(handle, chunk) }
+    }
+
+    func noteLayerSources(_ sources: [Digest: [Reference]]) {
+        layerSources = sources
+        for id in book.ids where addLayerSources(to: id) { tellOrigins(of: id) }
+    }
+
+    /// Adds the repositories that are known to have the same stored blob. They count as unconfirmed, so they are asked
+    /// only when the image's own repositories fail. Returns whether one was new.
+    @discardableResult
+    private func addLayerSources(to id: BlobID) -> Bool {
+        var isNew: Bool = false
+        for (number, image) in book[id].images.enumerated() {
+            let stored: Digest = image.given.stored.digest
+            for reference in layerSources[stored] ?? [] {
+                let origin: Origin = repositories.origin(
+                    of: reference, own: book[id].origins { $0 == stored }, taken: book[id].origins { $0 != stored })
+                guard !book[id].images[number].origins.contains(where: { $0.origin == origin }) else { continue }
+                book[id].images[number].origins.append((origin, false))
+                isNew = true
+            }
+        }
+        return isNew
     }
 
     /// Tells the scheduler of all repositories that name the blob. Readers may be waiting for a new one.

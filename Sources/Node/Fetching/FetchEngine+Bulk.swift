@@ -21,6 +21,11 @@ extension FetchEngine {
         for portion in job.portions { if let chunks = portion.chunks { book[portion.blob].setTraced(chunks) } }
     }
 
+    func hastenBulk(_ id: UInt64, to time: Duration) {
+        guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
+        jobs[number].notBefore = min(jobs[number].notBefore, time)
+    }
+
     func stopBulk(_ id: UInt64) {
         guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
         let job = jobs.remove(at: number)
@@ -57,7 +62,9 @@ extension FetchEngine {
         else { return }
         var bytes = Int.max
         if kind == .hydration {
-            guard !isHydrationHeld else { return jobs[number].restart(at: now + Self.hydrationPause) }
+            guard hydrationAllowed?.contains(jobs[number].id) ?? true else {
+                return jobs[number].notBefore = now + .seconds(1)
+            }
             // Images are hydrated one after the other, rather than a little of each.
             guard scheduler.pendingBackground < BulkJob.window else { return }
             bytes = pacer.allowance(pendingDemand: scheduler.urgentDemand + scheduler.pendingReplay, now: now)

@@ -3,6 +3,7 @@ import Catalogue
 import ChunkModel
 import ChunkResolution
 import ControlAPI
+import Glibc
 import NodeBase
 import Telemetry
 import LinuxSystem
@@ -133,7 +134,8 @@ extension FetchEngine {
                 "source": "\(book[key.blob].description?.reference.name ?? "unknown")",
             ])
         guard let handle = book[key.blob].handle else { return }
-        gate?.send(.fail(at: .init(blob: handle, chunk: UInt32(key.chunk)), errno: refusal.rawValue))
+        let code: UInt32 = reason == .deadline && parts.limits.outage != nil ? UInt32(ETIMEDOUT) : refusal.rawValue
+        gate?.send(.fail(at: .init(blob: handle, chunk: UInt32(key.chunk)), errno: code))
     }
 
     private func noteSettled(_ key: ChunkKey, _ rank: FetchRank, _ resident: Bool, _ source: FetchSource?) {

@@ -3,6 +3,7 @@ import Catalogue
 import ChunkModel
 import ChunkResolution
 import NodeBase
+import OCISpec
 import Telemetry
 import LinuxSystem
 
@@ -36,7 +37,12 @@ final class FetchEngine {
     /// The time when the arena was last in use; nil once its pages are given back.
     var arenaUsed: Duration?
     var isMakingRoom = false
-    var isHydrationHeld = false
+    /// While the disk is nearly full, the hydration jobs that may go on; nil when all may.
+    var hydrationAllowed: Set<UInt64>?
+    /// Further repositories that have a stored blob, by its digest.
+    var layerSources: [Digest: [Reference]] = [:]
+    /// The time of the next check whether the gate's deadline has to be extended.
+    var nextExtension: Duration = .zero
 
     /// Chunks being repaired for one caller.
     struct Repair {
@@ -85,6 +91,7 @@ final class FetchEngine {
             }
             if let timed = scheduler.nextDeadline, timed <= now { perform(.tick) }
             flushLocates()
+            extendDeadline()
             runBulk()
             restArena()
         }
@@ -94,6 +101,7 @@ final class FetchEngine {
     private func nextWake() -> Duration? {
         var wake = scheduler.nextDeadline
         if let used = arenaUsed { wake = min(wake ?? .seconds(1 << 30), used + Self.arenaRest) }
+        if parts.limits.outage != nil, !missTimes.isEmpty { wake = min(wake ?? nextExtension, nextExtension) }
         for job in jobs where !job.isAtEnd && gate != nil {
             wake = min(wake ?? .seconds(1 << 30), max(job.notBefore, now + Self.bulkInterval))
         }
@@ -145,7 +153,11 @@ final class FetchEngine {
         case .roomMade(let made):
             isMakingRoom = false
             perform(.roomMade(made))
-        case .holdHydration(let isHeld): isHydrationHeld = isHeld
+        case .holdHydration(let allowed): hydrationAllowed = allowed
+        case .hasten(let id, let delay): hastenBulk(id, to: now + delay)
+        case .layerSources(let sources): noteLayerSources(sources)
+        case .lost(let answer): answer(lostBlobs())
+        case .outage(let answer): answer(parts.limits.outage)
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)

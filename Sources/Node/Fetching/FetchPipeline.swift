@@ -38,9 +38,15 @@ package final class FetchPipeline: Sendable {
         case rangeEnded(id: UInt64, delivered: Int, RangeEnd)
         case undecodable(ChunkKey, of: RangePlan)
         case roomMade(Bool)
-        /// Whether hydration has to pause, since the disk is nearly full. Chunks that a reader or an operator asks for
-        /// are still fetched.
-        case holdHydration(Bool)
+        /// Pauses all other hydration jobs, since the disk is nearly full; nil pauses none. Chunks that a reader or an
+        /// operator asks for are still fetched.
+        case holdHydration(except: Set<UInt64>?)
+        /// Lets a waiting job begin within this time.
+        case hasten(UInt64, Duration)
+        /// Repositories that are known to have a stored blob, by its digest, whichever image they have it for.
+        case layerSources([Digest: [Reference]])
+        case lost(@Sendable ([BlobKey: Loss]) -> Void)
+        case outage(@Sendable (FetchLimits.Outage?) -> Void)
         /// New limits for downloads.
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
@@ -211,6 +217,12 @@ package final class FetchPipeline: Sendable {
     }
 
     package func snapshot() async -> Snapshot { await ask(otherwise: Snapshot()) { .query($0) } }
+
+    /// The blobs that cannot be completed from their sources.
+    package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { .lost($0) } }
+
+    /// How long readers wait through an outage; nil when they do not.
+    package func outage() async -> FetchLimits.Outage? { await ask(otherwise: nil) { .outage($0) } }
 
     /// The gate's handle of a blob on the present connection.
     package func handle(of blob: BlobKey) async -> UInt32? { await ask(otherwise: nil) { .handle(blob, $0) } }

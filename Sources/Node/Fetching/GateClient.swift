@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Glibc
 import LinuxSystem
 import Logging
@@ -271,6 +272,11 @@ package final class GateClient: Sendable {
     /// Gives the gate reservations of our ports. It holds these, and no others, as long as it runs.
     package func keepPorts(_ reservations: [File]) async throws(AgentError) {
         _ = try await call(.keepPorts, descriptors: reservations, timeout: Self.quickCall)
+    }
+
+    /// Throws when the gate would not let its readers wait through an outage.
+    package func checkExtension(_ outage: FetchLimits.Outage) async throws(AgentError) {
+        _ = try await call(outage.request, timeout: Self.quickCall)
     }
 
     /// Removes an unmounted image. Returns the number of bytes freed.

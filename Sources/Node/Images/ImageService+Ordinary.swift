@@ -147,6 +147,11 @@ extension ImageService {
 
     // MARK: - Containers
 
+    /// Brings the hydration of an image forward, since a container depends on its sources until it is complete.
+    func hydrateForContainers(_ digest: Digest) {
+        if let job: UInt64 = states[digest]?.hydration { parts.pipeline.post(.hasten(job, policy.containerDelay)) }
+    }
+
     /// What this node's settings and trust say about a pull. chunkgate is asked each time, since its trust can change.
     package func pullFacts(_ reference: Reference) async -> PullPlan.Facts {
         var facts: PullPlan.Facts = PullPlan.Facts()
@@ -171,8 +176,10 @@ extension ImageService {
     package func manifest(
         _ digest: Digest, by reference: Reference, ifOrdinary: @Sendable () throws -> Void
     ) async throws -> ImageManifest {
-        try await parts.loader.manifest(
+        let manifest: ImageManifest = try await parts.loader.manifest(
             digest, [ImageOrigin(reference: reference, provenAt: 0)], ifOrdinary: ifOrdinary)
+        askedForContainers = askedForContainers.filter { $0 != digest }.suffix(Self.maxAskedForContainers) + [digest]
+        return manifest
     }
 
     /// Time that a request for containers waits for layers. It has to be shorter than chunksnap's patience.
@@ -266,6 +273,7 @@ extension ImageService {
             try content.write(.manifest, digest, documents.manifest)
         }
         _ = try await open(try await parts.loader.manifest(digest, manifest.origins), name: nil, mount: true)
+        hydrateForContainers(digest)
     }
 
     static func sealed(_ name: String, _ bytes: [UInt8]) throws -> File {

@@ -7,6 +7,8 @@ extension ImageService {
     /// Settings about images that an operator may change while chunkd runs.
     package struct Policy: Sendable {
         private let hydrateAfter: Duration?
+        /// Replaces `hydrateAfter` for images of containers.
+        let containerDelay: Duration
         /// Whether the chunks that an image's access trace names are fetched once the image is mounted.
         let replaysTraces: Bool
         package let quota: (high: UInt64, low: UInt64)
@@ -18,6 +20,7 @@ extension ImageService {
 
         package init(_ settings: AgentSettings) {
             hydrateAfter = settings.hydrate.enabled ? settings.hydrate.delay : nil
+            containerDelay = settings.hydrate.containerDelay
             replaysTraces = settings.trace.replay
             quota = (settings.quota.highWaterBytes, settings.quota.lowWaterBytes)
             reserve = Reserve(directory: settings.stateDirectory, percent: settings.quota.minFreePercent)

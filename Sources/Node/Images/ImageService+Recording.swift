@@ -30,12 +30,32 @@ extension ImageService {
             })
         do {
             try await parts.catalogue.record(image)
+            for origin in manifest.origins where origin.provenAt > 0 {
+                await addSource(origin.reference.name, of: blobs.map(\.description.storedDigest))
+            }
             let known = try await parts.catalogue.image(manifest.digest) ?? image
             let note = ContentStore.ImageNote(repository: known.repository, references: known.references)
             let content = parts.content
             if await parts.disk.run({ content.note(manifest.digest) }) != note {
                 try await parts.disk.run { () throws(SystemError) in try content.write(note, manifest.digest) }
             }
+        } catch { noteCatalogueError(error) }
+    }
+
+    /// Notes a repository that has these layers. Other images with them fall back on it.
+    package func addSource(_ repository: String, of layers: [Digest]) async {
+        do throws(CatalogueError) { try await parts.catalogue.addSource(repository, of: layers) } catch {
+            noteCatalogueError(error)
+        }
+        areLayerSourcesTold = false
+    }
+
+    func tellLayerSources() async {
+        guard !areLayerSourcesTold else { return }
+        areLayerSourcesTold = true
+        do throws(CatalogueError) {
+            let sources: [Digest: [String]] = try await parts.catalogue.layerSources()
+            parts.pipeline.post(.layerSources(sources.mapValues { $0.compactMap { try? Reference($0) } }))
         } catch { noteCatalogueError(error) }
     }
 

@@ -27,9 +27,10 @@ extension ImageService {
     private static let pauseAfterNothing = Duration.seconds(30)
 
     /// Removes unused images while too little space is free. Images in use stay and can be read, which may take more
-    /// space until chunkgate refuses to write. Hydration pauses when no image can be removed.
+    /// space until chunkgate refuses to write. When no image can be removed, `rationSpace` limits hydration.
     func keepFree() async {
         guard ContinuousClock.now >= nextSpaceCheck, var space = await space() else { return }
+        isWriteRefused = false
         if policy.reserve.missing(in: space) != nil, await dropLeftovers() {
             guard let now = await self.space() else { return }
             space = now
@@ -39,6 +40,19 @@ extension ImageService {
             if try await !collect(.free(missing), dryRun: false).isEmpty { return setSpaceShort(nil) }
             setSpaceShort("all images here are in use, pinned, or were used in the last two minutes")
         } catch { setSpaceShort("\(error)") }
+    }
+
+    /// While space is short, lets only those mounted images be completed that fit. A plain pull would have written them
+    /// too, and an incomplete image depends on a registry that may delete it.
+    func rationSpace() async {
+        guard isSpaceShort else { return tooLarge = [:] }
+        guard let space: FileSystemSpace = await space(), let images = try? await parts.gate.list(), isSpaceShort else {
+            return
+        }
+        let hydrating: [GateProtocol.ImageInfo] = images.filter { states[$0.manifest]?.hydration != nil }
+        tooLarge = SpaceRation.tooLarge(hydrating, room: isWriteRefused ? 0 : SpaceRation.room(in: space))
+        let fitting: [GateProtocol.ImageInfo] = hydrating.filter { tooLarge[$0.manifest] == nil }
+        parts.pipeline.post(.holdHydration(except: Set(fitting.compactMap { states[$0.manifest]?.hydration })))
     }
 
     /// Removes pieces and layers that pulls have left. Returns whether there were any.
@@ -61,6 +75,8 @@ extension ImageService {
             if try await !collect(.bytes(Self.roomStep), dryRun: false).isEmpty || isDropped { return true }
             setSpaceShort("a write did not fit, and all images here are in use or pinned")
         } catch { setSpaceShort("a write did not fit: \(error)") }
+        isWriteRefused = true
+        await rationSpace()
         return isDropped
     }
 
@@ -72,10 +88,10 @@ extension ImageService {
         guard isShort != isSpaceShort else { return }
         isSpaceShort = isShort
         parts.metrics.diskShort.set(isShort ? 1 : 0)
-        parts.pipeline.post(.holdHydration(isShort))
+        if !isShort { parts.pipeline.post(.holdHydration(except: nil)) }
         guard let reason else { return parts.logger.info("there is enough space on the disk again") }
         parts.logger.error(
-            "the disk is full or nearly so, and no image can be removed: chunks here can be read, and nothing is hydrated",
+            "the disk is full or nearly so, and no image can be removed: chunks here can be read, and only images that fit are hydrated",
             metadata: [
                 "directory": "\(policy.reserve.directory)", "minFree": "\(policy.reserve.percent) %",
                 "reason": "\(reason)",

@@ -33,6 +33,7 @@ extension ImageService {
             // its list.
             for info in images where states[info.manifest] == nil { states[info.manifest] = State(info: info) }
             let records = await reconcile(images)
+            await tellLayerSources()
             isSynced = true
             parts.logger.info(
                 "in step with chunkgate",
@@ -268,7 +269,10 @@ extension ImageService {
             parts.metrics.mirror(counters)
             await keepQuota(resident: counters[.residentBytes] ?? 0)
             await keepFree()
+            await rationSpace()
         }
+        await tellLayerSources()
+        await reportStranded()
         await retryUnserved()
     }
 
@@ -358,6 +362,7 @@ extension ImageService {
             if info.mounted {
                 states[info.manifest]?.info.mounted = true
                 _ = try await open(try await storedManifest(info.manifest), name: nil, mount: false)
+                hydrateForContainers(info.manifest)
             } else {
                 noteUnmounted(info.manifest)
                 _ = try await removeIfUnused(info.manifest)

@@ -83,7 +83,10 @@ package actor ImageService {
     var replays: [Digest: Task<Void, Never>] = [:]
     /// Ordinary images that are on their way to containers.
     let containerPulls = LayerFlights()
-    /// Number of requests that wait for them.
+    /// The images that were last requested for containers.
+    var askedForContainers: [Digest] = []
+    static let maxAskedForContainers: Int = 256
+    /// Number of requests that wait for pulls.
     var waitingForPulls = 0
     /// Images with an operation under way. Other operations on them wait.
     private var busy: Set<Digest> = []
@@ -96,6 +99,14 @@ package actor ImageService {
     var quotaProblem = ""
     /// Whether the disk is nearly full and no image could be removed.
     package var isSpaceShort = false
+    /// Whether the last attempt to make room for a write found nothing to remove.
+    var isWriteRefused: Bool = false
+    /// Mounted images that are not completed because the disk has no room for them, with the bytes that they lack.
+    var tooLarge: [Digest: UInt64] = [:]
+    /// Images that have been reported as impossible to complete.
+    var reportedStranded: Set<Digest> = []
+    /// Whether the pipeline has the catalogue's present list of layer sources.
+    var areLayerSourcesTold: Bool = false
     var nextSpaceCheck = ContinuousClock.now
     /// Images that are being fetched on request, with the number of requests. Collections skip them.
     var held: [Digest: Int] = [:]
@@ -250,6 +261,7 @@ package actor ImageService {
             offerBootstrap(of: manifest)
             states[manifest.digest]?.repository = manifest.reference
             hydrate(manifest.digest)
+            if askedForContainers.contains(manifest.digest) { hydrateForContainers(manifest.digest) }
             addPlaces(blobs)
             tellFiles(of: manifest)
             if let lookup { replay(lookup, manifest) }

@@ -12,7 +12,18 @@ package final class ManifestNotes: Sendable {
         package var manifest: [UInt8]?
     }
 
+    /// A repository that has given a manifest, and the layers of that manifest.
+    package struct Source: Equatable, Sendable {
+        package let repository: String
+        package let layers: [Digest]
+    }
+
+    /// Limits of the sources that wait to be taken, and of the layers of each: 256 × 256 × 32 bytes = 2 MB.
+    static let maxSources: Int = 256
+    static let maxSourceLayers: Int = 256
+
     private struct State {
+        var sources: [Source] = []
         var ordinary: Set<Digest> = []
         var manifests: [Digest: Note] = [:]
         var bytes = 0
@@ -37,6 +48,24 @@ package final class ManifestNotes: Sendable {
         state.withLock { state in
             if state.ordinary.count >= Self.maxOrdinary { state.ordinary = [] }
             state.ordinary.insert(manifest)
+        }
+    }
+
+    /// The sources that were noted since the last call. containerd tells no snapshotter of an image whose layers it has
+    /// already, so only the mirror sees that repository.
+    package func takeSources() -> [Source] {
+        state.withLock { state in
+            defer { state.sources = [] }
+            return state.sources
+        }
+    }
+
+    func noteSource(_ reference: Reference, of found: FetchedManifest) {
+        guard case .manifest(let manifest) = found.document else { return }
+        let source: Source = Source(
+            repository: reference.name, layers: manifest.layers.prefix(Self.maxSourceLayers).map(\.digest))
+        state.withLock { state in
+            if state.sources.count < Self.maxSources, !state.sources.contains(source) { state.sources.append(source) }
         }
     }
 

@@ -92,6 +92,7 @@ final class MirrorService: MirrorResponder {
         book.withLock { $0.grant(caller.access, reference, now: now) }
         await record(caller.access, found, reference)
         manifests.note(found)
+        manifests.noteSource(reference, of: found)
         if case .manifest(let manifest) = found.document { await note(manifest, found, reference, caller.access) }
         count(.manifest, .ok)
         return MirrorAnswer(

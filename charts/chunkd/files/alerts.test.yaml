@@ -235,6 +235,18 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdDiskShort"}', value: 1}
+  - name: a running image has lost its sources
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_stranded_images{instance="n1", job="c"}', values: 0x10 1x10 0x10}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdImageStranded"}', value: 1}
+      - eval_time: 25m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
   - name: the gate restarts again and again
     interval: 1m
     input_series:

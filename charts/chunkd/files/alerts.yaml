@@ -81,6 +81,13 @@ groups:
         annotations:
           summary: Reads on {{ $labels.instance }} ended with EIO
           description: '{{ $value | humanize }} reads in ten minutes got an error.'
+      - alert: ChunkdImageStranded
+        expr: chunkd_stranded_images > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} mounted images on {{ $labels.instance }} cannot be completed'
+          description: Their programs fail when they read data that is not on the node. chunkctl doctor names the images and the cause.
       - alert: ChunkdMissesSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(chunkd_miss_seconds_bucket[10m]))) > 5
         for: 10m

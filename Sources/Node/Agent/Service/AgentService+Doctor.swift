@@ -38,6 +38,8 @@ extension AgentService {
         let counters = try? await gate.counters()
         checks.append(integrityCheck(counters))
         if let counters { checks.append(engineCheck(counters)) }
+        checks.append(await completionCheck())
+        if counters != nil { checks.append(await outageCheck()) }
         if let cluster { checks.append(certificateCheck(cluster)) }
         return DoctorReply(checks: checks + (await registryChecks()))
     }

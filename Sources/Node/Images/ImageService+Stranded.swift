@@ -1,0 +1,59 @@
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import ControlAPI
+import Fetching
+import Logging
+import NodeBase
+import OCISpec
+import Telemetry
+
+/// A mounted image that cannot be completed. Its programs fail when they read a chunk that is missing.
+package struct StrandedImage: Equatable, Sendable {
+    package let manifest: Digest
+    /// A reference by which it was requested, or else its repository and digest.
+    package let name: String
+    package let reason: String
+}
+
+extension ImageService {
+    /// The mounted images that cannot be completed, by manifest digest.
+    package func stranded() async -> [StrandedImage] {
+        let lost: [BlobKey: Loss] = await parts.pipeline.lost()
+        var found: [StrandedImage] = []
+        for (digest, state) in states.sorted(by: { $0.key < $1.key }) where state.info.mounted {
+            guard let reason: String = reason(digest, state, lost) else { continue }
+            let known: String? = try? await parts.catalogue.image(digest)?.references.first
+            let name: String = known ?? state.repository.map { "\($0.name)@\(digest)" } ?? "\(digest)"
+            found.append(StrandedImage(manifest: digest, name: name, reason: reason))
+        }
+        return found
+    }
+
+    private func reason(_ digest: Digest, _ state: State, _ lost: [BlobKey: Loss]) -> String? {
+        if state.isUnserved { return "its origin or its chunk indexes cannot be loaded" }
+        for key in state.keys {
+            switch lost[key] {
+            case .refused:
+                return "its registry no longer has blob \(key.blob.short) or denies access, and no peer has it"
+            case .damaged: return "its registry sends wrong bytes for blob \(key.blob.short), and no peer has it"
+            case .unavailable: return "no source has delivered blob \(key.blob.short) for ten minutes"
+            case nil: continue
+            }
+        }
+        return tooLarge[digest].map { "the disk has no room for its remaining \(($0 + (1 << 20) - 1) >> 20) MiB" }
+    }
+
+    /// Updates the metric, and reports each image once for as long as it stays stranded.
+    func reportStranded() async {
+        let images: [StrandedImage] = await stranded()
+        parts.metrics.strandedImages.set(images.count)
+        for image in images where !reportedStranded.contains(image.manifest) {
+            parts.metrics.events.note(.imageStranded, image.name, image.reason)
+            parts.logger.error(
+                "a mounted image cannot be completed",
+                metadata: ["image": "\(image.name)", "manifest": "\(image.manifest)", "reason": "\(image.reason)"])
+        }
+        reportedStranded = Set(images.map(\.manifest))
+    }
+}
