@@ -37,6 +37,7 @@ package final class AgentMetrics: Sendable {
     package let imageParts: MetricFamily<Counter>
     package let layers: MetricFamily<Counter>
     package let indexes: MetricFamily<Counter>
+    package let indexLookups: MetricFamily<Counter>
     package let indexerReceivedBytes: Counter
     package let indexerCacheBytes: Gauge
     package let containerImages: MetricFamily<Counter>
@@ -113,6 +114,9 @@ package final class AgentMetrics: Sendable {
         indexes = registry.counters(
             "chunkd_lazy_indexes_total", "Lazy indexes of ordinary images that this process asked for or made.",
             labels: [MetricLabel("result", values: IndexResult.allCases.map(\.rawValue))])
+        indexLookups = registry.counters(
+            "chunkd_lazy_index_lookups_total", "Lookups of the lazy index of an ordinary image with missing layers.",
+            labels: [MetricLabel("result", values: IndexLookupResult.allCases.map(\.rawValue))])
         indexerReceivedBytes = registry.counter(
             "chunkd_indexer_received_bytes_total", "Bytes of compressed layers that nodes uploaded to this indexer.")
         indexerCacheBytes = registry.gauge("chunkd_indexer_cache_bytes", "Size of this indexer's cache of indexes.")
@@ -284,6 +288,19 @@ package enum IndexResult: String, CaseIterable {
     case unasked
     case made
     case failed
+}
+
+/// The outcome of a node's lookup of a lazy index. After all but `found`, layers are downloaded in full.
+package enum IndexLookupResult: String, CaseIterable {
+    case found
+    /// Every source answered, and none has an index.
+    case none
+    /// No trusted indexer has signed the indexes that exist.
+    case untrusted
+    /// An index exists, but is damaged or incomplete.
+    case unusable
+    /// A registry or the indexer refused a request or was unavailable, so an index may exist.
+    case refused
 }
 
 /// The outcome of a request for an image of containers.
