@@ -14,7 +14,7 @@ extension RegistryClient {
     /// Limit of pages that are read per list. Each has at most `Limits.maxManifestSize` bytes.
     private static var maxReferrerPages: Int { 4 }
     /// Statuses from registries that keep no list. The specification names 404.
-    private static var noSuchAPI: Set<Int> { [400, 404, 405] }
+    private static var noSuchAPI: Set<Int> { [400, 404, 405, 406, 501] }
 
     /// The tag of the list for a registry that keeps none itself (distribution spec "Referrers Tag Schema").
     package static func referrersTag(of subject: Digest) -> String { "sha256-" + subject.hex }
@@ -30,33 +30,93 @@ extension RegistryClient {
         of subject: Digest, artifactType: String, in reference: Reference, attempts wanted: Int? = nil,
         priority: TransferPriority = .onDemand
     ) async throws(RegistryError) -> [Descriptor] {
-        let found = try await overEndpoints(reference.registry) { (endpoint, most) throws(RegistryError) in
-            let attempts = min(most, wanted ?? most)
-            var list = try await listed(subject, artifactType, reference, endpoint, attempts, priority)
-            if list == nil {
-                list = try await tagged(subject, reference, endpoint, attempts: attempts)?.index.manifests
-            }
-            // A mirror that lists none may only be out of date, so the next endpoint is asked.
-            if endpoint.isMirror, list?.isEmpty ?? true {
-                throw RegistryError(.notFound, "\(endpoint.origin) lists nothing for \(subject.short)")
-            }
-            return list ?? []
-        }
-        return found.filter { $0.artifactType == artifactType && MediaTypes.isManifest($0.mediaType) }
+        try await referrers(
+            of: subject, artifactTypes: [artifactType], in: reference, attempts: wanted, priority: priority
+        ).artifacts
     }
 
-    /// The registry's own list; nil when it keeps none.
+    /// The artifacts of several types, from one listing.
+    package func referrers(
+        of subject: Digest, artifactTypes: [String], in reference: Reference, attempts wanted: Int? = nil,
+        priority: TransferPriority = .onDemand
+    ) async throws(RegistryError) -> ReferrersListing {
+        var ofMirror: ReferrersListing?
+        do throws(RegistryError) {
+            return try await overEndpoints(reference.registry) { (endpoint, most) throws(RegistryError) in
+                var found: ReferrersListing = try await listing(
+                    subject, artifactTypes, reference, endpoint, min(most, wanted ?? most), priority)
+                found.artifacts.removeAll {
+                    !artifactTypes.contains($0.artifactType ?? "") || !MediaTypes.isManifest($0.mediaType)
+                }
+                // A mirror that lists none may only be out of date, so the next endpoint is asked.
+                if endpoint.isMirror, found.artifacts.isEmpty {
+                    ofMirror = found
+                    throw RegistryError(.notFound, "\(endpoint.origin) lists nothing for \(subject.short)")
+                }
+                return found
+            }
+        } catch {
+            // In an air-gapped network, the mirror's answer is the only one.
+            guard let ofMirror, [.notFound, .unreachable, .circuitOpen].contains(error.code) else { throw error }
+            return ofMirror
+        }
+    }
+
+    /// What one endpoint lists. It may include other types.
+    private func listing(
+        _ subject: Digest, _ types: [String], _ reference: Reference, _ endpoint: Endpoint, _ attempts: Int,
+        _ priority: TransferPriority
+    ) async throws(RegistryError) -> ReferrersListing {
+        var refusal: RegistryError?
+        do throws(RegistryError) {
+            if let list = try await listed(subject, types, reference, endpoint, attempts, priority) {
+                return ReferrersListing(artifacts: list, isTagged: false)
+            }
+        } catch {
+            // Some registries and proxies answer 401 or 403 for every path that they do not know.
+            guard error.code == .unauthorized else { throw error }
+            refusal = error
+        }
+        let list: [Descriptor]? = try await tagged(subject, reference, endpoint, attempts: attempts)?.index.manifests
+        if list == nil, let refusal { throw refusal }
+        return ReferrersListing(artifacts: list ?? [], isTagged: list != nil)
+    }
+
+    /// The registry's own list; nil when it keeps none. The API filters by one type only, so several types are
+    /// requested one by one only if the whole list is too long.
     private func listed(
-        _ subject: Digest, _ artifactType: String, _ reference: Reference, _ endpoint: Endpoint, _ attempts: Int,
+        _ subject: Digest, _ types: [String], _ reference: Reference, _ endpoint: Endpoint, _ attempts: Int,
         _ priority: TransferPriority
     ) async throws(RegistryError) -> [Descriptor]? {
+        if types.count > 1 {
+            do throws(RegistryError) {
+                let all = try await pages(subject, nil, reference, endpoint, attempts, priority)
+                if all?.isComplete ?? true { return all?.list }
+            } catch {
+                guard error.code == .tooLarge || error.code == .invalidDocument else { throw error }
+            }
+        }
+        var out: [Descriptor] = []
+        for type in types {
+            guard let found = try await pages(subject, type, reference, endpoint, attempts, priority) else {
+                return nil
+            }
+            out += found.list.filter { $0.artifactType == type }
+        }
+        return out
+    }
+
+    private func pages(
+        _ subject: Digest, _ artifactType: String?, _ reference: Reference, _ endpoint: Endpoint, _ attempts: Int,
+        _ priority: TransferPriority
+    ) async throws(RegistryError) -> (list: [Descriptor], isComplete: Bool)? {
         let repository = endpoint.repository(reference.repository)
         let key = RedirectCache.Key(endpoint: endpoint, target: repository)
         let known = withoutReferrers.withLock { $0[key] }
         if let known, ContinuousClock.now - known < Self.withoutReferrersLifetime { return nil }
         var out: [Descriptor] = []
-        var next = endpoint.url(
-            "\(repository)/referrers/\(subject)?artifactType=\(HTTPURL.encodeQueryValue(artifactType))")
+        let filter: String = artifactType.map { "?artifactType=" + HTTPURL.encodeQueryValue($0) } ?? ""
+        var next = endpoint.url("\(repository)/referrers/\(subject)\(filter)")
         for page in 0..<Self.maxReferrerPages {
             guard let url = next else { break }
             let call = RegistryCall(
@@ -68,16 +128,16 @@ extension RegistryClient {
             ).result
             guard result.head.status == 200 else {
                 if page == 0 { noteWithoutReferrers(key) }
-                return page == 0 ? nil : out
+                return page == 0 ? nil : (out, true)
             }
             guard case .index(let index) = try OCIJSON.document(result.body, mediaType: MediaTypes.ociIndex).document
-            else { return out }
+            else { return (out, true) }
             out += index.manifests
             next = Self.nextPage(result.head, url)
             // Only pages of the endpoint itself are read. A link to another host would be an unchecked redirect.
             if next?.origin != endpoint.origin { next = nil }
         }
-        return out
+        return (out, next == nil)
     }
 
     private func noteWithoutReferrers(_ key: RedirectCache.Key) {
@@ -113,6 +173,18 @@ extension RegistryClient {
 
     // MARK: - Attaching
 
+    /// What a tag stands for at the registry that pushes go to, since a mirror may be out of date; nil when there is no
+    /// such tag.
+    package func manifestAtOrigin(_ tag: Reference) async throws(RegistryError) -> FetchedManifest? {
+        let endpoint: Endpoint = try await origin(of: tag.registry)
+        do throws(RegistryError) {
+            return try await fetchManifest(tag, endpoint, attempts: configuration.retry.maxAttempts)
+        } catch {
+            if error.code == .notFound { return nil }
+            throw error
+        }
+    }
+
     /// An attached artifact.
     package struct Attached: Sendable {
         /// The descriptor of the artifact's manifest.
@@ -139,10 +211,10 @@ extension RegistryClient {
 
     /// Pushes the manifest of an artifact whose subject is a manifest of the repository. The repository must have the
     /// artifact's blobs. If the registry keeps no list of referrers, the list under the tag is changed: entries of the
-    /// same type are replaced, all others are kept.
+    /// same type are replaced, all others are kept. `owner` is as for `ReferrersList.adding`.
     package func attach(
         _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to subject: Descriptor,
-        in reference: Reference
+        in reference: Reference, owner: String? = nil
     ) async throws(RegistryError) -> Attached {
         _ = try await push(
             .bytes(ArtifactManifest.configBytes), digest: ArtifactManifest.config.digest, to: reference)
@@ -155,21 +227,23 @@ extension RegistryClient {
         if head.first("OCI-Subject") != nil {
             return Attached(manifest: manifest, isListedByRegistry: true, replaced: 0)
         }
-        let replaced = try await list(manifest, of: subject.digest, in: reference)
+        let replaced = try await list(manifest, of: subject.digest, in: reference, owner: owner)
         return Attached(manifest: manifest, isListedByRegistry: false, replaced: replaced)
     }
 
     /// Writes the list under the tag until it contains the artifact. Returns the number of replaced entries of the same
     /// type.
     private func list(
-        _ artifact: Descriptor, of subject: Digest, in reference: Reference
+        _ artifact: Descriptor, of subject: Digest, in reference: Reference, owner: String?
     ) async throws(RegistryError) -> Int {
         let endpoint = try await origin(of: reference.registry)
         let attempts = configuration.retry.maxAttempts
         let tag = try Self.tagged(reference, subject)
         for _ in 0..<Self.maxTagWrites {
             let old = try await tagged(subject, reference, endpoint, attempts: attempts)
-            let (bytes, replaced) = try ReferrersList(old?.bytes).adding(artifact)
+            let (bytes, replaced) = try ReferrersList(old?.bytes).adding(artifact, owner: owner)
+            // The tag may be immutable, so it is not written without a reason.
+            if replaced == 1, old?.index.manifests.contains(artifact) == true { return replaced }
             _ = try await putManifest(bytes, mediaType: MediaTypes.ociIndex, to: tag)
             // Such registries have no compare-and-swap, so another client may have written the list in between.
             let now = try await tagged(subject, reference, endpoint, attempts: attempts)
@@ -178,6 +252,18 @@ extension RegistryClient {
         throw RegistryError(
             .malformedResponse, "\(tag) was written \(Self.maxTagWrites) times and does not list \(artifact.digest)")
     }
+}
+
+/// The referrers of a manifest, as listed. Nothing in them is verified.
+package struct ReferrersListing: Sendable {
+    package var artifacts: [Descriptor]
+    /// Whether they are from the tag `sha256-HEX`.
+    package let isTagged: Bool
+}
+
+extension RegistryError {
+    /// Whether registries refuse to overwrite an immutable tag with this status. They do not agree on one.
+    package var mayMeanImmutableTag: Bool { [400, 403, 405, 409, 412].contains(status) }
 }
 
 /// The manifest of an artifact whose subject is another manifest (image-spec, "Guidelines for Artifact Usage").
@@ -192,12 +278,12 @@ package struct ArtifactManifest: Sendable {
     package let descriptor: Descriptor
 
     package init(
-        of blobs: [Descriptor], artifactType: String, annotations: [String: String], subject: Descriptor
+        of blobs: [Descriptor], artifactType: String, annotations: [String: String], subject: Descriptor?
     ) throws(RegistryError) {
         bytes = try OCIJSON.encode(
             Manifest(
                 artifactType: artifactType, config: Self.config, layers: blobs,
-                subject: Descriptor(mediaType: subject.mediaType, digest: subject.digest, size: subject.size),
+                subject: subject.map { Descriptor(mediaType: $0.mediaType, digest: $0.digest, size: $0.size) },
                 annotations: annotations))
         descriptor = Descriptor(
             mediaType: MediaTypes.ociManifest, digest: SHA256.hash(bytes), size: UInt64(bytes.count),
@@ -219,11 +305,16 @@ package struct ReferrersList {
     }
 
     /// The list with this artifact at the end and without the other artifacts of its type, and the number of those
-    /// removed.
-    package func adding(_ artifact: Descriptor) throws(RegistryError) -> (bytes: [UInt8], replaced: Int) {
+    /// removed. `owner` names an annotation: then only artifacts that have the same value for it are removed.
+    package func adding(
+        _ artifact: Descriptor, owner: String? = nil
+    ) throws(RegistryError) -> (bytes: [UInt8], replaced: Int) {
         var entries: [JSONValue] = []
         if case .array(let known) = fields["manifests"] { entries = known }
-        let others = entries.filter { $0["artifactType"]?.string != artifact.artifactType }
+        let others = entries.filter { entry in
+            entry["artifactType"]?.string != artifact.artifactType
+                || owner.map { !Self.isEntry(entry, replacedBy: artifact, owner: $0) } ?? false
+        }
         guard others.count < OCILimits.maxIndexManifests else {
             throw RegistryError(
                 .tooLarge, "the list of referrers has \(others.count) entries, limit \(OCILimits.maxIndexManifests)")
@@ -232,5 +323,11 @@ package struct ReferrersList {
         var fields = fields
         fields["manifests"] = .array(others + [entry])
         return (try OCIJSON.encode(fields), entries.count - others.count)
+    }
+
+    /// Whether an entry is this artifact, or has its value for the annotation `owner`.
+    package static func isEntry(_ entry: JSONValue, replacedBy artifact: Descriptor, owner: String) -> Bool {
+        entry["digest"]?.string == artifact.digest.description
+            || artifact.annotations[owner].map { $0 == entry["annotations"]?[owner]?.string } ?? false
     }
 }

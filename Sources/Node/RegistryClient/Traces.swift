@@ -22,6 +22,15 @@ extension RegistryClient {
     ) async throws(RegistryError) -> (trace: AccessTrace, manifest: Descriptor)? {
         let listed = try await referrers(
             of: image, artifactType: AccessTrace.mediaType, in: reference, attempts: attempts, priority: priority)
+        return try await trace(among: listed, of: image, blobs: blobs, in: reference, priority: priority)
+    }
+
+    /// The same for referrers that are listed already. They may be of any type.
+    package func trace(
+        among referrers: [Descriptor], of image: Digest, blobs: [AccessTrace.Blob]?, in reference: Reference,
+        priority: TransferPriority
+    ) async throws(RegistryError) -> (trace: AccessTrace, manifest: Descriptor)? {
+        let listed: [Descriptor] = referrers.filter { $0.artifactType == AccessTrace.mediaType }
         let newestFirst = listed.enumerated().sorted {
             (Self.created($1.element), $1.offset) < (Self.created($0.element), $0.offset)
         }

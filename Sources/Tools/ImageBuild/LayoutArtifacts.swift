@@ -16,16 +16,18 @@ package struct LayoutArtifacts: Sendable {
         try await onThread("layout-write", Cancellation()) { _ = try LayoutWriter(path: path).put(bytes) }
     }
 
-    /// Adds an artifact whose blobs are stored. It replaces others of the same type and subject.
+    /// Adds an artifact whose blobs are stored. It replaces others of the same type and subject. `owner` is as for
+    /// `ReferrersList.adding`.
     package func attach(
-        _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to subject: Descriptor
+        _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to subject: Descriptor,
+        owner: String? = nil
     ) async throws -> Descriptor {
         let artifact = try ArtifactManifest(
             of: blobs, artifactType: artifactType, annotations: annotations, subject: subject)
         let tag = RegistryClient.referrersTag(of: subject.digest)
         var known: [UInt8]?
         if let list = try entry(tag) { known = try await content(list, limit: Limits.maxManifestSize) }
-        let list = try ReferrersList(known).adding(artifact.descriptor).bytes
+        let list = try ReferrersList(known).adding(artifact.descriptor, owner: owner).bytes
         try await onThread("layout-write", Cancellation()) {
             let writer = try LayoutWriter(path: path)
             for bytes in [ArtifactManifest.configBytes, artifact.bytes] { _ = try writer.put(bytes) }
@@ -36,16 +38,20 @@ package struct LayoutArtifacts: Sendable {
         return artifact.descriptor
     }
 
-    /// The artifact of this type and subject, and its manifest; nil when the layout has none.
-    package func artifact(
-        _ artifactType: String, of subject: Digest
-    ) async throws -> (descriptor: Descriptor, manifest: Manifest)? {
+    /// The artifacts of these types and this subject, and their manifests, the last added first.
+    package func artifacts(
+        _ artifactTypes: [String], of subject: Digest
+    ) async throws -> [(descriptor: Descriptor, manifest: Manifest)] {
         guard let list = try entry(RegistryClient.referrersTag(of: subject)),
-            case .index(let index) = try await document(list),
-            let found = index.manifests.last(where: { $0.artifactType == artifactType }),
-            case .manifest(let manifest) = try await document(found), manifest.subject?.digest == subject
-        else { return nil }
-        return (found, manifest)
+            case .index(let index) = try await document(list)
+        else { return [] }
+        var out: [(descriptor: Descriptor, manifest: Manifest)] = []
+        for found in index.manifests.reversed() where artifactTypes.contains(found.artifactType ?? "") {
+            guard case .manifest(let manifest) = try await document(found), manifest.subject?.digest == subject
+            else { continue }
+            out.append((found, manifest))
+        }
+        return out
     }
 
     /// A blob of the layout, verified.
