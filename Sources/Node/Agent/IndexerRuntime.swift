@@ -137,7 +137,8 @@ final class IndexerRuntime: Sendable {
     private func make(_ image: Reference, _ maker: IndexMaker, _ registry: RegistryClient) async -> Bool {
         do {
             let made = try await maker.make(
-                image, platform: .current, in: RegistryIndexStore(registry, place ?? image),
+                image, platform: .current,
+                in: RegistryIndexStore(registry, place.map { .ofIndexer($0) } ?? .ofImage(image)),
                 annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: WallClock.seconds)]
             ) { _, _ in }
             metrics.indexes["made"].increment()

@@ -14,13 +14,16 @@ package struct IndexMaker: Sendable {
     package struct Signer: Sendable {
         let certificate: [UInt8]
         let key: [UInt8]
+        /// The `signerID` of its vouchers.
+        let id: String
 
         /// Both in PEM. The first certificate is the indexer's own.
         package init(certificate: [UInt8], key: [UInt8]) throws(LazyIndexError) {
             guard let der = LayerVoucher.certificate(inPEM: certificate) else { throw .cannotSign }
             // An index that no node believes would take the place of a good one.
             let probe = LayerVoucher(archive: SHA256.hash([]), headers: SHA256.hash([]), index: nil)
-            guard probe.signed(by: der, key: key)?.claimedSigner != nil else { throw .cannotSign }
+            guard let id = probe.signed(by: der, key: key)?.signerID else { throw .cannotSign }
+            self.id = id
             self.certificate = der
             self.key = key
         }
@@ -68,10 +71,40 @@ package struct IndexMaker: Sendable {
     /// Lets later indexes take layers from the index beside an image. Indexes that this maker has made count anyway.
     package func reuse(_ reference: Reference, platform: Platform) async throws {
         let (manifest, image) = try await image(reference, platform)
-        guard let index = try await registry.lazyIndex(of: manifest.digest, in: reference) else {
-            throw LazyIndexError.noIndex("\(reference)")
+        var search: IndexSearch = IndexSearch(
+            registry, for: manifest.digest, in: .ofImage(reference), trust: [signer.id: true])
+        var hasAny: Bool = false
+        while let index = await search.next() {
+            hasAny = true
+            guard await isOwn(index, in: reference) else { continue }
+            return known.add(image.layers, of: reference, index, in: reference)
         }
-        known.add(image.layers, of: reference, index, in: reference)
+        if let error = search.errors.first { throw error }
+        if !hasAny { throw LazyIndexError.noIndex("\(reference)") }
+    }
+
+    /// Whether an index was signed with this signer's certificate.
+    private func isOwn(_ index: LazyIndex, in repository: Reference) async -> Bool {
+        guard index.signerID ?? signer.id == signer.id, let part = index.layers.values.first?.voucher else {
+            return false
+        }
+        let reader: IndexPartReader = IndexPartReader(index, wanted: [part], in: repository, registry)
+        let bytes: [UInt8]? = try? await reader.read(part, limit: LayerVoucher.maxBytes)
+        return bytes.flatMap { LayerVoucher(decoding: $0) }?.certificate == signer.certificate
+    }
+
+    /// This signer's index of an image in a store, and a reader of its vouchers.
+    private func earlierIndex(
+        of image: Digest, in place: some IndexStore
+    ) async -> (index: LazyIndex, vouchers: IndexPartReader)? {
+        guard let source = place.source else { return nil }
+        var search: IndexSearch = IndexSearch(registry, for: image, in: source, trust: [signer.id: true])
+        while let index = await search.next() {
+            guard await isOwn(index, in: source.reference) else { continue }
+            let vouchers: [Descriptor] = index.layers.values.map(\.voucher)
+            return (index, IndexPartReader(index, wanted: vouchers, in: source.reference, registry))
+        }
+        return nil
     }
 
     /// - Parameters:
@@ -83,14 +116,14 @@ package struct IndexMaker: Sendable {
     ) async throws -> Made {
         let (manifest, image) = try await image(reference, platform)
         // Signatures and times differ each time, so those of an equal index are kept. Without one, they are made anew.
-        var earlier: LazyIndex?
-        if let source = place.source { earlier = try? await registry.lazyIndex(of: manifest.digest, in: source) }
+        let earlier: (index: LazyIndex, vouchers: IndexPartReader)? = await earlierIndex(of: manifest.digest, in: place)
         let total = image.layers.reduce(0) { $0 + $1.descriptor.size }
-        var layers: [Digest: LazyIndex.Layer] = [:]
-        var order: [Digest] = []
+        var writer: PackWriter = PackWriter()
+        var packs: [Descriptor] = []
+        var archives: Set<Digest> = []
         var (done, reused): (UInt64, Int) = (0, 0)
         for layer in image.layers {
-            if layers[layer.archive] == nil {
+            if archives.insert(layer.archive).inserted {
                 // Parts that are gone or damaged are made anew.
                 let copy = try? await copy(layer, reference)
                 if copy != nil { reused += 1 }
@@ -99,25 +132,28 @@ package struct IndexMaker: Sendable {
                     if let copy { copy.parts } else {
                         try await read(layer, reference) { progress(before + $0, total) }
                     }
-                let kept = await voucher(earlier?.layers[layer.archive], in: place.source, for: parts, of: layer)
-                layers[layer.archive] = try await push(parts, kept ?? copy?.voucher, of: layer, to: place)
-                order.append(layer.archive)
+                let kept = await voucher(earlier?.index.layers[layer.archive], earlier?.vouchers, for: parts, of: layer)
+                for pack in try add(parts, kept ?? copy?.voucher, of: layer, to: &writer) {
+                    packs.append(try await push(pack, to: place))
+                }
             }
             done += layer.descriptor.size
             progress(done, total)
         }
-        let index = LazyIndex(layers: layers)
-        let parts = index.parts(in: order)
+        for pack in writer.rest { packs.append(try await push(pack, to: place)) }
+        let index: LazyIndex = LazyIndex(blobs: packs, artifact: nil)
         var annotations = annotations
+        annotations[LazyIndex.signerAnnotation] = signer.id
         let created = RegistryClient.createdAnnotation
-        if earlier?.parts(in: order) == parts, let time = earlier?.artifact?.annotations[created] {
+        if earlier?.index.locations == index.locations, let time = earlier?.index.artifact?.annotations[created] {
             annotations[created] = time
         }
-        let attached = try await place.attach(parts, annotations: annotations, to: manifest)
-        if let source = place.source { known.add(image.layers, of: reference, index, in: source) }
+        let attached = try await place.attach(
+            packs, artifactType: LazyIndex.artifactType, annotations: annotations, to: manifest)
+        if let source = place.source { known.add(image.layers, of: reference, index, in: source.reference) }
         var made = Made(
-            manifest: manifest, artifact: attached.artifact, list: attached.list, layers: order.count,
-            imageSize: total, indexSize: layers.values.reduce(0) { $0 + $1.size })
+            manifest: manifest, artifact: attached.artifact, list: attached.list, layers: archives.count,
+            imageSize: total, indexSize: UInt64(writer.totalSize))
         made.reusedLayers = reused
         return made
     }
@@ -140,23 +176,25 @@ package struct IndexMaker: Sendable {
         _ = try await registry.blobRange(
             layer.descriptor.digest, of: reference, range: 0..<1, totalSize: layer.descriptor.size
         ) { _ in .continue }
+        let reader: IndexPartReader = IndexPartReader(
+            entry.index, wanted: entry.parts.parts, in: entry.repository, registry)
         func bytes(_ part: Descriptor?, _ limit: Int) async throws -> [UInt8]? {
             guard let part else { return nil }
-            return try await registry.blob(part, of: entry.repository, limit: limit)
+            return try await reader.read(part, limit: limit)
         }
         let parts = LayerParts(
             headers: try await bytes(entry.parts.headers, Limits.maxBootstrapSize) ?? [],
             chunks: try await bytes(entry.parts.chunks, Limits.maxChunkIndexSize),
             places: try await bytes(entry.parts.places, LazyIndex.maxPlacesSize))
-        return await voucher(entry.parts, in: entry.repository, for: parts, of: layer).map { (parts, $0) }
+        return await voucher(entry.parts, reader, for: parts, of: layer).map { (parts, $0) }
     }
 
     /// A stored voucher, if it can be read and this signer has signed it for exactly these parts.
     private func voucher(
-        _ stored: LazyIndex.Layer?, in repository: Reference?, for parts: LayerParts, of layer: OrdinaryImage.Layer
+        _ stored: LazyIndex.Layer?, _ reader: IndexPartReader?, for parts: LayerParts, of layer: OrdinaryImage.Layer
     ) async -> LayerVoucher? {
-        guard let stored, let repository,
-            let bytes = try? await registry.blob(stored.voucher, of: repository, limit: LayerVoucher.maxBytes),
+        guard let stored, let reader,
+            let bytes = try? await reader.read(stored.voucher, limit: LayerVoucher.maxBytes),
             let voucher = LayerVoucher(decoding: bytes), voucher.certificate == signer.certificate,
             voucher.statement == Self.unsigned(parts, of: layer).statement, voucher.claimedSigner != nil
         else { return nil }
@@ -179,24 +217,23 @@ package struct IndexMaker: Sendable {
         return try await work.run { try LayerParts(layer, file, progress) }
     }
 
-    private func push(
-        _ parts: LayerParts, _ voucher: LayerVoucher?, of layer: OrdinaryImage.Layer, to place: some IndexStore
-    ) async throws -> LazyIndex.Layer {
+    /// Adds the parts of a layer, and signs them unless there is a voucher. Returns the packs that are full.
+    private func add(
+        _ parts: LayerParts, _ voucher: LayerVoucher?, of layer: OrdinaryImage.Layer, to writer: inout PackWriter
+    ) throws -> [PackWriter.Pack] {
         guard let voucher = voucher ?? Self.unsigned(parts, of: layer).signed(by: signer.certificate, key: signer.key)
         else {
             throw LazyIndexError.cannotSign
         }
-        func push(_ bytes: [UInt8], _ type: String) async throws -> Descriptor {
-            let descriptor = Descriptor(mediaType: type, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
-            try await place.put(bytes, descriptor.digest)
-            return descriptor
-        }
-        var chunks: Descriptor?
-        var places: Descriptor?
-        if let bytes = parts.chunks { chunks = try await push(bytes, MediaTypes.chunkIndex) }
-        if let bytes = parts.places { places = try await push(bytes, LayerPlaces.mediaType) }
-        return LazyIndex.Layer(
-            voucher: try await push(voucher.encoded(), LayerVoucher.mediaType),
-            headers: try await push(parts.headers, LazyIndex.headersType), chunks: chunks, places: places)
+        let all: [(LazyIndex.Kind, [UInt8]?)] = [
+            (.voucher, voucher.encoded()), (.headers, parts.headers), (.chunks, parts.chunks), (.places, parts.places),
+        ]
+        return all.compactMap { kind, bytes in bytes.flatMap { writer.add($0, kind, of: layer.archive) } }
+    }
+
+    private func push(_ pack: PackWriter.Pack, to place: some IndexStore) async throws -> Descriptor {
+        let descriptor: Descriptor = pack.descriptor
+        try await place.put(pack.bytes, descriptor.digest)
+        return descriptor
     }
 }

@@ -1,4 +1,5 @@
 package import ChunkModel
+internal import Integrity
 package import OCISpec
 package import RegistryClient
 
@@ -6,45 +7,99 @@ package import RegistryClient
 package enum IndexList: String, Sendable {
     /// The registry's own list of referrers.
     case registry
-    /// The tag `sha256-HEX` of the image, in a registry.
+    /// The tag `sha256-HEX` of the image or a numbered tag, in a registry.
     case tag
-    /// The same tag in an OCI layout.
+    /// The tag `sha256-HEX` in an OCI layout.
     case layout
 }
 
 /// A place for lazy indexes.
 package protocol IndexStore: Sendable {
     /// The repository from which its indexes can be read again; nil if there is none.
-    var source: Reference? { get }
-    func put(_ part: [UInt8], _ digest: Digest) async throws
-    /// Makes an index known whose parts are stored.
+    var source: IndexSearch.Repository? { get }
+    func put(_ blob: [UInt8], _ digest: Digest) async throws
+    /// Publishes an index whose blobs are stored. It replaces an index of the same signer, and no other.
     func attach(
-        _ parts: [Descriptor], annotations: [String: String], to image: Descriptor
+        _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to image: Descriptor
     ) async throws -> (artifact: Descriptor, list: IndexList)
 }
 
 /// A repository, mostly that of the image.
 package struct RegistryIndexStore: IndexStore {
     private let registry: RegistryClient
-    private let repository: Reference
+    private let repository: IndexSearch.Repository
 
-    /// `repository`: any reference of it.
-    package init(_ registry: RegistryClient, _ repository: Reference) {
+    package init(_ registry: RegistryClient, _ repository: IndexSearch.Repository) {
         self.registry = registry
         self.repository = repository
     }
 
-    package var source: Reference? { repository }
+    package var source: IndexSearch.Repository? { repository }
 
-    package func put(_ part: [UInt8], _ digest: Digest) async throws {
-        _ = try await registry.push(.bytes(part), digest: digest, to: repository)
+    package func put(_ blob: [UInt8], _ digest: Digest) async throws {
+        _ = try await registry.push(.bytes(blob), digest: digest, to: repository.reference)
     }
 
     package func attach(
-        _ parts: [Descriptor], annotations: [String: String], to image: Descriptor
+        _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to image: Descriptor
     ) async throws -> (artifact: Descriptor, list: IndexList) {
-        let attached = try await registry.attach(
-            parts, artifactType: LazyIndex.artifactType, annotations: annotations, to: image, in: repository)
-        return (attached.manifest, attached.isListedByRegistry ? .registry : .tag)
+        var subject: Descriptor? = image
+        var annotations: [String: String] = annotations
+        switch repository {
+        case .ofIndexer:
+            // Registries delete referrers whose subject is not in their repository.
+            subject = nil
+            annotations[LazyIndex.imageAnnotation] = image.digest.description
+            try await put(ArtifactManifest.configBytes, SHA256.hash(ArtifactManifest.configBytes))
+        case .ofImage(let reference):
+            do throws(RegistryError) {
+                let attached: RegistryClient.Attached = try await registry.attach(
+                    blobs, artifactType: artifactType, annotations: annotations, to: image, in: reference,
+                    owner: LazyIndex.signerAnnotation)
+                return (attached.manifest, attached.isListedByRegistry ? .registry : .tag)
+            } catch {
+                guard error.mayMeanImmutableTag,
+                    try await registry.referrers(of: image.digest, artifactTypes: [artifactType], in: reference)
+                        .isTagged
+                else { throw error }
+            }
+        }
+        let artifact: ArtifactManifest = try ArtifactManifest(
+            of: blobs, artifactType: artifactType, annotations: annotations, subject: subject)
+        try await tag(artifact, of: image.digest)
+        return (artifact.descriptor, .tag)
+    }
+
+    /// Stores an artifact under the first of the image's numbered tags that is free or that its signer may overwrite.
+    private func tag(_ artifact: ArtifactManifest, of image: Digest) async throws {
+        let signer: String? = artifact.descriptor.annotations[LazyIndex.signerAnnotation]
+        for number in 1...IndexSearch.maxIndexes {
+            let tag: Reference = try repository.reference.at(.tag(IndexSearch.tag(number, of: image)))
+            let old: FetchedManifest? = try await registry.manifestAtOrigin(tag)
+            if old?.descriptor.digest == artifact.descriptor.digest { return }
+            if let old {
+                guard let signer, case .manifest(let manifest) = old.document,
+                    manifest.annotations[LazyIndex.signerAnnotation] == signer
+                else { continue }
+            }
+            var refusal: RegistryError?
+            do throws(RegistryError) {
+                _ = try await registry.pushManifest(artifact.bytes, mediaType: MediaTypes.ociManifest, to: tag)
+            } catch {
+                guard error.mayMeanImmutableTag else { throw error }
+                refusal = error
+            }
+            // Another signer may have taken the tag meanwhile.
+            let now: FetchedManifest? = try await registry.manifestAtOrigin(tag)
+            if now?.descriptor.digest == artifact.descriptor.digest { return }
+            if now == nil {
+                if let refusal { throw refusal }
+                return
+            }
+        }
+        throw RegistryError(
+            .tooLarge,
+            "\(repository.reference.name) has \(IndexSearch.maxIndexes) lazy indexes of \(image), which is the limit: "
+                + "delete the tags from \(IndexSearch.tag(1, of: image)) on")
     }
 }

@@ -6,6 +6,7 @@ internal import Synchronization
 final class IndexedLayers: Sendable {
     struct Entry {
         let parts: LazyIndex.Layer
+        let index: LazyIndex
         let repository: Reference
     }
 
@@ -30,7 +31,7 @@ final class IndexedLayers: Sendable {
             for layer in layers {
                 guard let parts = index.layers[layer.archive] else { continue }
                 let key = Key(registry: image.registry, compressed: layer.descriptor.digest)
-                entries[key] = Entry(parts: parts, repository: repository)
+                entries[key] = Entry(parts: parts, index: index, repository: repository)
             }
         }
     }

@@ -1,17 +1,49 @@
 package import ChunkModel
 internal import LayerFormat
 package import OCISpec
-package import RegistryClient
 
-/// The parts that let a node mount an ordinary image before its layers have come: an artifact whose subject is the
+/// The parts that let a node mount an ordinary image before its layers have come: an artifact that refers to the
 /// image's manifest (docs/internals/formats/lazy.md, "The artifact"). Value type.
 package struct LazyIndex: Sendable, Equatable {
-    package static let artifactType = "application/vnd.chunkd.lazy-index.v1"
+    /// Format 2: the parts are in packs.
+    package static let artifactType = "application/vnd.chunkd.lazy-index.v2"
+    /// Format 1: each part is a blob. It is read and copied, but no longer made.
+    static let unpackedArtifactType: String = "application/vnd.chunkd.lazy-index.v1"
+    package static let artifactTypes: [String] = [artifactType, unpackedArtifactType]
     package static let maxPlacesSize = LayerPlaces.maxBytes
     static let headersType = "application/vnd.chunkd.layer.headers.v1.tar+zstd"
+    static let packType: String = "application/vnd.chunkd.lazy-index.pack.v1"
+    /// The annotation of a pack with its `PackTable`.
+    static let tableAnnotation: String = "dev.chunkd.lazy-index.parts"
     private static let archiveAnnotation = ChunkdImage.layerAnnotation
-    /// The annotation of an image index's entry that is a lazy index: the digest of the image's manifest.
+    /// The annotation of an artifact, or of its entry in an image index, with the digest of the image's manifest.
     static let imageAnnotation = "dev.chunkd.lazy-index.of"
+    /// The annotation of an artifact with the `signerID` of its vouchers.
+    package static let signerAnnotation: String = "dev.chunkd.lazy-index.signer"
+
+    /// The kinds of parts, by their names in a `PackTable`.
+    package enum Kind: String, Sendable, CaseIterable {
+        case voucher, headers, chunks, places
+
+        var mediaType: String {
+            switch self {
+            case .voucher: LayerVoucher.mediaType
+            case .headers: LazyIndex.headersType
+            case .chunks: MediaTypes.chunkIndex
+            case .places: LayerPlaces.mediaType
+            }
+        }
+
+        /// Limit of a part's bytes.
+        package var limit: Int {
+            switch self {
+            case .voucher: LayerVoucher.maxBytes
+            case .headers: Limits.maxBootstrapSize
+            case .chunks: Limits.maxChunkIndexSize
+            case .places: LayerPlaces.maxBytes
+            }
+        }
+    }
 
     /// The parts of one layer.
     package struct Layer: Sendable, Equatable, Codable {
@@ -24,26 +56,69 @@ package struct LazyIndex: Sendable, Equatable {
 
         package var size: UInt64 { parts.reduce(0) { $0 + $1.size } }
         package var parts: [Descriptor] { [voucher, headers] + [chunks, places].compactMap(\.self) }
+
+        package subscript(kind: Kind) -> Descriptor? {
+            switch kind {
+            case .voucher: voucher
+            case .headers: headers
+            case .chunks: chunks
+            case .places: places
+            }
+        }
+    }
+
+    /// The position of a part in a pack.
+    struct Location: Sendable, Equatable {
+        let pack: Descriptor
+        let range: Range<UInt64>
     }
 
     /// By the digest of the layer's archive.
     package let layers: [Digest: Layer]
-    /// The artifact as a registry or layout lists it; nil while the index is being made.
+    /// The artifact as a registry or layout lists it; nil for an index from a peer or from the cluster store.
     package let artifact: Descriptor?
+    /// By the digest of the part. Empty in format 1.
+    let locations: [Digest: Location]
+
+    /// Nil in format 1.
+    package var signerID: String? { artifact?.annotations[Self.signerAnnotation] }
+    package var isPacked: Bool { !locations.isEmpty }
 
     package init(layers: [Digest: Layer]) {
         self.layers = layers
         artifact = nil
+        locations = [:]
     }
 
     /// Reads the artifact's manifest. Parts of unknown types are ignored, and so are layers that lack a part.
     package init(_ manifest: Manifest, artifact: Descriptor) {
+        var described: Descriptor = artifact
+        described.annotations.merge(manifest.annotations) { $1 }
+        self.init(blobs: manifest.layers, artifact: described)
+    }
+
+    init(blobs: [Descriptor], artifact: Descriptor?) {
         self.artifact = artifact
         var found: [Digest: [String: Descriptor]] = [:]
-        for part in manifest.layers {
-            guard let archive = part.annotations[Self.archiveAnnotation].flatMap({ Digest(hex: $0) }) else { continue }
-            found[archive, default: [:]][part.mediaType] = part
+        var locations: [Digest: Location] = [:]
+        for blob in blobs {
+            if let archive = blob.annotations[Self.archiveAnnotation].flatMap({ Digest(hex: $0) }) {
+                found[archive, default: [:]][blob.mediaType] = blob
+            }
+            guard blob.mediaType == Self.packType,
+                let table = blob.annotations[Self.tableAnnotation].flatMap({ PackTable($0, packSize: blob.size) })
+            else { continue }
+            let pack: Descriptor = Descriptor(mediaType: blob.mediaType, digest: blob.digest, size: blob.size)
+            var offset: UInt64 = 0
+            for entry in table.entries {
+                defer { offset += entry.size }
+                guard let type = Kind(rawValue: entry.kind)?.mediaType else { continue }
+                found[entry.archive, default: [:]][type] = Descriptor(
+                    mediaType: type, digest: entry.digest, size: entry.size)
+                locations[entry.digest] = Location(pack: pack, range: offset..<offset + entry.size)
+            }
         }
+        self.locations = locations
         layers = found.compactMapValues { parts in
             guard let voucher = parts[LayerVoucher.mediaType], let headers = parts[Self.headersType] else { return nil }
             return Layer(
@@ -52,33 +127,9 @@ package struct LazyIndex: Sendable, Equatable {
         }
     }
 
-    /// The parts as the artifact lists them: in the order of the image's layers.
-    func parts(in order: [Digest]) -> [Descriptor] {
-        order.flatMap { archive in
-            (layers[archive]?.parts ?? []).map { part in
-                Descriptor(
-                    mediaType: part.mediaType, digest: part.digest, size: part.size,
-                    annotations: [Self.archiveAnnotation: archive.hex])
-            }
-        }
-    }
-}
-
-extension RegistryClient {
-    /// The lazy index of an image; nil when there is none. Whether its layers can be trusted is for chunkgate to say.
-    ///
-    /// `reference` names the repository. If it stands for an image index that lists the image, that may name the index too.
-    package func lazyIndex(of image: Digest, in reference: Reference) async throws(RegistryError) -> LazyIndex? {
-        var listed = try await referrers(of: image, artifactType: LazyIndex.artifactType, in: reference, attempts: 1)
-        if listed.isEmpty, let digest = reference.digest, digest != image,
-            case .index(let index) = try await manifest(reference).document
-        {
-            listed = index.manifests.filter { $0.annotations[LazyIndex.imageAnnotation] == image.description }
-        }
-        guard let newest = listed.max(by: { Self.created($0) < Self.created($1) }),
-            case .manifest(let manifest) = try await manifest(reference.byDigest(newest.digest)).document,
-            manifest.artifactType == LazyIndex.artifactType, manifest.subject?.digest == image
-        else { return nil }
-        return LazyIndex(manifest, artifact: newest)
+    /// Whether a manifest is a lazy index of this image.
+    package static func isIndex(_ manifest: Manifest, of image: Digest) -> Bool {
+        artifactTypes.contains(manifest.artifactType ?? "")
+            && (manifest.subject?.digest.description ?? manifest.annotations[imageAnnotation]) == image.description
     }
 }

@@ -30,7 +30,9 @@ struct ImageIndexCommand: AsyncParsableCommand {
             With --to, the index is written to an OCI layout instead, which may have the image too. Carry it to a network
             without a way out, copy the image there, and store the index beside the copy with --from.
 
-            With --in-index, one digest stands for image and index: pin it, and copy both with skopeo copy --all.
+            With --in-index, one digest stands for image and index: pin it, and copy both with skopeo copy --all. All
+            Linux platforms of the image are indexed and the tag is written once, so it may be immutable. --platform then
+            selects the platform that is reported.
             """)
 
     @Argument(help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST].", completion: .images)
@@ -88,75 +90,103 @@ struct ImageIndexCommand: AsyncParsableCommand {
         let target = try Reference(reference)
         let platform = try self.platform.map { text throws(OCISpecError) in try Platform(text) } ?? .current
         let client = try registry.client(common, for: reference)
-        let made =
-            if let from {
-                try await IndexCarrier(client: client, layout: LayoutArtifacts(path: from))
-                    .store(beside: target, platform, from: from)
-            } else if let to {
-                try await make(target, platform, client, in: LayoutIndexStore(layout: LayoutArtifacts(path: to)))
-            } else {
-                try await make(target, platform, client, in: RegistryIndexStore(client, target))
-            }
-        var output = ImageIndexOutput(reference: reference, made)
-        if inIndex {
-            let listing = try await ImageLister(client: client).push(made, of: target)
-            output.imageIndex = "\(listing)"
-            output.imageIndexDigest = listing.digest
+        let progress = ProgressLine(common.output)
+        let producer: IndexProducer
+        if let from {
+            producer = carrier(from, client)
+        } else if let to {
+            producer = try maker(client, in: LayoutIndexStore(layout: LayoutArtifacts(path: to)), progress)
+        } else {
+            producer = try maker(client, in: RegistryIndexStore(client, .ofImage(target)), progress)
         }
+        let work: Task<ImageIndexOutput, any Error> = Task {
+            defer { progress.end() }
+            let made: [IndexMaker.Made] = try await producer(target, platform, true)
+            var output = ImageIndexOutput(reference: reference, made[0])
+            if inIndex {
+                let listing = try await ImageLister(client: client, producer: producer).push(made, of: target)
+                output.imageIndex = "\(listing)"
+                output.imageIndexDigest = listing.digest
+            }
+            return output
+        }
+        let output: ImageIndexOutput = try await Interrupts.cancelling(work)
         try Console.show(Versioned(output), as: common.output) { output.text }
     }
 
-    private func make(
-        _ target: Reference, _ platform: Platform, _ client: RegistryClient, in place: some IndexStore
-    ) async throws -> IndexMaker.Made {
+    private func carrier(_ path: String, _ client: RegistryClient) -> IndexProducer {
+        let carrier: IndexCarrier = IndexCarrier(client: client, layout: LayoutArtifacts(path: path))
+        return { image, platform, _ in try await carrier.store(beside: image, platform, from: path) }
+    }
+
+    private func maker(
+        _ client: RegistryClient, in place: some IndexStore, _ progress: ProgressLine
+    ) throws -> IndexProducer {
         let signer = try IndexMaker.Signer(
             certificate: try File(path: cert ?? "", flags: O_RDONLY).contents(limit: Self.maxFile),
             key: try File(path: key ?? "", flags: O_RDONLY).contents(limit: Self.maxFile))
         let directory = tempDir ?? getenv("TMPDIR").map { String(cString: $0) } ?? "/var/tmp"
         let maker = IndexMaker(
             registry: client, signer: signer, work: try WorkQueue("index", threads: 1), directory: directory)
-        let progress = ProgressLine(common.output)
-        defer { progress.end() }
-        let making = Task {
-            for image in reuse { try await maker.reuse(try Reference(image), platform: platform) }
-            return try await maker.make(
-                target, platform: platform, in: place,
+        let bases: [Reference] = try reuse.map { try Reference($0) }
+        return { image, platform, isSelected in
+            if isSelected {
+                for base in bases { try await maker.reuse(base, platform: platform) }
+            } else {
+                // Its own index counts too, so that a run for each platform does not read every platform each time.
+                for base in bases + [image] { try? await maker.reuse(base, platform: platform) }
+            }
+            let made: IndexMaker.Made = try await maker.make(
+                image, platform: platform, in: place,
                 annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: Double(time(nil)))]
             ) { done, total in
                 progress.show(
                     ProgressReport(phase: "index", doneChunks: 0, totalChunks: 0, doneBytes: done, totalBytes: total))
             }
+            return [made]
         }
-        return try await Interrupts.cancelling(making)
     }
 }
+
+/// Stores at least one lazy index of an image. `isSelected` is false for the further platforms of `--in-index`.
+private typealias IndexProducer =
+    @Sendable (_ image: Reference, _ platform: Platform, _ isSelected: Bool) async throws -> [IndexMaker.Made]
 
 /// Brings indexes from an OCI layout to a registry.
 private struct IndexCarrier {
     let client: RegistryClient
     let layout: LayoutArtifacts
 
-    /// Stores the index of an image beside it. `path` is the layout's, for messages.
-    func store(beside image: Reference, _ platform: Platform, from path: String) async throws -> IndexMaker.Made {
+    /// Stores the indexes of an image beside it, and returns them, the newest first. `path` is the layout's, for messages.
+    func store(beside image: Reference, _ platform: Platform, from path: String) async throws -> [IndexMaker.Made] {
         let found = try await client.imageManifest(image, platform: platform)
         let digest = found.descriptor.digest
-        guard let (artifact, manifest) = try await layout.artifact(LazyIndex.artifactType, of: digest) else {
+        let artifacts = try await layout.artifacts(LazyIndex.artifactTypes, of: digest)
+        guard !artifacts.isEmpty else {
             throw ToolError(
                 "notFound", "\(path) has no lazy index of \(image) (\(digest))",
                 hint: "copy the image without changing it, for example with skopeo copy --preserve-digests")
         }
-        let index = LazyIndex(manifest, artifact: artifact)
-        try await check(index, of: found.manifest, in: image, from: path)
-        let place = RegistryIndexStore(client, image)
-        for part in manifest.layers {
-            try await place.put(try await layout.content(part, limit: Limits.maxBootstrapSize), part.digest)
+        for (artifact, manifest) in artifacts {
+            try await check(LazyIndex(manifest, artifact: artifact), of: found.manifest, in: image, from: path)
         }
-        let (stored, list) = try await place.attach(
-            manifest.layers, annotations: manifest.annotations, to: found.descriptor)
-        return IndexMaker.Made(
-            manifest: found.descriptor, artifact: stored, list: list, layers: index.layers.count,
-            imageSize: found.manifest.layers.reduce(0) { $0 + $1.size },
-            indexSize: index.layers.values.reduce(0) { $0 + $1.size })
+        let place = RegistryIndexStore(client, .ofImage(image))
+        var made: [IndexMaker.Made] = []
+        for (artifact, manifest) in artifacts.reversed() {
+            for blob in manifest.layers {
+                try await place.put(try await layout.content(blob, limit: Limits.maxBootstrapSize), blob.digest)
+            }
+            let (stored, list) = try await place.attach(
+                manifest.layers, artifactType: artifact.artifactType ?? LazyIndex.artifactType,
+                annotations: manifest.annotations, to: found.descriptor)
+            let index = LazyIndex(manifest, artifact: artifact)
+            made.append(
+                IndexMaker.Made(
+                    manifest: found.descriptor, artifact: stored, list: list, layers: index.layers.count,
+                    imageSize: found.manifest.layers.reduce(0) { $0 + $1.size },
+                    indexSize: index.layers.values.reduce(0) { $0 + $1.size }))
+        }
+        return made.reversed()
     }
 
     /// Checks that the index is whole before it takes the place of another: every layer has its parts, as an indexer has
@@ -166,9 +196,10 @@ private struct IndexCarrier {
         let wanted = try OrdinaryImage(manifest: manifest, config: config).layers.map(\.archive)
         let signed: Set<Digest>
         do {
-            signed = try await IndexCheck(of: index, authorities: []) { try await layout.content($0, limit: $1) }.layers
+            let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
+            signed = try await IndexCheck(of: index, authorities: [], read: reader.read).layers
             for part in index.layers.values.flatMap(\.parts) {
-                _ = try await layout.content(part, limit: Limits.maxBootstrapSize)
+                _ = try await reader.read(part, limit: Limits.maxBootstrapSize)
             }
         } catch { throw damaged(path, "\(error)") }
         if let archive = wanted.first(where: { !signed.contains($0) }) {
@@ -187,32 +218,91 @@ private struct IndexCarrier {
 private struct ImageLister {
     private static let suffix = "-lazy"
 
-    let client: RegistryClient
+    /// Limit of image indexes that are read below the first.
+    private static let maxNested: Int = 16
 
-    /// Returns the tag and the digest of the image index. It keeps what the image index of `reference` has, if that is one.
-    func push(_ made: IndexMaker.Made, of reference: Reference) async throws -> Reference {
+    let client: RegistryClient
+    let producer: IndexProducer
+
+    /// Indexes the other platforms of an image, and returns the tag and the digest of the image index. It keeps what the
+    /// image index of `reference` has, if that is one. `made` are the indexes of the selected platform.
+    func push(_ made: [IndexMaker.Made], of reference: Reference) async throws -> Reference {
         let found = try await client.manifest(reference)
-        var (image, known) = (made.manifest, found.bytes as [UInt8]?)
-        if case .manifest(let manifest) = found.document {
-            guard found.descriptor.digest == image.digest else {
-                throw ToolError(
-                    "conflict", "\(reference) was changed meanwhile: its index is that of \(image.digest)",
-                    hint: "run the command again")
-            }
-            let config = try await client.blob(manifest.config, of: reference, limit: OCILimits.maxConfigSize)
-            image.platform = try OCIJSON.decode(Platform.self, from: config)
-            known = nil
+        let selected: Digest = made[0].manifest.digest
+        let images: [Descriptor] = try await images(in: found, of: reference)
+        guard images.contains(where: { $0.digest == selected }) else {
+            throw ToolError(
+                "conflict", "\(reference) was changed meanwhile: its index is that of \(selected)",
+                hint: "run the command again")
+        }
+        var indexes: [(artifact: Descriptor, image: Digest)] = []
+        for image in images {
+            let all: [IndexMaker.Made] = image.digest == selected ? made : try await index(image, of: reference)
+            indexes += all.reversed().map { ($0.artifact, image.digest) }
         }
         var name = reference.tag ?? (reference.digest?.short ?? Reference.defaultTag)
         if !name.hasSuffix(Self.suffix) { name += Self.suffix }
         let target = try reference.at(.tag(name))
-        var earlier: [UInt8]?
-        do throws(RegistryError) { earlier = try await client.manifest(target).bytes } catch {
-            guard error.code == .notFound else { throw error }
+        let earlier: FetchedManifest? = try await client.manifestAtOrigin(target)
+        let known: [UInt8]? = if case .index = found.document { found.bytes } else { nil }
+        let listing = try ImageListing(known, images: images, adding: indexes, earlier: earlier?.bytes)
+        guard listing.digest != earlier?.descriptor.digest else { return target.pinned(to: listing.digest) }
+        do throws(RegistryError) {
+            _ = try await client.pushManifest(listing.bytes, mediaType: MediaTypes.ociIndex, to: target)
+        } catch {
+            guard earlier != nil, error.mayMeanImmutableTag else { throw error }
+            throw ToolError(
+                "conflict", "the lazy indexes are stored, but \(target) cannot be overwritten: \(error)",
+                hint: "if tags are immutable, delete \(name) or give the image another tag, and run the command again")
         }
-        let listing = try ImageListing(known, adding: made.artifact, of: image, earlier: earlier)
-        _ = try await client.pushManifest(listing.bytes, mediaType: MediaTypes.ociIndex, to: target)
         return target.pinned(to: listing.digest)
+    }
+
+    /// The image manifests that a document leads to, each once, in its order.
+    private func images(in found: FetchedManifest, of reference: Reference) async throws -> [Descriptor] {
+        switch found.document {
+        case .manifest(let manifest):
+            var image: Descriptor = found.descriptor
+            let config = try await client.blob(manifest.config, of: reference, limit: OCILimits.maxConfigSize)
+            image.platform = try OCIJSON.decode(Platform.self, from: config)
+            return [image]
+        case .index(let index):
+            var (left, images): ([Descriptor], [Descriptor]) = (index.manifests, [])
+            var (seen, nested): (Set<Digest>, Int) = ([], 0)
+            while !left.isEmpty {
+                let entry: Descriptor = left.removeFirst()
+                guard seen.insert(entry.digest).inserted else { continue }
+                if MediaTypes.isManifest(entry.mediaType) { images.append(entry) }
+                guard MediaTypes.isIndex(entry.mediaType), nested < Self.maxNested else { continue }
+                nested += 1
+                if case .index(let inner) = try await client.manifestAtOrigin(reference.byDigest(entry.digest))?
+                    .document
+                {
+                    left += inner.manifests
+                }
+            }
+            return images
+        }
+    }
+
+    /// Indexes a further platform. One that cannot have an index is skipped. A failure that may pass ends the run,
+    /// since an immutable tag could not be completed later.
+    private func index(_ image: Descriptor, of reference: Reference) async throws -> [IndexMaker.Made] {
+        // Attestations and lazy indexes have the platform unknown/unknown.
+        guard image.platform?.os ?? "linux" == "linux", image.artifactType == nil else { return [] }
+        do {
+            return try await producer(reference.byDigest(image.digest), image.platform ?? .current, false)
+        } catch {
+            let mayPass: Bool =
+                switch error {
+                case let error as RegistryError: error.code != .notFound
+                case let error as ToolError: error.code != "notFound"
+                default: error is SystemError || Task.isCancelled
+                }
+            if mayPass { throw error }
+            Console.note("chunkctl: \(image.platform?.description ?? image.digest.short) gets no lazy index: \(error)")
+            return []
+        }
     }
 }
 

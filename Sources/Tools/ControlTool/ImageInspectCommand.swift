@@ -45,7 +45,9 @@ struct ImageInspectCommand: AsyncParsableCommand {
         var summary = try await ImageInspector(registry: client).inspect(location, platform: wanted)
         if summary.isOrdinary {
             let finder = IndexFinder(client: client, repository: try common.settings().indexer.repository)
-            if let found = try await finder.index(of: summary.manifestDigest, at: location) {
+            if let found = try await finder.index(
+                of: summary.manifestDigest, at: location, trusting: try? authorities())
+            {
                 try await summary.add(found, authorities: authorities())
             }
         }

@@ -32,15 +32,15 @@ extension ImageInspection {
 /// An OCI layout that carries lazy indexes.
 struct LayoutIndexStore: IndexStore {
     let layout: LayoutArtifacts
-    var source: Reference? { nil }
+    var source: IndexSearch.Repository? { nil }
 
     func put(_ part: [UInt8], _: Digest) async throws { try await layout.put(part) }
 
     func attach(
-        _ parts: [Descriptor], annotations: [String: String], to image: Descriptor
+        _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to image: Descriptor
     ) async throws -> (artifact: Descriptor, list: IndexList) {
         let artifact = try await layout.attach(
-            parts, artifactType: LazyIndex.artifactType, annotations: annotations, to: image)
+            blobs, artifactType: artifactType, annotations: annotations, to: image, owner: LazyIndex.signerAnnotation)
         return (artifact, .layout)
     }
 }

@@ -28,26 +28,46 @@ package struct IndexFinder: Sendable {
         self.note = note
     }
 
-    package func index(of image: Digest, at location: ImageDestination) async throws -> Found? {
+    /// The first index that an indexer of `authorities`, certificates in PEM, has signed. Without such an index, or
+    /// without authorities, the first of all.
+    package func index(
+        of image: Digest, at location: ImageDestination, trusting authorities: [UInt8]? = nil
+    ) async throws -> Found? {
+        var first: Found?
+        func isChosen(_ found: Found) async -> Bool {
+            first = first ?? found
+            guard let authorities else { return true }
+            return (try? await IndexCheck(of: found.index, authorities: authorities, read: found.read))?.isTrusted
+                == true
+        }
         switch location {
         case .layout(let path, _):
             let layout = LayoutArtifacts(path: path)
-            guard let found = try await layout.artifact(LazyIndex.artifactType, of: image) else { return nil }
-            return Found(index: LazyIndex(found.manifest, artifact: found.descriptor)) {
-                try await layout.content($0, limit: $1)
+            for (artifact, manifest) in try await layout.artifacts(LazyIndex.artifactTypes, of: image) {
+                let index: LazyIndex = LazyIndex(manifest, artifact: artifact)
+                let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
+                let found: Found = Found(index: index, read: reader.read)
+                if await isChosen(found) { return found }
             }
         case .registry(let reference):
+            var places: [IndexSearch.Repository] = [.ofImage(reference)]
             if !repository.isEmpty {
-                do {
-                    if let found = try await index(of: image, in: try Reference(repository)) { return found }
-                } catch { note("no lazy index from \(repository): \(error)") }
+                do { places.insert(.ofIndexer(try Reference(repository)), at: 0) } catch {
+                    note("no lazy index from \(repository): \(error)")
+                }
             }
-            return try await index(of: image, in: reference)
+            for place in places {
+                var search: IndexSearch = IndexSearch(client, for: image, in: place)
+                while let index = await search.next() {
+                    let reader: IndexPartReader = IndexPartReader(index, in: place.reference, client)
+                    let found: Found = Found(index: index, read: reader.read)
+                    if await isChosen(found) { return found }
+                }
+                guard let error = search.errors.first else { continue }
+                if case .ofImage = place, first == nil { throw error }
+                note("no lazy index from \(place.reference.name): \(error)")
+            }
         }
-    }
-
-    private func index(of image: Digest, in place: Reference) async throws -> Found? {
-        guard let index = try await client.lazyIndex(of: image, in: place) else { return nil }
-        return Found(index: index) { [client] in try await client.blob($0, of: place, limit: $1) }
+        return first
     }
 }

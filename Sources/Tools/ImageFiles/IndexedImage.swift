@@ -41,14 +41,14 @@ struct IndexedImage {
         do throws(OCISpecError) { image = try OrdinaryImage(manifest: manifest, config: config) } catch {
             throw ImageBuildError(.badSource, reference.description, cause: error)
         }
+        let pem = (try? File(path: authorities, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
         let found: IndexFinder.Found?
-        do { found = try await finder.index(of: digest, at: .registry(reference)) } catch {
+        do { found = try await finder.index(of: digest, at: .registry(reference), trusting: pem) } catch {
             return .failure(Unusable(reason: "its lazy index cannot be read: \(error)"))
         }
         guard let found, image.layers.allSatisfy({ found.index.layers[$0.archive] != nil }) else {
             return .failure(Unusable(reason: "it has no lazy index, which chunkctl image index makes"))
         }
-        let pem = (try? File(path: authorities, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
         let trusted = VoucherAuthorities(pem: pem)
         var layers: [Layer] = []
         for layer in image.layers {

@@ -7,6 +7,7 @@ let layerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "layer-archive", run: fuzzLayerArchive),
     FuzzTarget(name: "layer-places", run: fuzzLayerPlaces),
     FuzzTarget(name: "layer-voucher", run: fuzzLayerVoucher),
+    FuzzTarget(name: "pack-table", run: fuzzPackTable),
 ]
 
 /// Places that are taken lead to one place for every chunk, and to stops in order.
@@ -22,6 +23,14 @@ let layerFuzzTargets: [FuzzTarget] = [
 @Sendable private func fuzzLayerVoucher(_ bytes: [UInt8]) {
     guard let voucher = LayerVoucher(decoding: bytes) else { return }
     require(voucher.encoded() == bytes, "another voucher")
+}
+
+/// The parts of a table that is taken fill their pack. The first byte is the pack's size.
+@Sendable private func fuzzPackTable(_ bytes: [UInt8]) {
+    let size: UInt64 = UInt64(bytes.first ?? 0)
+    guard let table = PackTable(String(decoding: bytes.dropFirst(), as: UTF8.self), packSize: size) else { return }
+    require(table.entries.reduce(0) { $0 + $1.size } == size, "the parts do not fill the pack")
+    require(PackTable(table.text, packSize: size) == table, "writing and reading changes the table")
 }
 
 /// The layers of an image, as headers without data, one behind the other.
