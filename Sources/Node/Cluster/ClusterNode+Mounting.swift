@@ -59,7 +59,7 @@ extension ClusterNode: MountHandler {
         let time = now
         let waiters = state.withLock { state -> [Waiting.Waiter] in
             let shared = state.images.removeValue(forKey: image)
-            var waiters = state.waiting.take(alone)
+            var waiters = state.waiting.take(alone) + state.withdrawMetadata(of: image, now: time)
             for part in shared?.digests ?? [] { waiters += part.map { state.waiting.take(.part($0)) } ?? [] }
             // An id goes with the last image that has it: the images that stay may be private.
             let staying = Set(state.images.values.flatMap(\.blobs))

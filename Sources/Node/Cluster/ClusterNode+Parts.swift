@@ -144,6 +144,7 @@ extension ClusterNode {
 
     package func part(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
         if let answer = await whole(request, for: peer) { return answer }
+        if let answer = await metadata(request, for: peer) { return answer }
         let deadline = now + min(request.wait, PeerProtocol.maxWait)
         while true {
             if state.withLock({ $0.isLeaving }) { return .refused(.leaving) }

@@ -21,6 +21,8 @@ struct ClusterState {
     var images: [Digest: SharedImage] = [:]
     /// Ordinary images that went through the mirror, or whose layers are pulled whole, by their names on the wire.
     var wholes: [WireID: WholeImage] = [:]
+    /// The metadata of images that is shared, by manifest.
+    var metadata: [Digest: SharedMetadata] = [:]
     /// Nodes that gave wrong pieces of an image's layers, and the time until which they are not asked for any of them.
     var wrongPieces: [(peer: NodeName, image: WireID, until: Duration)] = []
     /// Bytes given to each peer since the start.

@@ -10,6 +10,8 @@ import RegistryClient
 package struct ContentStore: Sendable {
     package enum Kind: String, Sendable, CaseIterable {
         case manifest, config, index, seek, places, image
+        /// The lazy index that peers get, named by the image's manifest.
+        case lazy
     }
 
     let directory: String
@@ -103,6 +105,7 @@ package struct ContentStore: Sendable {
         {
             remove(.config, config)
         }
+        remove(.lazy, manifest)
         remove(.manifest, manifest)
     }
 

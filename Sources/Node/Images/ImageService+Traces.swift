@@ -22,15 +22,8 @@ extension ImageService {
             // none.
             if known.mounted || known.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) { return nil }
         }
-        let registry = parts.loader.registry
-        return Task {
-            try await Self.within(Self.traceLookupLimit) {
-                // The registry's lists are requested only once, since the image works without a trace.
-                try await registry.trace(
-                    of: manifest.digest, blobs: try manifest.traceBlobs(), in: manifest.reference, attempts: 1,
-                    priority: .prefetch)?.trace
-            }
-        }
+        let loader: PartsLoader = parts.loader
+        return Task { try await Self.within(Self.traceLookupLimit) { try await loader.trace(of: manifest) } }
     }
 
     /// Fetches the chunks that the trace names, once the trace is here.

@@ -12,65 +12,123 @@ import Telemetry
 
 /// Lazy indexes of ordinary images: docs/internals/formats/lazy.md, "On a node".
 extension PartsLoader {
-    /// A place that may have an image's index.
-    private enum IndexPlace: CustomStringConvertible {
-        /// `image` is an `IndexProtocol.imageID`.
-        case indexer(IndexerClient, image: Digest)
-        case repository(Reference)
+    /// Limit of layers whose parts are requested at once, three each: a peer sends one node 16 answers at a time.
+    private static let peerLayersAtOnce: Int = 5
 
-        var description: String { if case .repository(let reference) = self { "\(reference)" } else { "indexer" } }
+    /// The result of offering a layer to the gate.
+    private enum Offered: Sendable {
+        case taken(voucher: [UInt8])
+        case untrusted
+        case failed(any Error)
+    }
+
+    /// A pull's progress through the indexes of an image.
+    private struct Progress {
+        var manifest: ImageManifest
+        /// The last result for each layer.
+        var results: [Digest: Offered] = [:]
+        /// What this node can pass on to peers, by archive.
+        var shared: [Digest: IndexDocument.Layer] = [:]
+        var isRefused: Bool = false
+
+        var missing: [OrdinaryImage.Layer] { manifest.missingLayers.filter(\.mayBeLazy) }
     }
 
     /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
-    /// - Parameter join: tells peers of the image, once it is known which blobs it has.
-    func indexed(
-        _ manifest: ImageManifest, join: @Sendable (ImageManifest) async -> Void
-    ) async -> ImageManifest {
-        var manifest = manifest
-        for place in indexPlaces(of: manifest) where !Task.isCancelled {
-            guard let index = await index(of: manifest, in: place) else { continue }
-            if manifest.found == nil, let found = manifest.found(by: index) {
-                manifest.found = found
-                await join(manifest)
+    func indexed(_ manifest: ImageManifest, join _: @Sendable (ImageManifest) async -> Void) async -> ImageManifest {
+        var progress: Progress = Progress(manifest: manifest)
+        if !progress.missing.isEmpty {
+            exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+            cluster?.expect([.index], of: manifest.digest)
+            var failures: IndexFailures = await visitIndexes(of: manifest, isPull: true) { await use($0, &progress) }
+            failures.isRefused = failures.isRefused || progress.isRefused
+            if failures.isRefused, !progress.missing.isEmpty {
+                _ = await visitPeers(of: manifest, isLastResort: true) { await use($0, &progress) }
             }
-            let (image, missing) = (manifest.digest, manifest.missingLayers.filter(\.mayBeLazy))
-            let taken = await withTaskGroup(of: Bool.self) { group in
-                for layer in missing {
-                    guard let parts = index.layers[layer.archive] else { continue }
-                    group.addTask { await offer(layer, parts, of: image, in: place) }
-                }
-                return await group.reduce(0) { $0 + ($1 ? 1 : 0) }
-            }
-            if taken > 0 { manifest = await located(manifest) }
-            if !manifest.missingLayers.contains(where: \.mayBeLazy) { return manifest }
+            if !Task.isCancelled { conclude(progress, failures) }
+            await keepForPeers(progress)
         }
-        onMissingIndex(manifest.reference)
-        return manifest
+        await exchange?.announce(manifest)
+        return progress.manifest
     }
 
-    /// Nil when the place has no index, or is unavailable.
-    private func index(of manifest: ImageManifest, in place: IndexPlace) async -> LazyIndex? {
-        switch place {
-        case .repository(let repository): return try? await registry.lazyIndex(of: manifest.digest, in: repository)
-        case .indexer(let indexer, let id):
-            guard case .ordinary(let image, _, _) = manifest.content else { return nil }
-            do { return try await indexer.index(of: id, layers: image.layers) } catch {
+    /// Offers the missing layers with one index. Returns whether none is missing any more.
+    private func use(_ source: IndexSource, _ progress: inout Progress) async -> Bool {
+        guard case .ordinary(let image, _, _) = progress.manifest.content else { return true }
+        let layers: [Digest: LazyIndex.Layer] = source.index.layers
+        let missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = progress.missing.compactMap { layer in
+            layers[layer.archive].map { (layer, $0) }
+        }
+        // Peers may lack the layers that this node has from other images, and need vouchers for those too.
+        let others: [OrdinaryImage.Layer] = image.layers.filter { layer in
+            exchange != nil && source.hasFreeVouchers && !missing.contains { $0.0.archive == layer.archive }
+        }
+        let read: IndexSource.Reader = source.reader(
+            missing.flatMap(\.1.parts) + others.compactMap { layers[$0.archive]?.voucher })
+        let results: [Digest: Offered] = await offer(
+            missing, read, atOnce: source.index.artifact == nil ? Self.peerLayersAtOnce : missing.count)
+        var isTrusted: Bool?
+        for (layer, parts) in missing {
+            switch results[layer.archive] {
+            case .taken(let voucher):
+                isTrusted = true
+                progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
+            case .untrusted: isTrusted = isTrusted ?? false
+            case .failed(let error):
+                if (error as? RegistryError)?.isRefusal == true { progress.isRefused = true }
                 logger.warning(
-                    "the indexer is unavailable", metadata: ["image": "\(manifest.reference)", "error": "\(error)"])
-                return nil
+                    "the lazy index of a layer is not used",
+                    metadata: ["layer": "\(layer.archive)", "index": "\(source.name)", "error": "\(error)"])
+            case nil: break
             }
         }
+        progress.results.merge(results) { $1 }
+        if let isTrusted, let signer = source.index.signerID { lookups.note(signer: signer, isTrusted: isTrusted) }
+        guard isTrusted == true else { return false }
+        for layer in others where progress.shared[layer.archive] == nil {
+            guard let parts = layers[layer.archive] else { continue }
+            guard let voucher = try? await read(layer.archive, .voucher, parts.voucher) else { break }
+            progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
+        }
+        progress.manifest = await located(progress.manifest)
+        return progress.missing.isEmpty
     }
 
-    /// The places that may have an image's index, in the order in which they are asked.
-    private func indexPlaces(of manifest: ImageManifest) -> [IndexPlace] {
-        let origins = manifest.origins.map { origin in
-            manifest.imageIndex?.name == origin.reference.name ? manifest.imageIndex : origin.reference
+    /// Counts and logs the result of a lookup, and tells the indexer if the image needs an index.
+    private func conclude(_ progress: Progress, _ failures: IndexFailures) {
+        var result: IndexLookupResult = failures.isUnusable ? .unusable : .none
+        for offered in progress.results.values {
+            switch offered {
+            case .taken: metrics.layers["lazy"].increment()
+            case .untrusted:
+                metrics.layers["untrusted"].increment()
+                result = .untrusted
+            case .failed:
+                metrics.layers["failed"].increment()
+                if result == .none { result = .unusable }
+            }
         }
-        let repositories: [IndexPlace] = ([indexPlace] + origins).compactMap { $0.map { .repository($0) } }
-        guard let indexer else { return repositories }
-        return [.indexer(indexer, image: IndexProtocol.imageID(manifest: manifest.bytes))] + repositories
+        if failures.isRefused { result = .refused }
+        if progress.missing.isEmpty { result = .found }
+        metrics.indexLookups[result.rawValue].increment()
+        guard result != .found else { return }
+        logger.log(
+            level: result == .none ? .info : .warning, "layers are downloaded in full, without a lazy index",
+            metadata: [
+                "image": "\(progress.manifest.reference)", "lookup": "\(result.rawValue)",
+                "layers": "\(progress.missing.count)",
+            ])
+        if result != .refused { onMissingIndex(progress.manifest.reference) }
+    }
+
+    private func keepForPeers(_ progress: Progress) async {
+        guard let exchange, !progress.shared.isEmpty else { return }
+        let image: Digest = progress.manifest.digest
+        let earlier: [IndexDocument.Layer] = await exchange.storedIndex(of: image)?.layers ?? []
+        let layers: [IndexDocument.Layer] =
+            earlier.filter { progress.shared[$0.archive] == nil } + progress.shared.values
+        await exchange.store(IndexDocument(layers: layers.sorted { $0.archive < $1.archive }), of: image)
     }
 
     /// Fetches the places of layers that came with another image, in another compression. Without them, such a layer
@@ -80,118 +138,70 @@ extension PartsLoader {
         for (layer, _) in manifest.devices where layer.compression != .zstd {
             if await layers.places(of: layer.descriptor.digest) == nil { lacking.append(layer) }
         }
-        for place in indexPlaces(of: manifest) where !lacking.isEmpty {
-            guard let index = await index(of: manifest, in: place) else { continue }
+        guard !lacking.isEmpty else { return }
+        exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        _ = await visitIndexes(of: manifest, isPull: false) { source in
+            let layers: [Digest: LazyIndex.Layer] = source.index.layers
+            let read: IndexSource.Reader = source.reader(lacking.compactMap { layers[$0.archive]?.places })
+            var left: [OrdinaryImage.Layer] = []
             for layer in lacking {
-                try? await keepPlaces(index.layers[layer.archive]?.places, of: layer, manifest.digest, in: place)
+                if let parts = layers[layer.archive], (try? await keepPlaces(parts, of: layer, read)) != nil {
+                    continue
+                }
+                left.append(layer)
             }
-            lacking.removeAll { index.layers[$0.archive] != nil }
+            lacking = left
+            return lacking.isEmpty
         }
     }
 
     private func keepPlaces(
-        _ places: Descriptor?, of layer: OrdinaryImage.Layer, _ image: Digest, in place: IndexPlace
+        _ parts: LazyIndex.Layer, of layer: OrdinaryImage.Layer, _ read: IndexSource.Reader
     ) async throws {
-        guard let bytes = try await part(places, of: layer.archive, image, in: place, limit: LazyIndex.maxPlacesSize)
-        else { return }
+        guard let places = parts.places else { return }
+        try await keep(places: try await read(layer.archive, .places, places), of: layer)
+    }
+
+    private func keep(places: [UInt8], of layer: OrdinaryImage.Layer) async throws {
         try await disk.run { [content] () throws(SystemError) in
-            try content.write(.places, layer.descriptor.digest, bytes)
+            try content.write(.places, layer.descriptor.digest, places)
         }
     }
 
-    /// False when the layer has to be fetched as a whole.
     private func offer(
-        _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, of image: Digest, in place: IndexPlace
-    ) async -> Bool {
-        do {
-            async let voucher = part(parts.voucher, of: layer.archive, image, in: place, limit: LayerVoucher.maxBytes)
-            async let headers = part(parts.headers, of: layer.archive, image, in: place, limit: Limits.maxBootstrapSize)
-            async let places: Void = keepPlaces(parts.places, of: layer, image, in: place)
-            var files = [
-                try ImageService.sealed("headers", await headers ?? []),
-                try ImageService.sealed("voucher", try await voucher ?? []),
-            ]
-            if let chunks = try await part(
-                parts.chunks, of: layer.archive, image, in: place, limit: Limits.maxChunkIndexSize)
-            {
-                files.append(try ImageService.sealed("index", chunks))
+        _ layers: [(OrdinaryImage.Layer, LazyIndex.Layer)], _ read: @escaping IndexSource.Reader, atOnce width: Int
+    ) async -> [Digest: Offered] {
+        await withTaskGroup(of: (Digest, Offered).self) { group in
+            var results: [Digest: Offered] = [:]
+            for (number, (layer, parts)) in layers.enumerated() {
+                if number >= width, let (archive, result) = await group.next() { results[archive] = result }
+                group.addTask { (layer.archive, await offer(layer, parts, read)) }
             }
-            try await places
+            for await (archive, result) in group { results[archive] = result }
+            return results
+        }
+    }
+
+    private func offer(
+        _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader
+    ) async -> Offered {
+        @Sendable func part(_ kind: LazyIndex.Kind) async throws -> [UInt8]? {
+            guard let part = parts[kind] else { return nil }
+            return try await read(layer.archive, kind, part)
+        }
+        do {
+            async let voucher = read(layer.archive, .voucher, parts.voucher)
+            async let headers = read(layer.archive, .headers, parts.headers)
+            async let chunks = part(.chunks)
+            async let places = part(.places)
+            var files: [File] = [
+                try ImageService.sealed("headers", await headers), try ImageService.sealed("voucher", await voucher),
+            ]
+            if let chunks = try await chunks { files.append(try ImageService.sealed("index", chunks)) }
+            if let places = try await places { try await keep(places: places, of: layer) }
             let isTrusted = try await gate.offerLayer(layer.archive, files)
             layers.forget(layer.archive)
-            metrics.layers[isTrusted ? "lazy" : "untrusted"].increment()
-            if isTrusted { share(layer, parts, voucher: try await voucher ?? [], of: image) }
-            return isTrusted
-        } catch {
-            metrics.layers["failed"].increment()
-            logger.warning(
-                "the lazy index of a layer is not used",
-                metadata: ["layer": "\(layer.archive)", "index": "\(place)", "error": "\(error)"])
-            return false
-        }
-    }
-
-    /// Gets a part of an index, from peers first.
-    private func part(
-        _ part: Descriptor?, of layer: Digest, _ image: Digest, in place: IndexPlace, limit: Int
-    ) async throws -> [UInt8]? {
-        guard let part else { return nil }
-        if part.size <= limit, let file = await cluster?.fetchPart(part.digest, size: part.size, of: image, .first) {
-            return try file.contents(limit: limit)
-        }
-        switch place {
-        case .indexer(let indexer, let id):
-            let bytes: [UInt8] = try await indexer.part(part, of: layer, in: id, limit: limit)
-            metrics.imageParts["indexer"].increment(by: part.size)
-            return bytes
-        case .repository(let repository):
-            let bytes: [UInt8] = try await registry.blob(part, of: repository, limit: limit)
-            metrics.imageParts["registry"].increment(by: part.size)
-            return bytes
-        }
-    }
-
-    /// Offers the parts of a layer's index to peers, who verify them.
-    private func share(_ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, voucher: [UInt8], of image: Digest) {
-        // Bytes, since an open file for each layer of all images would use up the descriptors.
-        cluster?.offer(parts.voucher.digest, of: image) { try ImageService.sealed("voucher", voucher) }
-        cluster?.offer(parts.headers.digest, of: image) { [gate] in try await gate.layerHeaders(layer.archive) }
-        if let chunks = parts.chunks {
-            cluster?.offer(chunks.digest, of: image) { [gate] in
-                guard let file = try await gate.layerIndex(layer.archive) else {
-                    throw AgentError(.notFound, "layer \(layer.archive) has no chunk index")
-                }
-                return file
-            }
-        }
-        if let places = parts.places {
-            cluster?.offer(places.digest, of: image) { [content, disk] in
-                // chunkd may have replaced them since.
-                guard
-                    let bytes = await disk.run({
-                        content.bytes(
-                            .places, layer.descriptor.digest, expecting: places.digest, limit: LazyIndex.maxPlacesSize)
-                    })
-                else {
-                    throw AgentError(.notFound, "the places of layer \(layer.archive) are not here")
-                }
-                return try ImageService.sealed("places", bytes)
-            }
-        }
-    }
-}
-
-extension ImageManifest {
-    /// The blobs and parts that an index names, in the order of the image's layers; nil when it lacks a layer.
-    fileprivate func found(by index: LazyIndex) -> Found? {
-        guard case .ordinary(let image, _, _) = content else { return nil }
-        var (keys, parts): ([BlobKey], [Digest]) = ([], [])
-        var seen: Set<Digest> = []
-        for layer in image.layers where seen.insert(layer.archive).inserted {
-            guard let known = index.layers[layer.archive] else { return nil }
-            if let chunks = known.chunks { keys.append(BlobKey(blob: layer.archive, index: chunks.digest)) }
-            parts += known.parts.map(\.digest)
-        }
-        return Found(keys: keys, parts: parts)
+            return isTrusted ? .taken(voucher: try await voucher) : .untrusted
+        } catch { return .failed(error) }
     }
 }

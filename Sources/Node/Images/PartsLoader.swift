@@ -31,6 +31,9 @@ package struct PartsLoader: Sendable {
     let indexPlace: Reference?
     /// Called with ordinary images that have no lazy index.
     let onMissingIndex: @Sendable (Reference) -> Void
+    /// Nil without peers.
+    let exchange: MetadataExchange?
+    let lookups: LookupMemory = LookupMemory()
 
     package init(
         registry: RegistryClient, content: ContentStore, disk: WorkQueue, metrics: AgentMetrics, gate: GateClient,
@@ -49,6 +52,7 @@ package struct PartsLoader: Sendable {
         self.indexer = indexer
         self.indexPlace = indexPlace
         self.onMissingIndex = onMissingIndex
+        exchange = cluster.map { MetadataExchange(cluster: $0, content: content, disk: disk, gate: gate) }
     }
 
     /// The manifest with this digest, from disk or from the first repository that gives it.
@@ -89,20 +93,39 @@ package struct PartsLoader: Sendable {
             return try ImageManifest(digest: digest, bytes: bytes, origins: origins)
         }
         try ifOrdinary()
-        let config = try await config(document.config, origins)
+        let config = try await config(document.config, of: digest, manifest: bytes, origins)
         return await located(try ImageManifest(digest: digest, bytes: bytes, origins: origins, config: config))
     }
 
-    private func config(_ part: Descriptor, _ origins: [ImageOrigin]) async throws -> [UInt8] {
+    private func config(
+        _ part: Descriptor, of image: Digest, manifest: [UInt8], _ origins: [ImageOrigin]
+    ) async throws -> [UInt8] {
         let content = self.content
         if let bytes = await disk.run({ content.verified(.config, part.digest, limit: OCILimits.maxConfigSize) }) {
             return bytes
         }
-        let bytes = try await asking(origins) {
-            try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize)
+        if let origin = origins.first { exchange?.share(image, manifest: manifest, of: origin.reference) }
+        // A peer that gets the config from this node asks for the index next.
+        cluster?.expect([.config, .index], of: image)
+        do {
+            let bytes: [UInt8] = try await download(config: part, of: image, origins)
+            try await disk.run { () throws(SystemError) in try content.write(.config, part.digest, bytes) }
+            cluster?.settle(.config, of: image, isHere: true)
+            return bytes
+        } catch {
+            for document in [MetadataDocument.config, .index] { cluster?.settle(document, of: image, isHere: false) }
+            throw error
         }
-        try await disk.run { () throws(SystemError) in try content.write(.config, part.digest, bytes) }
-        return bytes
+    }
+
+    private func download(config part: Descriptor, of image: Digest, _ origins: [ImageOrigin]) async throws -> [UInt8] {
+        if let bytes = await exchange?.config(part, of: image) { return bytes }
+        do {
+            return try await asking(origins) { try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize) }
+        } catch {
+            guard let bytes = await exchange?.config(part, of: image, isLastResort: true) else { throw error }
+            return bytes
+        }
     }
 
     /// Adds the chunk indexes of the layers that the gate has.
@@ -140,6 +163,7 @@ package struct PartsLoader: Sendable {
     /// The indexes and seek tables of all blobs, in the manifest's order. All are fetched at once.
     func blobs(of manifest: ImageManifest) async throws -> [BlobParts] {
         guard case .chunkd(let image) = manifest.content else {
+            await exchange?.announce(manifest)
             var blobs: [BlobParts] = []
             for (layer, index) in manifest.devices {
                 let places = await layers.places(of: layer.descriptor.digest)?.table

@@ -1,0 +1,68 @@
+import ChunkModel
+import ContentIndex
+import Integrity
+import LinuxSystem
+import PeerExchange
+
+/// The documents of an image's metadata that a node announces, by their numbers on the wire. Higher numbers are the
+/// parts that the index document names.
+package enum MetadataDocument: Int, Sendable, CaseIterable {
+    case config, index, trace
+}
+
+/// The metadata of one image as peers know it: docs/internals/formats/lazy.md, "Metadata among peers". A value.
+///
+/// The content index treats it as a blob whose chunks are the documents.
+struct SharedMetadata {
+    /// Opens a document; nil when it is not here.
+    typealias Supplier = @Sendable (_ number: Int) async -> File?
+
+    /// One more than there are documents. So the record is never complete, and does not count among a node's complete
+    /// blobs, which scripts wait for.
+    static let chunkCount: Int = MetadataDocument.allCases.count + 1
+
+    let manifest: Digest
+    let key: ManifestKey
+    let id: WireID
+    let supplier: Supplier
+    /// The documents that are here, and the time until which each is valid.
+    var present: [MetadataDocument: Duration] = [:]
+    /// The documents that this node is getting, and the time until which peers may wait for each.
+    var coming: [MetadataDocument: Duration] = [:]
+    /// Peers that failed or were slow. The current pull does not ask them again.
+    var avoided: Set<NodeName> = []
+    /// Whether trackers were slow. The current pull does not wait for them again.
+    var hasSlowTrackers: Bool = false
+    /// The time until which it is shared even if the image is not on this node.
+    var keptUntil: Duration = .zero
+
+    init(_ manifest: Digest, key: ManifestKey, supplier: @escaping Supplier) {
+        (self.manifest, self.key, self.supplier) = (manifest, key, supplier)
+        id = WireID.metadata(manifest, key: key)
+    }
+
+    var record: ContentRecord {
+        let bits: UInt8 = present.keys.reduce(0) { $0 | 1 << UInt8($1.rawValue) }
+        return bits == 0
+            ? ContentRecord(.registered) : ContentRecord(residency: [bits], chunkCount: Self.chunkCount)
+    }
+
+    func digest(of number: Int) -> Digest { WireID.document(UInt32(clamping: number), of: manifest) }
+
+    func name(of number: Int, asker: NodeName, holder: NodeName) -> WireID {
+        WireID.name(of: digest(of: number), key: key, asker: asker, holder: holder)
+    }
+
+    func isComing(_ number: Int, now: Duration) -> Bool {
+        MetadataDocument(rawValue: number).flatMap { coming[$0] }.map { now < $0 } ?? false
+    }
+}
+
+extension ClusterState {
+    /// Ends the sharing of an image's metadata. Returns the requests that waited for it.
+    mutating func withdrawMetadata(of manifest: Digest, now: Duration) -> [Waiting.Waiter] {
+        guard let shared = metadata.removeValue(forKey: manifest) else { return [] }
+        noteOwn(shared.id, ContentRecord(.gone), now: now)
+        return MetadataDocument.allCases.flatMap { waiting.take(.part(shared.digest(of: $0.rawValue))) }
+    }
+}

@@ -1,0 +1,213 @@
+import ChunkModel
+import Cluster
+import Fetching
+import Integrity
+import LazyIndex
+import LinuxSystem
+import NodeBase
+import OCISpec
+import RegistryClient
+import Synchronization
+
+/// The lazy index with which a node has mounted an image, as it is stored and sent to peers. It holds the vouchers; the
+/// other parts are with the layers.
+struct IndexDocument: Codable, Sendable {
+    struct Layer: Codable, Sendable {
+        let archive: Digest
+        /// The digest of the compressed layer, which its places belong to.
+        let compressed: Digest
+        let parts: LazyIndex.Layer
+        let voucher: String
+
+        init(_ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, voucher: [UInt8]) {
+            (archive, compressed, self.parts) = (layer.archive, layer.descriptor.digest, parts)
+            self.voucher = String(decoding: voucher, as: UTF8.self)
+        }
+    }
+
+    static let maxBytes: Int = 4 << 20
+    /// The parts that peers request, in the order of their numbers.
+    private static let kinds: [LazyIndex.Kind] = [.headers, .chunks, .places]
+
+    var layers: [Layer] = []
+
+    var index: LazyIndex {
+        LazyIndex(layers: Dictionary(layers.map { ($0.archive, $0.parts) }) { first, _ in first })
+    }
+
+    /// The number on the wire of a part of the layer at `position`.
+    static func number(of kind: LazyIndex.Kind, at position: Int) -> Int? {
+        kinds.firstIndex(of: kind).map { MetadataDocument.allCases.count + position * kinds.count + $0 }
+    }
+
+    func part(_ number: Int) -> (layer: Layer, kind: LazyIndex.Kind)? {
+        let (position, kind): (Int, Int) = (number - MetadataDocument.allCases.count)
+            .quotientAndRemainder(dividingBy: Self.kinds.count)
+        return kind >= 0 && layers.indices.contains(position) ? (layers[position], Self.kinds[kind]) : nil
+    }
+}
+
+/// What a repository had for an image: its access trace, or none.
+struct TraceDocument: Codable, Sendable {
+    /// A trace may be attached at any time, so a repository's answer counts only for this long, on all nodes together.
+    static let lifetime: Duration = .seconds(600)
+    /// JSON escapes the trace's line ends and quotes.
+    static let maxBytes: Int = 2 * AccessTrace.maxBytes + 1024
+
+    /// SHA-256 of the repository's name.
+    let repository: Digest
+    var secondsLeft: Int64
+    let trace: String?
+
+    static func id(of repository: Reference) -> Digest { SHA256.hash(Array(repository.name.utf8)) }
+}
+
+/// Gives peers the config, lazy index and access trace of images, and gets them from peers:
+/// docs/internals/formats/lazy.md, "Metadata among peers". Thread-safe.
+final class MetadataExchange: Sendable {
+    /// Limit of traces in memory: 64 × 2 MiB = 128 MiB at worst, and a few KiB each as a rule.
+    private static let maxTraces: Int = 64
+
+    let cluster: ClusterNode
+    private let content: ContentStore
+    private let disk: WorkQueue
+    private let gate: GateClient
+    private let traces: Mutex<[Digest: (document: TraceDocument, end: ContinuousClock.Instant)]> = Mutex([:])
+    /// The index that peers last asked about, since they ask for many parts of it in a row.
+    private let served: Mutex<(image: Digest, index: IndexDocument)?> = Mutex(nil)
+
+    init(cluster: ClusterNode, content: ContentStore, disk: WorkQueue, gate: GateClient) {
+        (self.cluster, self.content, self.disk, self.gate) = (cluster, content, disk, gate)
+    }
+
+    /// Begins or continues to share an image's metadata.
+    func share(_ image: Digest, manifest bytes: [UInt8], of repository: Reference) {
+        guard let config = try? OCIJSON.decode(Manifest.self, from: bytes).config.digest else { return }
+        cluster.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
+            guard let bytes = await self?.document(number, of: image, config: config) else { return nil }
+            return try? ImageService.sealed("metadata", bytes)
+        }
+    }
+
+    /// Announces the stored documents of an ordinary image.
+    func announce(_ manifest: ImageManifest) async {
+        share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        cluster.settle(.config, of: manifest.digest, isHere: true)
+        let hasIndex: Bool = await disk.run { [content] in (try? content.file(.lazy, manifest.digest)) != nil }
+        cluster.settle(.index, of: manifest.digest, isHere: hasIndex)
+    }
+
+    // MARK: - Config
+
+    /// The config from a peer, verified. The caller stores it, or gets it elsewhere, and then settles it.
+    func config(_ part: Descriptor, of image: Digest, isLastResort: Bool = false) async -> [UInt8]? {
+        guard part.size <= OCILimits.maxConfigSize else { return nil }
+        await cluster.seekMetadata(.config, of: image, isFirst: true)
+        var search: MetadataSearch = MetadataSearch(
+            cluster, for: .config, of: image, limit: Int(part.size), mayWait: !isLastResort)
+        while let (peer, bytes) = await search.next() {
+            if SHA256.hash(bytes) == part.digest { return bytes }
+            cluster.noteWrongMetadata(of: image, from: peer)
+        }
+        return nil
+    }
+
+    // MARK: - Index
+
+    func storedIndex(of image: Digest) async -> IndexDocument? {
+        await disk.run { [content] in
+            (try? content.file(.lazy, image).contents(limit: IndexDocument.maxBytes))
+                .flatMap { try? OCIJSON.decode(IndexDocument.self, from: $0) }
+        }
+    }
+
+    /// Stores an index for peers. If that fails, they ask other sources.
+    func store(_ index: IndexDocument, of image: Digest) async {
+        guard let bytes = try? OCIJSON.encode(index), bytes.count <= IndexDocument.maxBytes else { return }
+        await disk.run { [content] in try? content.write(.lazy, image, bytes) }
+        served.withLock { $0 = nil }
+    }
+
+    // MARK: - Trace
+
+    /// Notes what a repository has for an image. `trace` is nil when it has none.
+    func note(_ trace: AccessTrace?, of image: Digest, in repository: Reference, validFor lifetime: Duration) {
+        let document: TraceDocument = TraceDocument(
+            repository: TraceDocument.id(of: repository), secondsLeft: 0,
+            trace: trace.map { String(decoding: $0.encoded(), as: UTF8.self) })
+        traces.withLock { traces in
+            traces = traces.filter { .now < $0.value.end }
+            if traces.count >= Self.maxTraces, let oldest = traces.min(by: { $0.value.end < $1.value.end }) {
+                traces[oldest.key] = nil
+            }
+            traces[image] = (document, .now + lifetime)
+        }
+        cluster.settle(.trace, of: image, isHere: true, validFor: lifetime)
+    }
+
+    /// Withdraws what this node knew of an image's trace.
+    func forgetTrace(of image: Digest) {
+        traces.withLock { $0[image] = nil }
+        cluster.settle(.trace, of: image, isHere: false)
+    }
+
+    /// What a peer has recently learned of an image's trace, checked against the image; nil when no peer knows.
+    func trace(
+        of manifest: ImageManifest, isLastResort: Bool = false
+    ) async -> (trace: AccessTrace?, validFor: Duration)? {
+        await cluster.seekMetadata(.trace, of: manifest.digest, isFirst: isLastResort)
+        var search: MetadataSearch = MetadataSearch(
+            cluster, for: .trace, of: manifest.digest, limit: TraceDocument.maxBytes, mayWait: !isLastResort)
+        while let (peer, bytes) = await search.next() {
+            do {
+                let document: TraceDocument = try OCIJSON.decode(TraceDocument.self, from: bytes)
+                guard document.repository == TraceDocument.id(of: manifest.reference), document.secondsLeft > 0 else {
+                    continue
+                }
+                let trace: AccessTrace? = try document.trace.map { try AccessTrace(decoding: Array($0.utf8)) }
+                // A peer with another index of a layer may count other chunks.
+                do { try trace?.check(image: manifest.digest, blobs: try manifest.traceBlobs()) } catch { continue }
+                return (trace, min(.seconds(document.secondsLeft), TraceDocument.lifetime))
+            } catch {
+                cluster.noteWrongMetadata(of: manifest.digest, from: peer)
+            }
+        }
+        return nil
+    }
+
+    // MARK: - For peers
+
+    /// What has a digest is hashed first: this node's copy of a layer may be damaged, or from another index.
+    private func document(_ number: Int, of image: Digest, config: Digest) async -> [UInt8]? {
+        switch MetadataDocument(rawValue: number) {
+        case .config:
+            return await disk.run { [content] in content.verified(.config, config, limit: OCILimits.maxConfigSize) }
+        case .index: return await storedIndex(of: image).flatMap { try? OCIJSON.encode($0) }
+        case .trace:
+            guard let known = traces.withLock({ $0[image] }), .now < known.end else { return nil }
+            var document: TraceDocument = known.document
+            document.secondsLeft = (known.end - .now).components.seconds
+            return try? OCIJSON.encode(document)
+        case nil: return await part(number, of: image)
+        }
+    }
+
+    private func part(_ number: Int, of image: Digest) async -> [UInt8]? {
+        var index: IndexDocument? = served.withLock { $0?.image == image ? $0?.index : nil }
+        if index == nil, let stored = await storedIndex(of: image) {
+            served.withLock { $0 = (image, stored) }
+            index = stored
+        }
+        guard let (layer, kind) = index?.part(number), let part = layer.parts[kind] else { return nil }
+        let file: File? =
+            switch kind {
+            case .headers: try? await gate.layerHeaders(layer.archive)
+            case .chunks: try? await gate.layerIndex(layer.archive)
+            case .places: await disk.run { [content] in try? content.file(.places, layer.compressed) }
+            case .voucher: nil
+            }
+        return await disk.run {
+            (try? file?.contents(limit: kind.limit)).flatMap { SHA256.hash($0) == part.digest ? $0 : nil }
+        }
+    }
+}

@@ -1,0 +1,177 @@
+import Catalogue
+import ChunkModel
+import Cluster
+import Fetching
+import Integrity
+import LazyIndex
+import Logging
+import NodeBase
+import OCISpec
+import RegistryClient
+import Telemetry
+
+/// A lazy index that a peer, the indexer or a repository has.
+struct IndexSource: Sendable {
+    /// Returns a part of a layer, verified.
+    typealias Reader = @Sendable (_ archive: Digest, _ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8]
+
+    let name: String
+    let index: LazyIndex
+    /// Makes a reader for the parts that will be read.
+    let reader: @Sendable (_ wanted: [Descriptor]) -> Reader
+
+    /// Whether a further voucher costs no further request to a registry.
+    var hasFreeVouchers: Bool { index.artifact == nil || index.isPacked }
+}
+
+/// The sources of lazy indexes, in the order in which they are asked: docs/internals/formats/lazy.md, "On a node".
+extension PartsLoader {
+    /// What went wrong while sources were asked.
+    struct IndexFailures {
+        /// A source that may have an index did not answer.
+        var isRefused: Bool = false
+        /// A source answered with something that is not an index.
+        var isUnusable: Bool = false
+    }
+
+    /// Passes indexes of an image to `use` until it returns true.
+    /// - Parameter isPull: a pull begins, so no earlier listing counts: the index may have been made since.
+    func visitIndexes(
+        of manifest: ImageManifest, isPull: Bool, _ use: (IndexSource) async -> Bool
+    ) async -> IndexFailures {
+        var failures: IndexFailures = IndexFailures()
+        if await visitPeers(of: manifest, isLastResort: false, use) { return failures }
+        if let source = await indexerSource(of: manifest, &failures), await use(source) { return failures }
+        let origins: [IndexSearch.Repository] = manifest.origins.map { origin in
+            .ofImage(manifest.imageIndex.flatMap { $0.name == origin.reference.name ? $0 : nil } ?? origin.reference)
+        }
+        let first: [IndexSearch.Repository] = indexPlace.map { [.ofIndexer($0)] } ?? []
+        for repository in first + origins {
+            let reference: Reference = repository.reference
+            var search: IndexSearch = IndexSearch(
+                registry, for: manifest.digest, in: repository, trust: lookups.trust,
+                listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
+            var isDone: Bool = false
+            while !isDone, let index = await search.next() { isDone = await use(source(index, in: reference)) }
+            if isPull, let listing = search.listing { note(listing, of: manifest, in: reference) }
+            if isDone { return failures }
+            for error in search.errors { report(error, of: manifest, in: repository, &failures) }
+        }
+        return failures
+    }
+
+    private func note(_ listing: LookupMemory.Listing, of manifest: ImageManifest, in repository: Reference) {
+        lookups.note(listing, of: manifest.digest, in: repository)
+        // Peers learn this even from a node that only prefetches the image.
+        guard repository.name == manifest.reference.name, let found = try? listing.get(),
+            !found.artifacts.contains(where: { $0.artifactType == AccessTrace.mediaType })
+        else { return }
+        exchange?.note(nil, of: manifest.digest, in: repository, validFor: TraceDocument.lifetime)
+    }
+
+    private func report(
+        _ error: RegistryError, of manifest: ImageManifest, in repository: IndexSearch.Repository,
+        _ failures: inout IndexFailures
+    ) {
+        guard error.code != .cancelled else { return }
+        logger.warning(
+            error.isRefusal ? "the lookup of a lazy index was refused" : "the lookup of a lazy index failed",
+            metadata: [
+                "image": "\(manifest.reference)", "repository": "\(repository.reference.name)",
+                "reason": "\(error.reason)", "error": "\(error)",
+            ])
+        // The indexer must still hear of an image if only a former repository refuses. And many registries deny access
+        // to a repository that does not exist, as the indexer's does not before its first index.
+        let counts: Bool =
+            switch repository {
+            case .ofImage(let reference): reference.name == manifest.reference.name
+            case .ofIndexer: error.code != .unauthorized
+            }
+        if !error.isRefusal { failures.isUnusable = true } else if counts { failures.isRefused = true }
+    }
+
+    private func source(_ index: LazyIndex, in repository: Reference) -> IndexSource {
+        IndexSource(name: "\(index.artifact.map { repository.byDigest($0.digest) } ?? repository)", index: index) {
+            wanted in
+            let reader: IndexPartReader = IndexPartReader(index, wanted: wanted, in: repository, registry)
+            return { _, kind, part in
+                let bytes: [UInt8] = try await reader.read(part, limit: kind.limit)
+                metrics.imageParts["registry"].increment(by: part.size)
+                return bytes
+            }
+        }
+    }
+
+    private func indexerSource(of manifest: ImageManifest, _ failures: inout IndexFailures) async -> IndexSource? {
+        guard let indexer, case .ordinary(let image, _, _) = manifest.content else { return nil }
+        let id: Digest = IndexProtocol.imageID(manifest: manifest.bytes)
+        do {
+            guard let index = try await indexer.index(of: id, layers: image.layers) else { return nil }
+            return IndexSource(name: "indexer", index: index) { _ in
+                { archive, kind, part in
+                    let bytes: [UInt8] = try await indexer.part(part, of: archive, in: id, limit: kind.limit)
+                    metrics.imageParts["indexer"].increment(by: part.size)
+                    return bytes
+                }
+            }
+        } catch {
+            logger.warning(
+                "the indexer is unavailable", metadata: ["image": "\(manifest.reference)", "error": "\(error)"])
+            failures.isRefused = true
+            return nil
+        }
+    }
+
+    /// Passes the indexes of peers to `use` until it returns true, and returns whether it did. A peer without an index
+    /// proves nothing, since indexes are made after the first pull.
+    func visitPeers(of manifest: ImageManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool {
+        guard let cluster, case .ordinary(let image, _, _) = manifest.content else { return false }
+        await cluster.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
+        var search: MetadataSearch = MetadataSearch(
+            cluster, for: .index, of: manifest.digest, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
+        while let (peer, bytes) = await search.next() {
+            guard let document = try? OCIJSON.decode(IndexDocument.self, from: bytes),
+                document.layers.count <= OCILimits.maxLayers
+            else {
+                cluster.noteWrongMetadata(of: manifest.digest, from: peer)
+                continue
+            }
+            let source: IndexSource = IndexSource(name: "peer \(peer)", index: document.index) { _ in
+                { archive, kind, part in
+                    let size: UInt64 = image.layers.first { $0.archive == archive }?.descriptor.size ?? 0
+                    return try await read(kind, part, of: archive, size, in: document, manifest.digest, peer, cluster)
+                }
+            }
+            if await use(source) { return true }
+        }
+        return false
+    }
+
+    /// A peer's part may exceed its compressed layer by this much. Nothing else limits what a peer claims.
+    private static let partAllowance: UInt64 = 4 << 20
+
+    private func read(
+        _ kind: LazyIndex.Kind, _ part: Descriptor, of archive: Digest, _ layerSize: UInt64, in document: IndexDocument,
+        _ image: Digest, _ peer: NodeName, _ cluster: ClusterNode
+    ) async throws -> [UInt8] {
+        guard let position = document.layers.firstIndex(where: { $0.archive == archive }),
+            part.size <= min(UInt64(kind.limit), layerSize + Self.partAllowance)
+        else { throw AgentError(.cluster, "the \(kind) that \(peer) has for layer \(archive) are too large") }
+        var bytes: [UInt8]? = Array(document.layers[position].voucher.utf8)
+        if let number = IndexDocument.number(of: kind, at: position) {
+            bytes = await cluster.metadataPart(number, size: Int(part.size), of: image, from: peer)
+        }
+        guard let bytes else { throw AgentError(.notFound, "\(peer) does not serve the \(kind) of layer \(archive)") }
+        guard SHA256.hash(bytes) == part.digest else {
+            cluster.noteWrongMetadata(of: image, from: peer)
+            throw AgentError(.cluster, "\(peer) sent wrong bytes for the \(kind) of layer \(archive)")
+        }
+        metrics.imageParts["peer"].increment(by: part.size)
+        return bytes
+    }
+}
+
+extension RegistryError {
+    /// Whether the registry withheld its answer, so that it may have what was requested.
+    var isRefusal: Bool { ![.notFound, .invalidDocument, .digestMismatch, .sizeMismatch, .tooLarge].contains(code) }
+}

@@ -1,0 +1,135 @@
+import ChunkModel
+import ContentIndex
+import Integrity
+import LinuxSystem
+import Logging
+import Membership
+import OCISpec
+import PeerExchange
+import PeerTestSupport
+import RegistryClient
+import Synchronization
+import Telemetry
+import TestSupport
+import Testing
+
+@testable import Cluster
+@testable import Fetching
+@testable import Images
+@testable import NodeBase
+
+@Suite("Metadata of images among peers", .timeLimit(.minutes(3))) struct MetadataPeerTests {
+    private let directory: TemporaryDirectory
+    private let registry: IndexRegistry
+    private let image: Reference
+
+    init() throws {
+        directory = try TemporaryDirectory(prefix: "chunkd-metadata")
+        registry = try IndexRegistry()
+        image = try Reference(try registry.addImage("app", layers: 2))
+    }
+
+    /// Nodes of one cluster that see each other.
+    private func with(_ count: Int, _ body: ([PullRig]) async throws -> Void) async throws {
+        let authority: TestAuthority = try await TestAuthority.make()
+        let ports: [UInt16] = try (0..<count).map { _ in try Ports.free() }
+        var rigs: [PullRig] = []
+        var result: Result<Void, any Error> = .success(())
+        do {
+            for (number, port) in ports.enumerated() {
+                rigs.append(
+                    try await PullRig(
+                        registry.host, directory: directory.path + "/\(number)", credential: nil,
+                        try await authority.files("node-\(number)"), authority.trustDomain, port: port, seed: ports[0]))
+            }
+            let nodes: [PullRig] = rigs
+            let areTogether: Bool = await Wait.eventually(.seconds(30)) {
+                nodes.allSatisfy { $0.cluster.state.withLock { $0.membership.counts.alive } == count }
+            }
+            try #require(areTogether, "the nodes do not find each other")
+            try await body(nodes)
+        } catch { result = .failure(error) }
+        for rig in rigs { try await rig.stop() }
+        try result.get()
+    }
+
+    private func loader(
+        _ node: PullRig, onMissingIndex: @escaping @Sendable (Reference) -> Void = { _ in }
+    ) throws -> PartsLoader {
+        let parts: ClusterNode.Dependencies = node.cluster.parts
+        let content: ContentStore = try ContentStore(directory: "\(directory.path)/\(node.cluster.own)")
+        return PartsLoader(
+            registry: node.registry, content: content, disk: parts.disk, metrics: node.metrics, gate: parts.gate,
+            layers: KnownLayers(gate: parts.gate, content: content, disk: parts.disk), logger: parts.logger,
+            cluster: node.cluster, onMissingIndex: onMissingIndex)
+    }
+
+    @Test func theIndexerHearsOfAnImageWithoutAnIndexButNotOfARefusal() async throws {
+        try await with(1) { nodes in
+            let told: Mutex<Int> = Mutex(0)
+            let loader: PartsLoader = try self.loader(nodes[0]) { _ in told.withLock { $0 += 1 } }
+            let manifest: ImageManifest = try await loader.fetchManifest(image)
+            try registry.set([.throttlesReferrers])
+            _ = await loader.indexed(manifest) { _ in }
+            #expect(told.withLock { $0 } == 0 && nodes[0].metrics.indexLookups["refused"].value == 1)
+            try registry.set([])
+            _ = await loader.indexed(manifest) { _ in }
+            #expect(told.withLock { $0 } == 1 && nodes[0].metrics.indexLookups["none"].value == 1)
+        }
+    }
+
+    @Test func aPeerAnswersForARegistryThatRefusesItsListing() async throws {
+        try await with(2) { nodes in
+            let loaders: [PartsLoader] = try nodes.map { try self.loader($0) }
+            #expect(try await loaders[0].trace(of: try await loaders[0].fetchManifest(image)) == nil)
+            try registry.set([.throttlesReferrers])
+            try registry.takeRequests()
+            let manifest: ImageManifest = try await loaders[1].fetchManifest(image)
+            #expect(try registry.takeRequests() == ["GET /v2/app/manifests/1 200"])
+            _ = await loaders[1].indexed(manifest) { _ in }
+            #expect(try await loaders[1].trace(of: manifest) == nil)
+            #expect(try registry.takeRequests().count == 1)
+
+            // What one repository has says nothing of another.
+            let other: ImageManifest = try await loaders[1].fetchManifest(
+                try Reference(try registry.addImage("other", layers: 2)))
+            #expect(other.digest == manifest.digest)
+            await #expect(throws: RegistryError.self) { try await loaders[1].trace(of: other) }
+        }
+    }
+
+    @Test func aWrongConfigFromAPeerIsReplacedByTheRegistrys() async throws {
+        try await with(2) { nodes in
+            let found = try await nodes[0].registry.imageManifest(image, platform: .current)
+            nodes[0].cluster.shareMetadata(of: found.descriptor.digest, bytes: found.bytes, repository: image.name) {
+                _ in
+                try? ImageService.sealed("lie", Array("{}".utf8))
+            }
+            await nodes[0].cluster.seekMetadata(.config, of: found.descriptor.digest, isFirst: true)
+            try registry.takeRequests()
+            #expect(try await self.loader(nodes[1]).fetchManifest(image).missingLayers.count == 2)
+            #expect(try registry.takeRequests().count == 2)
+            #expect(nodes[1].cluster.state.withLock { $0.metadata.values.first?.avoided } == [nodes[0].cluster.own])
+        }
+    }
+
+    @Test func onlyANodeWithTheManifestCanRequestMetadataAndOnlyWhileTheImageIsHere() async throws {
+        try await with(1) { nodes in
+            let (holder, loader): (ClusterNode, PartsLoader) = (nodes[0].cluster, try self.loader(nodes[0]))
+            let manifest: ImageManifest = try await loader.fetchManifest(image)
+            let (asker, other): (NodeName, NodeName) = (try TestAuthority.name("a"), try TestAuthority.name("b"))
+            let shared: SharedMetadata = try #require(holder.state.withLock { $0.metadata[manifest.digest] })
+            func isServed(_ name: WireID, to peer: NodeName) async -> Bool {
+                let request: PartRequest = PartRequest(part: name, at: 0, blob: shared.id)
+                return if case .found = await holder.part(request, for: peer) { true } else { false }
+            }
+            let name: WireID = shared.name(of: 0, asker: asker, holder: holder.own)
+            #expect(await isServed(name, to: asker))
+            #expect(await !isServed(name, to: other), "a name is for one asker")
+            #expect(await !isServed(WireID(shared.digest(of: 0)), to: asker), "the manifest's digest is no secret")
+            holder.part(manifest.digest, [], alone: [])
+            #expect(await !isServed(name, to: asker))
+            withExtendedLifetime(loader) {}
+        }
+    }
+}
