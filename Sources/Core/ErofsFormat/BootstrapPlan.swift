@@ -6,8 +6,13 @@ internal import ChunkModel
 /// data. The block area has the directory blocks and link targets that do not fit there. The root is the first inode,
 /// since the superblock has only 16 bits for its number.
 struct BootstrapPlan {
-    /// Maximum entries of a chunk table. A file with many holes needs small chunks.
+    /// Entries of a chunk table that any file may have. A file whose holes are not aligned needs small chunks.
     static let maxChunks: UInt64 = 65_536
+    /// Limit of entries of all longer tables together: 256 MiB of metadata, for 128 GiB of files in chunks of 4 KiB.
+    static let maxChunksOfLongTables: Int = 1 << 25
+    /// Offset of the root. An inode's number is its offset in slots; readdir(3) skips number 0 as a deleted entry, and
+    /// 1 is reserved on many file systems.
+    private static let rootOffset: Int = 2 * Int(Inode.slotSize)
 
     /// The place of one inode.
     struct Place {
@@ -37,7 +42,8 @@ struct BootstrapPlan {
 
     private(set) var places: [Place]
     /// Bytes of the metadata area that are used.
-    private(set) var metadataSize = 0
+    private(set) var metadataSize = Self.rootOffset
+    private var chunksOfLongTables: Int = 0
     /// Blocks of the block area.
     private(set) var blocks = 0
     private(set) var inodeCount = 0
@@ -118,7 +124,8 @@ struct BootstrapPlan {
         inodeCount += 1
         let slot = Int(Inode.slotSize)
         metadataSize = (end + slot - 1) / slot * slot
-        guard metadataSize + blocks * Limits.blockSize <= Limits.maxBootstrapSize else {
+        // Superblock and device table take up to five blocks, and the metadata area ends with a whole one.
+        guard metadataSize + (blocks + 6) * Limits.blockSize <= Limits.maxBootstrapSize else {
             throw ErofsError(.limitExceeded, "tree", "more than \(Limits.maxBootstrapSize) bytes of metadata")
         }
     }
@@ -146,7 +153,9 @@ struct BootstrapPlan {
     }
 
     /// Chooses the largest chunks of which each is a hole, or lies in one piece on a device.
-    private func chooseChunks(_ place: inout Place, _ size: UInt64, _ extents: [FileTree.Extent]) throws(ErofsError) {
+    private mutating func chooseChunks(_ place: inout Place, _ size: UInt64, _ extents: [FileTree.Extent])
+        throws(ErofsError)
+    {
         guard size > 0 else { return }
         place.layout = .chunkBased
         let block = UInt64(Limits.blockSize)
@@ -163,10 +172,12 @@ struct BootstrapPlan {
         let whole = blocks == 1 ? 0 : 64 - (blocks - 1).leadingZeroBitCount
         place.chunkBits = UInt32(min(edges == 0 ? whole : edges.trailingZeroBitCount, 31))
         place.chunks = Int(clamping: (blocks - 1) >> UInt64(place.chunkBits) + 1)
-        guard place.chunks <= Int(Self.maxChunks) else {
+        if place.chunks > Int(Self.maxChunks) { chunksOfLongTables += place.chunks }
+        guard chunksOfLongTables <= Self.maxChunksOfLongTables else {
             throw ErofsError(
-                .limitExceeded, "file of \(size) bytes", "\(place.chunks) pieces between holes, limit \(Self.maxChunks)"
-            )
+                .limitExceeded, "sparse file of \(size) bytes",
+                "the image's large sparse files need \(chunksOfLongTables) chunk table entries, limit "
+                    + "\(Self.maxChunksOfLongTables) (128 GiB of apparent size)")
         }
     }
 }

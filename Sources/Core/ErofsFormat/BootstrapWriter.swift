@@ -52,6 +52,9 @@ package struct BootstrapWriter {
         return image
     }
 
+    /// Throws what `write` would throw about the tree, without writing it.
+    package static func check(_ tree: FileTree) throws(ErofsError) { _ = try BootstrapPlan(tree) }
+
     /// Sets the volume's UUID (16 bytes) in a complete bootstrap.
     package static func setUUID(_ uuid: [UInt8], _ image: inout [UInt8]) throws(ErofsError) {
         precondition(uuid.count == 16)
