@@ -41,7 +41,7 @@ struct ImageDocumentTests {
         for text in [#"{"rootfs":{"diff_ids":\#(list),"diff_ids":\#(list)}}"#, #"{"rootfs":{}}"#] {
             #expect(throws: ImageDocument.Invalid.self, "\(text)") { _ = try layers(text) }
         }
-        let many = Array(repeating: "\"\(one)\"", count: Limits.maxBlobsPerImage + 1).joined(separator: ",")
+        let many = Array(repeating: "\"\(one)\"", count: Limits.maxLayersPerImage + 1).joined(separator: ",")
         #expect(throws: ImageDocument.Invalid.self) { _ = try layers(#"{"rootfs":{"diff_ids":[\#(many)]}}"#) }
     }
 }

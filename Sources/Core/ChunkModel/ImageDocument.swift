@@ -8,6 +8,10 @@ package enum ImageDocument {
         package let description: String
     }
 
+    /// The message for an image that needs more devices than a mount can have.
+    package static let tooManyDataLayers: String =
+        "more than \(Limits.maxBlobsPerImage) of its layers have file data: squash some of them"
+
     /// The digest of the config that an image manifest names.
     package static func config(ofManifest bytes: [UInt8]) throws(Invalid) -> Digest {
         var reader = JSONReader(bytes)
@@ -35,8 +39,8 @@ package enum ImageDocument {
                 guard key == "diff_ids" else { return false }
                 var list: [Digest] = []
                 try value.array { value throws(Invalid) in
-                    guard list.count < Limits.maxBlobsPerImage else {
-                        throw Invalid(description: "the image has more than \(Limits.maxBlobsPerImage) layers")
+                    guard list.count < Limits.maxLayersPerImage else {
+                        throw Invalid(description: "the image has more than \(Limits.maxLayersPerImage) layers")
                     }
                     list.append(try value.digest())
                 }
@@ -90,6 +94,9 @@ private struct JSONReader {
     mutating func array(
         _ element: (inout JSONReader) throws(ImageDocument.Invalid) -> Void
     ) throws(ImageDocument.Invalid) {
+        skipSpace()
+        // Go writes an empty list as null.
+        if bytes[at...].starts(with: "null".utf8) { return at += 4 }
         guard take("[") else { throw invalid("a list") }
         if take("]") { return }
         repeat { try element(&self) } while take(",")

@@ -6,15 +6,18 @@ package enum Limits {
     package static let maxChunkSize = 4 << 20
     /// Maximum number of chunks per blob: 1 Mi × 512 KiB ≈ 512 GiB of raw data, and a residency map of 128 KiB.
     package static let maxChunksPerBlob = 1 << 20
-    /// Maximum number of blobs (EROFS devices) per image. Ordinary images have at most 127 layers, since overlayfs takes
-    /// no more, and their descriptors fit one SCM_RIGHTS message, which has at most 253.
+    /// Maximum number of blobs (EROFS devices) per image: one for each distinct layer with file data. Docker builds no more
+    /// layers, and their descriptors fit one SCM_RIGHTS message, which has at most 253.
     package static let maxBlobsPerImage = 127
+    /// Maximum number of layers of an ordinary image, with or without file data. overlayfs stacks no more.
+    package static let maxLayersPerImage: Int = 500
     /// Maximum size of an image manifest or index in bytes (recommended by the distribution spec).
     package static let maxManifestSize = 4 << 20
     /// Maximum size of a chunk index file in bytes: 48-byte header, 40 bytes per entry, 56 bytes of table framing.
     package static let maxChunkIndexSize = 48 + 16 + maxChunksPerBlob * 40 + 40
     /// Maximum size of a bootstrap in bytes: 100,000 files take about 10 MB; 1 GiB leaves room for the largest trees.
     package static let maxBootstrapSize = 1 << 30
-    /// Maximum size of a layer's headers in bytes: an entry has about 750, with many attributes 1,755.
-    package static let maxLayerHeaders: UInt64 = 1 << 30
+    /// Maximum size of a layer's headers in bytes: 4 Mi entries × 4 KiB. An entry has about 750, with a pax header 1,800.
+    /// They are only streamed; compressed, they are limited to `maxBootstrapSize`.
+    package static let maxLayerHeaders: UInt64 = 16 << 30
 }

@@ -50,7 +50,7 @@ package enum OCILimits {
     package static let maxReferenceLength = 512
     /// Bytes of registry host, port and repository path together (distribution/reference `NameTotalLengthMax`).
     package static let maxNameLength = 255
-    /// Layers in one manifest. Ordinary images have at most 127 (overlayfs); ours 1 + 2 × `Limits.maxBlobsPerImage`.
+    /// Layers in one manifest. Ordinary images have at most 500 (overlayfs); ours 1 + 2 × `Limits.maxBlobsPerImage`.
     package static let maxLayers = 512
     /// Manifests in one image index.
     package static let maxIndexManifests = 512

@@ -74,6 +74,9 @@ package final class LayerDraft {
 
     private func writeHeaders() throws {
         let frame = try pending.withUnsafeBytes { try compressor.compress($0) }
+        guard headersSize + UInt64(frame.count) <= UInt64(Limits.maxBootstrapSize) else {
+            throw LayerError(.limitExceeded, "more than \(Limits.maxBootstrapSize) bytes of compressed tar headers")
+        }
         try headers.writeAll(frame, at: headersSize)
         headersSize += UInt64(frame.count)
         pending.removeAll(keepingCapacity: true)

@@ -54,7 +54,7 @@ extension Store {
     }
 
     private static func contents(_ path: String) throws(SystemError) -> [UInt8] {
-        try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Int(Limits.maxLayerHeaders))
+        try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Limits.maxBootstrapSize)
     }
 
     private static func sum(of directory: String) throws(SystemError) -> Digest {
@@ -186,7 +186,7 @@ extension Store {
         let path = imageDirectory(digest) + "/parts"
         guard Directory.exists(path) else { return nil }
         let bytes = try attempt("read the layers of image \(digest)") { () throws(SystemError) in
-            try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64 << 10)
+            try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: 128 << 10)
         }
         guard let parts = OrdinaryParts(decoding: bytes), parts.manifest == digest else {
             throw StoreError(.digestMismatch, "the record of image \(digest) is damaged", errno: EIO)

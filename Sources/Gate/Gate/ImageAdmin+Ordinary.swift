@@ -30,6 +30,9 @@ extension ImageAdmin {
         } catch { throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL) }
         var layers: [OrdinaryParts.Layer] = []
         for archive in archives { layers.append(try store.layer(archive)) }
+        guard OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
+            throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
+        }
         try blobs.requireRoom(for: [], besides: try store.imageDigests().count)
         let bootstrap: [UInt8]
         do throws(StoreError) { bootstrap = try self.bootstrap(of: layers, uuid: digest) } catch {
@@ -88,7 +91,9 @@ extension ImageAdmin {
             devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
         }
         do throws(ErofsError) {
-            var id = Array(uuid.rawBytes.prefix(16))
+            // overlayfs stores inode numbers of its lower volume in upper directories. Earlier releases numbered the
+            // inodes differently, so this must be another volume than theirs.
+            var id = Array(SHA256.hash(Array("chunkd volume 2\0".utf8) + uuid.rawBytes).rawBytes.prefix(16))
             // Version 8 (RFC 9562 section 5.8): a format of our own.
             id[6] = id[6] & 0x0F | 0x80
             id[8] = id[8] & 0x3F | 0x80

@@ -146,6 +146,19 @@ package struct ImageManifest: Sendable {
         }
     }
 
+    /// Throws once more layers are known to have file data than a mount can have devices.
+    package func checkDeviceLimit() throws(AgentError) {
+        guard devices.count > Limits.maxBlobsPerImage else { return }
+        throw AgentError(.image, "image \(digest): \(ImageDocument.tooManyDataLayers)")
+    }
+
+    /// Why a full pull may be in vain: only the download shows which layers have file data. Nil when the image fits anyway.
+    package var deviceLimitObstacle: String? {
+        let count: Int = devices.count + missingLayers.count
+        guard count > Limits.maxBlobsPerImage else { return nil }
+        return "up to \(count) of its layers have file data, limit \(Limits.maxBlobsPerImage)"
+    }
+
     /// The blobs in the order of the devices. Those of an ordinary image with missing layers are not complete.
     package var keys: [BlobKey] {
         switch content {
