@@ -54,11 +54,22 @@ extension EndToEnd {
             layer.add("tree/link", .symlink, link: "d", mode: 0o600)
             layer.add("tree/link/through", .blockDevice, device: (259, 70_000))
             layer.add("tree/old", .file, pax: [("mtime", "-1.5")])
+            let list: [UInt8] = AccessListValue.extended(mode: 0o777)
+            layer.add(
+                "tree/acl/", .directory, mode: 0o2770, owner: (0, 50), xattrs: [(AccessListValue.defaultName, list)])
+            layer.add(
+                "tree/acl/inherits", .file, [6], mode: 0o640, pax: [("uid", "4294967294"), ("gid", "4294967295")])
+            layer.add("tree/acl/directory/", .directory, mode: 0o710)
+            layer.add("tree/acl/narrowed", mode: 0o600, xattrs: [(AccessListValue.accessName, list)])
+            layer.add("tree/acl/minimal", xattrs: [(AccessListValue.accessName, AccessListValue.minimal(mode: 0o777))])
+            layer.add("tree/acl/link", .symlink, link: "inherits", xattrs: [("user.a", [1])])
+            layer.add("tree/acl/pipe", .fifo, xattrs: [("user.a", [1])])
             return layer
         }()
 
         private static let third: TarArchive = {
             var layer = TarArchive()
+            layer.add(".wh..wh..opq")
             layer.add("tree/", .directory, mode: 0o755, mtime: 6)
             layer.add("tree/old", .characterDevice)
             layer.add("tree/bin/", .directory, mtime: 8)

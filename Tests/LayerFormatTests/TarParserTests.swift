@@ -61,8 +61,11 @@ struct TarParserTests {
         #expect(attributes.uid == 2_147_483_642 && attributes.gid == 4_294_967_294)
         let binary = try Self.read(header(108, [0x80, 0, 0, 0, 0xFF, 0xFF, 0xFF, 0xFE]))
         #expect(binary[0].attributes.uid == 4_294_967_294)
-        #expect(refusal(header(108, [0x80, 0, 0, 0, 0xFF, 0xFF, 0xFF, 0xFF])) == .unsupported)
-        #expect(refusal(header(108, [UInt8](repeating: 0xFF, count: 8))) == .unsupported)
+        #expect(try Self.read(header(108, [0x80, 0, 0, 0, 0xFF, 0xFF, 0xFF, 0xFF]))[0].attributes.uid == .max)
+        let signed = try Self.read(header(108, [UInt8](repeating: 0xFF, count: 7) + [0xFE]))
+        #expect(signed[0].attributes.uid == 4_294_967_294)
+        #expect(refusal(header(108, [0x80, 0, 0, 1, 0, 0, 0, 0])) == .unsupported)
+        #expect(refusal(header(108, [0xFF, 0xFF, 0xFF, 0xFF, 0, 0, 0, 0])) == .unsupported)
     }
 
     @Test func trustedAttributesAreDropped() throws {

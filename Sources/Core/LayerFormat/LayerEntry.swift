@@ -16,6 +16,7 @@ package struct LayerEntry: Sendable {
 
     /// The path as the archive has it.
     package var path: [UInt8]
+    /// As the archive has them. The highest ID stands for the owner or group that the inode has already, as in chown(2).
     package var attributes: FileTree.Attributes
     package var kind: Kind
 }

@@ -15,6 +15,8 @@ package struct LayerTree {
     private static let maxTarget = 4095
     /// Memory of a node without its name, about.
     private static let sizeOfNode = 256
+    /// Approximate memory of a directory in each further layer that has it.
+    private static let sizeOfReopening: Int = 64
 
     private struct Node {
         let name: [UInt8]
@@ -28,6 +30,8 @@ package struct LayerTree {
         var opaqueLayer: Int32 = 0
         var firstChild: Int32 = -1
         var next: Int32 = -1
+        /// A directory's item in `directories`, for the last layer that has it.
+        var item: LayerDirectories.Item = -1
     }
 
     /// An inode's body. The entries of directories are in `nodes`.
@@ -42,6 +46,7 @@ package struct LayerTree {
     private var nodes: [Node] = []
     private var names = NameIndex()
     private var contents: [Content] = []
+    private var directories: LayerDirectories = LayerDirectories()
     private var current: Int32 = 0
     private var device: UInt16 = 0
     private var steps = 0
@@ -56,17 +61,19 @@ package struct LayerTree {
     package init(maxSize: Int = 1 << 30) {
         self.maxSize = maxSize
         nodes.append(Node(name: [], parent: 0, inode: 0, isDirectory: true, layer: 0))
-        contents.append(Content(attributes: Self.implied, body: nil))
+        contents.append(Content(attributes: Self.rootAttributes, body: nil))
     }
 
-    /// Attributes of a directory that no layer lists.
-    private static let implied = FileTree.Attributes(permissions: 0o755)
+    private static let rootAttributes = FileTree.Attributes(permissions: 0o755)
+    /// Attributes of a directory that no layer lists. It keeps the owner and group that it was created with.
+    private static let implied = FileTree.Attributes(permissions: 0o755, uid: .max, gid: .max)
 
     /// Begins the next layer. `device` is the number of its device; 0 for a layer without data.
     package mutating func begin(device: UInt16) {
         current += 1
         self.device = device
         nodes[Int(Self.root)].layer = current
+        nodes[Int(Self.root)].item = directories.begin(root: Self.rootAttributes)
         lastParent = nil
     }
 
@@ -95,23 +102,18 @@ package struct LayerTree {
         }
         if let known, isDirectory(known), case .directory = entry.kind {
             let inode = Int(nodes[Int(known)].inode)
-            if nodes[Int(known)].layer == current {
-                merge(entry.attributes, into: Int32(inode))
-            } else {
-                contents[inode].attributes = entry.attributes
-                nodes[Int(known)].layer = current
-            }
-            return
+            guard nodes[Int(known)].layer == current else { return try reopen(known, entry.attributes) }
+            merge(entry.attributes, into: Int32(inode))
+            return directories.update(nodes[Int(known)].item, contents[inode].attributes)
         }
         if let known { remove(known) }
-        var content = Content(attributes: entry.attributes, body: body(of: entry))
-        if case .symlink(let target) = content.body {
+        let body: FileTree.Body? = self.body(of: entry)
+        if case .symlink(let target) = body {
             guard (1...Self.maxTarget).contains(target.count) else {
                 throw LayerError(.unsupported, "\(LayerError.quote(entry.path)) has a target of \(target.count) bytes")
             }
-            content.attributes.permissions = 0o777
         }
-        contents.append(content)
+        contents.append(Content(attributes: try created(body, entry.attributes, in: parent), body: body))
         insert(name, Int32(contents.count - 1), in: parent)
     }
 
@@ -123,8 +125,15 @@ package struct LayerTree {
         case .symlink(let target): size += target.count
         default: break
         }
+        try checkSize()
+    }
+
+    private func checkSize() throws(LayerError) {
         guard size <= maxSize else {
-            throw LayerError(.limitExceeded, "the image has too many files, or too many extended attributes")
+            throw LayerError(
+                .limitExceeded,
+                "the image has too many files or extended attributes: merging its layers needs more than \(maxSize) bytes"
+            )
         }
     }
 
@@ -142,17 +151,33 @@ package struct LayerTree {
         }
     }
 
-    /// Gives an inode of this layer the attributes of a further entry. Extended attributes are added.
+    /// Gives an inode of this layer the attributes of a further entry.
     private mutating func merge(_ new: FileTree.Attributes, into inode: Int32) {
-        var attributes = new
-        var xattrs = contents[Int(inode)].attributes.xattrs
-        // containerd sets the owner again, and Linux then removes the capabilities of a file.
-        if contents[Int(inode)].body != nil { xattrs.removeAll { $0.name == Self.capability } }
-        attributes.xattrs = PaxRecords.withoutRepetition(xattrs + new.xattrs)
-        if case .symlink = contents[Int(inode)].body { attributes.permissions = 0o777 }
-        contents[Int(inode)].attributes = attributes
+        let content: Content = contents[Int(inode)]
+        contents[Int(inode)].attributes = UnpackedAttributes(content.attributes, content.body).applying(new)
     }
-    private static let capability = Array("security.capability".utf8)
+
+    /// The attributes of an inode that this layer creates in a directory.
+    private mutating func created(
+        _ body: FileTree.Body?, _ attributes: FileTree.Attributes, in parent: Int32
+    ) throws(LayerError) -> FileTree.Attributes {
+        let new: UnpackedAttributes = UnpackedAttributes(
+            new: body, in: contents[Int(nodes[Int(parent)].inode)].attributes)
+        // An inherited access ACL is copied, a default ACL is shared.
+        size += new.attributes.xattrs.first?.value.count ?? 0
+        try checkSize()
+        return new.applying(attributes)
+    }
+
+    /// Adds a directory of earlier layers to the current one, in which containerd creates it anew.
+    private mutating func reopen(_ node: Int32, _ attributes: FileTree.Attributes) throws(LayerError) {
+        let old: Node = nodes[Int(node)]
+        size += Self.sizeOfReopening
+        let new: FileTree.Attributes = try created(nil, attributes, in: old.parent)
+        contents[Int(old.inode)].attributes = new
+        nodes[Int(node)].layer = current
+        nodes[Int(node)].item = directories.add(old.name, .directory(new), in: nodes[Int(old.parent)].item)
+    }
 
     /// The inode that a hard link names. Only files of the same layer can be linked to: containerd refuses others, since
     /// they are in another directory.
@@ -173,11 +198,17 @@ package struct LayerTree {
     private mutating func apply(_ whiteout: Whiteout, in parent: Int32) {
         switch whiteout {
         case .ignored: return
-        case .opaque: hideEarlier(in: parent)
+        // overlayfs ignores the marker in the root of a layer.
+        case .opaque: if parent != Self.root { hideEarlier(in: parent) }
         case .file(let name):
             guard let node = child(parent, name[...]) else { return }
-            // A whiteout never hides what its own layer has.
-            if nodes[Int(node)].layer != current { remove(node) } else if isDirectory(node) { hideEarlier(in: node) }
+            if nodes[Int(node)].layer != current {
+                remove(node)
+                if isDirectory(node) || isSymlink(node) { directories.add(name, .other, in: nodes[Int(parent)].item) }
+            } else if isDirectory(node) {
+                // A whiteout never hides what its own layer has.
+                hideEarlier(in: node)
+            }
         }
     }
 
@@ -216,16 +247,12 @@ package struct LayerTree {
         case currentLayer
         /// Those of the current layer. Directories that it does not list are added to it.
         case newLayer
-        case allLayers
     }
 
-    /// The directory at a path, or nil. Symbolic links are followed, and never lead out of the tree. `start` is the way
-    /// from the root to the directory where the path begins.
-    private mutating func walk(
-        _ path: ArraySlice<UInt8>, from start: [Int32] = [root], in scope: Scope
-    ) throws(LayerError) -> Int32? {
+    /// The directory at a path, or nil. Symbolic links are followed, and never lead out of the tree.
+    private mutating func walk(_ path: ArraySlice<UInt8>, in scope: Scope) throws(LayerError) -> Int32? {
         var todo = Array(EntryPath.normalized(path).reversed())
-        var way = start
+        var way = [Self.root]
         var links = 0
         while let name = todo.popLast() {
             steps += 1
@@ -237,9 +264,9 @@ package struct LayerTree {
                 continue
             }
             let known = child(way[way.count - 1], name)
-            guard let known, scope == .allLayers || nodes[Int(known)].layer == current else {
+            guard let known, nodes[Int(known)].layer == current else {
                 guard scope == .newLayer else { return nil }
-                way.append(try imply(Array(name), known, way))
+                way.append(try imply(Array(name), known, in: way[way.count - 1]))
                 continue
             }
             switch contents[Int(nodes[Int(known)].inode)].body {
@@ -260,31 +287,16 @@ package struct LayerTree {
         return way.last
     }
 
-    /// Adds a directory to the current layer that it does not list. `known` is what earlier layers have there, `way`
-    /// leads to its parent.
-    private mutating func imply(_ name: [UInt8], _ known: Int32?, _ way: [Int32]) throws(LayerError) -> Int32 {
-        let parent = way[way.count - 1]
+    /// Adds a directory to the current layer that it does not list. `known` is what earlier layers have there.
+    private mutating func imply(_ name: [UInt8], _ known: Int32?, in parent: Int32) throws(LayerError) -> Int32 {
         if let known, isDirectory(known) {
-            nodes[Int(known)].layer = current
+            try reopen(known, contents[Int(nodes[Int(known)].inode)].attributes)
             return known
         }
-        if let hidden = newest(parent, name[...]), !nodes[Int(hidden)].isAlive,
-            nodes[Int(hidden)].layer == current, isDirectory(hidden)
-        {
-            // A directory that this layer has hidden comes back with its attributes, and empty.
-            nodes[Int(hidden)].isAlive = true
-            hideEarlier(in: hidden)
-            return hidden
-        }
-        var attributes = Self.implied
-        if let known {
-            // A directory takes the place of a symbolic link, with the attributes of the link's target.
-            if let model = try walk(name[...], from: way, in: .allLayers) {
-                attributes = contents[Int(nodes[Int(model)].inode)].attributes
-            }
-            remove(known)
-        }
-        contents.append(Content(attributes: attributes, body: nil))
+        let attributes: FileTree.Attributes =
+            try directories.attributesBelow(name, in: nodes[Int(parent)].item) ?? Self.implied
+        if let known { remove(known) }
+        contents.append(Content(attributes: try created(nil, attributes, in: parent), body: nil))
         insert(name, Int32(contents.count - 1), in: parent)
         return nodes[Int(parent)].firstChild
     }
@@ -306,15 +318,30 @@ package struct LayerTree {
 
     private func isDirectory(_ node: Int32) -> Bool { nodes[Int(node)].isDirectory }
 
+    private func isSymlink(_ node: Int32) -> Bool {
+        if case .symlink = contents[Int(nodes[Int(node)].inode)].body { true } else { false }
+    }
+
     private mutating func insert(_ name: [UInt8], _ inode: Int32, in parent: Int32) {
         let isDirectory = contents[Int(inode)].body == nil
         var node = Node(name: name, parent: parent, inode: inode, isDirectory: isDirectory, layer: current)
         node.next = nodes[Int(parent)].firstChild
+        let hash = NameIndex.hash(parent, name[...])
+        let place: Int = self.place(hash, parent, name[...])
+        let directory: LayerDirectories.Item = nodes[Int(parent)].item
+        switch contents[Int(inode)].body {
+        case nil: node.item = directories.add(name, .directory(contents[Int(inode)].attributes), in: directory)
+        case .symlink(let target): directories.add(name, .symlink(target), in: directory)
+        default:
+            // Other files matter only where they replace something that a path can lead through.
+            if let old = names.node(at: place), self.isDirectory(old) || isSymlink(old) {
+                directories.add(name, .other, in: directory)
+            }
+        }
         nodes.append(node)
         let number = Int32(nodes.count - 1)
         nodes[Int(parent)].firstChild = number
-        let hash = NameIndex.hash(parent, name[...])
-        names.put(number, hash, at: place(hash, parent, name[...]))
+        names.put(number, hash, at: place)
         size += Self.sizeOfNode + name.count
     }
 

@@ -103,9 +103,9 @@ struct PaxRecords {
         } else if isKey("size") {
             size = try Self.number(value)
         } else if isKey("uid") {
-            uid = Int64(clamping: try Self.number(value))
+            uid = try Self.signed(value)
         } else if isKey("gid") {
-            gid = Int64(clamping: try Self.number(value))
+            gid = try Self.signed(value)
         } else if isKey("mtime") {
             mtime = try Self.time(value)
         } else if key.starts(with: Self.sparsePrefix) {
@@ -123,14 +123,19 @@ struct PaxRecords {
         return number
     }
 
-    static func decimal(_ digits: some Collection<UInt8>) -> UInt64? {
-        guard (1...18).contains(digits.count) else { return nil }
+    private static func signed(_ value: Slice<UnsafeRawBufferPointer>) throws(LayerError) -> Int64 {
+        value.first == UInt8(ascii: "-") ? -Int64(try number(value.dropFirst())) : Int64(try number(value))
+    }
+
+    /// A number that fits `Int64`, with any number of leading zeros and perhaps a plus sign, as Go reads it.
+    static func decimal(_ text: some Collection<UInt8>) -> UInt64? {
+        let digits = text.dropFirst(text.first == UInt8(ascii: "+") ? 1 : 0)
         var value: UInt64 = 0
         for digit in digits {
-            guard (48...57).contains(digit) else { return nil }
+            guard (48...57).contains(digit), value <= UInt64(Int64.max) / 10 else { return nil }
             value = value * 10 + UInt64(digit - 48)
         }
-        return value
+        return digits.isEmpty || value > UInt64(Int64.max) ? nil : value
     }
 
     /// `SECONDS[.FRACTION]`, perhaps with a sign.

@@ -6,8 +6,8 @@ internal import ErofsFormat
 /// The device has each block of the file that holds data, whole and in order. Parts of such a block that are in a hole
 /// are zeros.
 struct SparseMap {
-    /// Maximum number of pieces. Each may need a chunk of its own in the bootstrap.
-    static let maxPieces = 32_768
+    /// Maximum number of pieces. A map of 1 MiB, the most that Go's reader takes in a pax header, has no more.
+    static let maxPieces = 262_144
 
     /// Offsets and sizes in the file.
     private let pieces: [Range<UInt64>]

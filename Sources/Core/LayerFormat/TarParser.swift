@@ -66,6 +66,8 @@ package struct TarParser {
     private var nextBlock: UInt64 = 0
     /// Bytes of file data so far.
     private var dataSize: UInt64 = 0
+    /// Bytes of headers so far.
+    private var headersSize: UInt64 = 0
 
     package init() {}
 
@@ -95,6 +97,10 @@ package struct TarParser {
     /// Takes the next bytes of the headers, at most as many as `next` says.
     package mutating func take(_ bytes: UnsafeRawBufferPointer) throws(LayerError) {
         position += UInt64(bytes.count)
+        headersSize += UInt64(bytes.count)
+        guard headersSize <= Limits.maxLayerHeaders else {
+            throw LayerError(.limitExceeded, "the layer has more than \(Limits.maxLayerHeaders) bytes of tar headers")
+        }
         switch state {
         case .end: return
         case .skip(let count):
@@ -275,7 +281,12 @@ package struct TarParser {
             guard let number = PaxRecords.decimal(map.digits) else { throw Self.badMap }
             map.digits.removeAll(keepingCapacity: true)
             map.numbers.append(number)
-            guard map.numbers[0] <= UInt64(SparseMap.maxPieces) else { throw Self.badMap }
+            guard map.numbers[0] <= UInt64(SparseMap.maxPieces) else {
+                throw LayerError(
+                    .limitExceeded,
+                    "\(LayerError.quote(name(of: map.header))) has \(map.numbers[0]) pieces between holes, "
+                        + "limit \(SparseMap.maxPieces)")
+            }
             if map.numbers.count > 2 * Int(map.numbers[0]) {
                 map.numbers.removeFirst()
                 return try add(
@@ -301,7 +312,10 @@ package struct TarParser {
     ) throws(LayerError) {
         // EROFS counts the blocks of a file in 32 bits.
         guard size <= UInt64(UInt32.max) * UInt64(Limits.blockSize), map.dataSize <= Self.maxDeviceSize else {
-            throw LayerError(.limitExceeded, "a file of \(size) bytes")
+            throw LayerError(
+                .limitExceeded,
+                "\(LayerError.quote(name(of: header))) has \(size) bytes: the limit is \(Self.maxDeviceSize) bytes of data, "
+                    + "and 16 TiB with holes")
         }
         let placed = map.place(at: position, first: nextBlock)
         nextBlock = placed.next
@@ -341,15 +355,18 @@ package struct TarParser {
 
     private func attributes(of header: TarHeader) throws(LayerError) -> FileTree.Attributes {
         let (uid, gid) = (pax.uid ?? header.uid, pax.gid ?? header.gid)
-        // Linux reads the highest number as "no user".
-        guard (0..<Int64(UInt32.max)).contains(uid), (0..<Int64(UInt32.max)).contains(gid) else {
-            throw LayerError(.unsupported, "\(LayerError.quote(name(of: header))) has owner \(uid):\(gid)")
+        // Some systems write IDs as signed numbers: -2 is 4294967294. Wider ones could wrap around to root's.
+        let valid: ClosedRange<Int64> = Int64(Int32.min)...Int64(UInt32.max)
+        guard valid.contains(uid), valid.contains(gid) else {
+            throw LayerError(
+                .unsupported, "\(LayerError.quote(name(of: header))) has owner \(uid):\(gid), which exceeds 32 bits")
         }
         // containerd sets times before 1970, and those that do not fit into 64 bits of nanoseconds, to 0.
         var time = pax.mtime ?? (header.mtime, 0)
         if time.seconds < 0 || time.seconds > Int64.max / 1_000_000_000 { time = (0, 0) }
         return FileTree.Attributes(
-            permissions: UInt16(truncatingIfNeeded: header.mode) & 0o7777, uid: UInt32(uid), gid: UInt32(gid),
+            permissions: UInt16(truncatingIfNeeded: header.mode) & 0o7777, uid: UInt32(truncatingIfNeeded: uid),
+            gid: UInt32(truncatingIfNeeded: gid),
             seconds: UInt64(time.seconds), nanoseconds: time.nanoseconds, xattrs: pax.xattrs)
     }
 }
