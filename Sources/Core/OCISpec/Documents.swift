@@ -93,7 +93,8 @@ package struct Manifest: Hashable, Sendable, Codable {
         }
         artifactType = try container.decodeIfPresent(String.self, forKey: .artifactType)
         config = try container.decode(Descriptor.self, forKey: .config)
-        layers = try container.decode([Descriptor].self, forKey: .layers)
+        // Go writes an empty list as null.
+        layers = try container.decode([Descriptor]?.self, forKey: .layers) ?? []
         subject = try container.decodeIfPresent(Descriptor.self, forKey: .subject)
         annotations = try container.decodeIfPresent([String: String].self, forKey: .annotations) ?? [:]
         try checkCount(layers.count, OCILimits.maxLayers, "layers")
@@ -110,6 +111,9 @@ package struct Manifest: Hashable, Sendable, Codable {
         try container.encodeIfPresent(subject, forKey: .subject)
         if !annotations.isEmpty { try container.encode(annotations, forKey: .annotations) }
     }
+
+    /// The layers that make up the file system. containerd skips the others, such as attestations.
+    package var fileSystemLayers: [Descriptor] { layers.filter { MediaTypes.isLayer($0.mediaType) } }
 }
 
 /// An image index: one manifest per platform (OCI image-spec `image-index.md`; Docker manifest list).
@@ -152,7 +156,7 @@ package struct ImageIndex: Hashable, Sendable, Codable {
     }
 
     /// The manifest for a platform: the first exact match, else the best compatible one (`arm/v7` runs `arm/v6`).
-    /// Entries without a platform, or nested indexes, are never chosen.
+    /// Entries without a platform, or nested indexes, are never chosen: `IndexWalk` searches those too.
     package func select(_ wanted: Platform) throws(OCISpecError) -> Descriptor {
         for candidate in wanted.compatible {
             let found = manifests.first {

@@ -14,6 +14,8 @@ package enum MediaTypes {
     package static let dockerConfig = "application/vnd.docker.container.image.v1+json"
     package static let dockerLayerGzip = "application/vnd.docker.image.rootfs.diff.tar.gzip"
     package static let dockerLayerTar = "application/vnd.docker.image.rootfs.diff.tar"
+    package static let dockerLayerZstd: String = "application/vnd.docker.image.rootfs.diff.tar.zstd"
+    package static let dockerLayerForeign: String = "application/vnd.docker.image.rootfs.foreign.diff.tar"
 
     /// EROFS metadata image with a device table.
     package static let bootstrap = "application/vnd.oci.image.layer.chunkd.bootstrap.v1.erofs"
@@ -31,25 +33,37 @@ package enum MediaTypes {
     package static func isIndex(_ type: String) -> Bool { type == ociIndex || type == dockerManifestList }
     package static func isConfig(_ type: String) -> Bool { type == ociConfig || type == dockerConfig }
 
+    /// Whether a manifest's entry of this type is a part of the file system, whether chunkd can read it or not.
+    package static func isLayer(_ type: String) -> Bool {
+        type.hasPrefix("application/vnd.oci.image.layer.") || type.hasPrefix("application/vnd.docker.image.rootfs.")
+    }
+
     /// The compression of an ordinary layer's tar stream.
     package enum LayerCompression: String, Codable, Sendable {
         case none, gzip, zstd
 
-        /// The compression that a layer's first bytes show, or this one if they show none. Some tools write a wrong media
-        /// type, and containerd takes their images.
+        /// The number of bytes that `corrected` needs.
+        package static let magicSize: Int = 4
+
+        /// The compression that a layer's first bytes show. Some tools write a wrong media type, and containerd takes
+        /// their images: to it, a layer without a magic number is not compressed.
         package func corrected(by start: some Collection<UInt8>) -> Self {
             if start.starts(with: [0x1F, 0x8B, 0x08]) { return .gzip }
             if start.starts(with: [0x28, 0xB5, 0x2F, 0xFD]) { return .zstd }
-            return start.dropFirst(257).starts(with: "ustar".utf8) ? .none : self
+            // A skippable frame (RFC 8878 section 3.1.2). A file's name can begin with the same bytes.
+            guard start.first.map({ $0 & 0xF0 }) == 0x50, start.dropFirst().starts(with: [0x2A, 0x4D, 0x18]) else {
+                return .none
+            }
+            return self == .none && start.dropFirst(257).starts(with: "ustar".utf8) ? .none : .zstd
         }
     }
 
     /// The compression of an ordinary layer's media type; nil when it is not a tar layer that chunkd can apply.
     package static func layerCompression(_ type: String) -> LayerCompression? {
         switch type {
-        case ociLayerTar, dockerLayerTar, ociLayerForeignPrefix: LayerCompression.none
-        case ociLayerGzip, dockerLayerGzip, ociLayerForeignPrefix + "+gzip": .gzip
-        case ociLayerZstd, ociLayerForeignPrefix + "+zstd": .zstd
+        case ociLayerTar, dockerLayerTar, ociLayerForeignPrefix, dockerLayerForeign: LayerCompression.none
+        case ociLayerGzip, dockerLayerGzip, ociLayerForeignPrefix + "+gzip", dockerLayerForeign + ".gzip": .gzip
+        case ociLayerZstd, dockerLayerZstd, ociLayerForeignPrefix + "+zstd": .zstd
         default: nil
         }
     }

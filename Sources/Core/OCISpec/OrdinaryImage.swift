@@ -24,12 +24,15 @@ package struct OrdinaryImage: Hashable, Sendable {
         do throws(ImageDocument.Invalid) { archives = try ImageDocument.diffIDs(ofConfig: bytes) } catch {
             throw OCISpecError(.invalidDocument, "\(error)")
         }
-        guard archives.count == manifest.layers.count else {
+        // With one diff ID for each entry, an entry of an unknown type is meant as a layer, and is refused below.
+        let descriptors: [Descriptor] =
+            archives.count == manifest.layers.count ? manifest.layers : manifest.fileSystemLayers
+        guard archives.count == descriptors.count else {
             throw OCISpecError(
-                .invalidDocument, "the config names \(archives.count) layers, the manifest \(manifest.layers.count)")
+                .invalidDocument, "the config names \(archives.count) layers, the manifest \(descriptors.count)")
         }
         var layers: [Layer] = []
-        for (descriptor, archive) in zip(manifest.layers, archives) {
+        for (descriptor, archive) in zip(descriptors, archives) {
             guard let compression = MediaTypes.layerCompression(descriptor.mediaType) else {
                 throw OCISpecError(
                     .invalidDocument,

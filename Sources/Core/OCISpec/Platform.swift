@@ -15,13 +15,14 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
         var variant = variant?.isEmpty == true ? nil : variant
         switch architecture {
         case "x86_64", "x86-64": self.architecture = "amd64"
+        case "i386": self.architecture = "386"
         case "aarch64": self.architecture = "arm64"
         case "armhf": (self.architecture, variant) = ("arm", "v7")
         case "armel": (self.architecture, variant) = ("arm", "v6")
         default: self.architecture = architecture
         }
         switch (self.architecture, variant) {
-        case ("arm64", "v8"), ("arm64", "8"), ("amd64", "v1"): variant = nil
+        case ("arm64", "v8"), ("arm64", "8"), ("arm64", "v8.0"), ("amd64", "v1"): variant = nil
         case ("arm", nil), ("arm", "7"): variant = "v7"
         default: break
         }
@@ -49,8 +50,9 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
     package init(from decoder: any Decoder) throws {
         let container = try decoder.container(keyedBy: CodingKeys.self)
         self.init(
-            os: try container.decode(String.self, forKey: .os),
-            architecture: try container.decode(String.self, forKey: .architecture),
+            // An incomplete platform matches nothing, and must not spoil the other entries of its index.
+            os: try container.decodeIfPresent(String.self, forKey: .os) ?? "",
+            architecture: try container.decodeIfPresent(String.self, forKey: .architecture) ?? "",
             variant: try container.decodeIfPresent(String.self, forKey: .variant))
     }
 
@@ -71,8 +73,17 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
     /// variant are equal after normalisation. Lower `arm` variants also run on higher ones, see `ImageIndex.select`.
     package func matches(_ wanted: Platform) -> Bool { self == wanted }
 
+    /// `compatible`, then the 32-bit platforms whose images containerd pulls when an index has nothing better.
+    package var runnable: [Platform] {
+        switch architecture {
+        case "amd64": compatible + [Platform(os: os, architecture: "386")]
+        case "arm64": compatible + Platform(os: os, architecture: "arm", variant: "v8").compatible
+        default: compatible
+        }
+    }
+
     /// The platforms whose images run on `self`, the best one first.
-    var compatible: [Platform] {
+    package var compatible: [Platform] {
         guard architecture == "arm", let variant, let level = variant.utf8.last, variant.utf8.count == 2,
             (53...56).contains(level)
         else { return variant == nil ? [self] : [self, Platform(os: os, architecture: architecture)] }

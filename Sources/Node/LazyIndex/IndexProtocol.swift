@@ -101,5 +101,11 @@ package enum IndexProtocol {
 extension OrdinaryImage.Layer {
     /// Whether an index lets a node start without this layer. A zstd layer is read from its beginning, and a read of
     /// its end must not pass its deadline: 256 MiB take 30 s at 72 Mbit/s.
-    package var mayBeLazy: Bool { compression != .zstd || descriptor.size <= 256 << 20 }
+    package var mayBeLazy: Bool { compression != .zstd || isShort }
+
+    /// `mayBeLazy`, once the index is known. A layer whose media type names the wrong compression has no places, so it is
+    /// read from its beginning too.
+    package func mayBeLazy(hasData: Bool, hasPlaces: Bool) -> Bool { mayBeLazy && (hasPlaces || !hasData || isShort) }
+
+    private var isShort: Bool { descriptor.size <= 256 << 20 }
 }

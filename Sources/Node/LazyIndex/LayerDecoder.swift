@@ -56,8 +56,12 @@ package final class LayerDecoder: @unchecked Sendable {
     }
 
     private func begin(_ compression: MediaTypes.LayerCompression) throws {
-        gzip = compression == .gzip ? try GzipReader(limit: Self.limit) : nil
-        zstd = compression == .zstd ? try StreamDecompressor(limit: Self.limit) : nil
+        gzip = compression == .gzip ? try GzipReader(limit: Self.limit, ignoresTrailingBytes: true) : nil
+        zstd = compression == .zstd ? try Self.zstdReader() : nil
+    }
+
+    private static func zstdReader() throws -> StreamDecompressor {
+        try StreamDecompressor(limit: limit, maxWindowLog: StreamDecompressor.maxLayerWindowLog)
     }
 
     /// Begins at a place. The first byte to add is the place's `firstByte`.
@@ -70,21 +74,23 @@ package final class LayerDecoder: @unchecked Sendable {
             let point = InflatePoint(
                 output: place.archive, input: place.stored, bits: place.bits, header: headerSize > 0 ? header : nil,
                 window: Array(window.dropFirst(headerSize)))
-            span = try SpanReader(from: point, limit: Self.limit)
-        case .zstd: zstd = try StreamDecompressor(limit: Self.limit)
+            span = try SpanReader(from: point, limit: Self.limit, ignoresTrailingBytes: true)
+        case .zstd: zstd = try Self.zstdReader()
         }
     }
 
     /// Adds compressed bytes. `next` must have returned false before.
     package func add(_ bytes: [UInt8]) {
-        input = bytes
+        // Until the compression is known, nothing was taken.
+        input = declared == nil ? bytes : input + bytes
         taken = 0
     }
 
     /// Passes on the next bytes of the archive: about `size` of them, and at most 8 MiB more. False when all input is
     /// used up.
     package func next(_ size: Int, _ take: (UnsafeRawBufferPointer) throws -> Void) throws -> Bool {
-        if !input.isEmpty, let declared = declared.take(), declared.corrected(by: input) != declared {
+        if declared != nil, input.count < MediaTypes.LayerCompression.magicSize { return false }
+        if let declared = declared.take(), declared.corrected(by: input) != declared {
             try self.begin(declared.corrected(by: input))
             // A reader that begins at a place knows only the media type.
             notes = nil

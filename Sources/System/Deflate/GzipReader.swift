@@ -2,8 +2,8 @@ internal import CZlib
 
 /// Inflates a gzip stream (RFC 1952) of any number of members piece by piece, from its start or from a point.
 ///
-/// Like Go's compress/gzip, which containerd uses, it refuses bytes behind the last member, even zeros. zlib checks the
-/// CRC-32 and size of every member that is read from its start.
+/// By default it refuses bytes behind the last member, even zeros. zlib checks the CRC-32 and size of every member that is
+/// read from its start.
 ///
 /// Memory is bounded: one piece of output, zlib's state, and the points not yet taken. After an error the reader is of
 /// no more use. Not thread-safe: each value belongs to one thread.
@@ -21,11 +21,14 @@ package struct GzipReader: ~Copyable {
         case sharedByte(bits: Int32)
         /// The CRC-32 and size of a member whose start was not read, so they cannot be checked.
         case skippedTrailer(left: Int)
+        /// Bytes behind the last member.
+        case ignored
     }
 
     private let stream: UnsafeMutablePointer<z_stream>
     private var buffer = [UInt8](repeating: 0, count: maxPiece)
     private let limit: UInt64
+    private let ignoresTrailingBytes: Bool
     private var part: Part
     private var isWholeMember: Bool
     /// Input offset of the next byte.
@@ -51,11 +54,16 @@ package struct GzipReader: ~Copyable {
     package private(set) var isAtEnd = false
 
     /// Begins at the stream's start or at `point`. Refuses output beyond the offset `limit`.
-    package init(from point: InflatePoint? = nil, limit: UInt64) throws(DeflateError) {
+    /// - Parameter ignoresTrailingBytes: the stream ends where no member begins, as it does for pigz, which containerd uses
+    ///   if it is installed. The caller must then verify the output, since a damaged header looks the same.
+    package init(
+        from point: InflatePoint? = nil, limit: UInt64, ignoresTrailingBytes: Bool = false
+    ) throws(DeflateError) {
         let point = point ?? InflatePoint(output: 0, input: 0, bits: 0, window: [])
         try point.check(limit: limit)
         stream = try Self.open(at: point)
         self.limit = limit
+        self.ignoresTrailingBytes = ignoresTrailingBytes
         part = point.bits > 0 ? .sharedByte(bits: Int32(point.bits)) : .inflated
         isWholeMember = point.window.isEmpty
         consumed = point.firstByte
@@ -89,6 +97,7 @@ package struct GzipReader: ~Copyable {
                 consume(count, of: &rest)
                 part = .skippedTrailer(left: left - count)
                 if count == left { beginMember() }
+            case .ignored: return
             }
         }
     }
@@ -129,6 +138,11 @@ package struct GzipReader: ~Copyable {
         isAtEnd = false
         isFull = stream.pointee.avail_out == 0 && status != Z_STREAM_END
 
+        // zlib refuses a wrong magic number as soon as it has both bytes.
+        if ignoresTrailingBytes, status == Z_DATA_ERROR, isWholeMember, consumed - memberStart <= 2 {
+            (part, isAtEnd) = (.ignored, true)
+            return 0
+        }
         // Z_BUF_ERROR says only that no byte was read or written.
         guard [Z_OK, Z_BUF_ERROR, Z_STREAM_END].contains(status) else {
             if status == Z_MEM_ERROR { throw DeflateError(.library, "out of memory") }

@@ -15,6 +15,7 @@ package struct SpanReader: ~Copyable {
 
     private let point: InflatePoint
     private let limit: UInt64
+    private let ignoresTrailingBytes: Bool
     private var buffer: [UInt8] = []
     private var produced: UInt64
     /// The stream of ISA-L, from the first input byte to the member's last block.
@@ -25,11 +26,15 @@ package struct SpanReader: ~Copyable {
     private var members: GzipReader?
 
     /// Begins at `point`. Refuses output beyond the offset `limit`.
-    package init(from point: InflatePoint, limit: UInt64) throws(DeflateError) {
+    /// - Parameter ignoresTrailingBytes: as for `GzipReader`.
+    package init(from point: InflatePoint, limit: UInt64, ignoresTrailingBytes: Bool = false) throws(DeflateError) {
         try point.check(limit: limit)
-        members = point.window.isEmpty ? try GzipReader(from: point, limit: limit) : nil
+        members =
+            point.window.isEmpty
+            ? try GzipReader(from: point, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes) : nil
         self.point = point
         self.limit = limit
+        self.ignoresTrailingBytes = ignoresTrailingBytes
         produced = point.output
     }
 
@@ -46,7 +51,7 @@ package struct SpanReader: ~Copyable {
                 return
             } else if trailerLeft == 0 {
                 let start = InflatePoint(output: produced, input: 0, bits: 0, window: [])
-                members = try GzipReader(from: start, limit: limit)
+                members = try GzipReader(from: start, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes)
             } else if let left = trailerLeft {
                 trailerLeft = left - min(left, rest.count)
                 rest = rest.dropFirst(left)

@@ -7,9 +7,12 @@ internal import CZstd
 package struct StreamDecompressor: ~Copyable {
     /// Largest window: 128 MiB, which `zstd -d` accepts without an option.
     package static let maxWindowLog: Int32 = 27
+    /// Largest window of a layer: 512 MiB, which containerd accepts. Only as much of it as a frame fills takes memory.
+    package static let maxLayerWindowLog: Int32 = 29
 
     private let context: OpaquePointer
     private let limit: UInt64
+    private let windowLog: Int32
     private var output: [UInt8]
     /// Bytes decompressed so far.
     package private(set) var produced: UInt64 = 0
@@ -17,9 +20,10 @@ package struct StreamDecompressor: ~Copyable {
     package private(set) var isAtFrameEnd = true
 
     /// Refuses a stream whose output would pass `limit` bytes.
-    package init(limit: UInt64) throws(ZstandardError) {
+    package init(limit: UInt64, maxWindowLog: Int32 = Self.maxWindowLog) throws(ZstandardError) {
         guard let context = ZSTD_createDCtx() else { throw ZstandardError(.library, "cannot create a context") }
-        ZSTD_DCtx_setParameter(context, ZSTD_d_windowLogMax, Self.maxWindowLog)
+        ZSTD_DCtx_setParameter(context, ZSTD_d_windowLogMax, maxWindowLog)
+        windowLog = maxWindowLog
         self.context = context
         self.limit = limit
         output = [UInt8](repeating: 0, count: ZSTD_DStreamOutSize())
@@ -37,6 +41,12 @@ package struct StreamDecompressor: ~Copyable {
             let (state, written) = output.withUnsafeMutableBytes { buffer in
                 var target = ZSTD_outBuffer(dst: buffer.baseAddress, size: buffer.count, pos: 0)
                 return (ZSTD_decompressStream(context, &target, &input), target.pos)
+            }
+            guard ZSTD_getErrorCode(state) != ZSTD_error_frameParameter_windowTooLarge else {
+                throw ZstandardError(
+                    .badFrame,
+                    "a frame needs a window of more than \(1 << (windowLog - 20)) MiB: compress with --long=\(windowLog) or less"
+                )
             }
             guard ZSTD_isError(state) == 0 else { throw ZstandardError(.badFrame, errorName(state)) }
             isAtFrameEnd = state == 0

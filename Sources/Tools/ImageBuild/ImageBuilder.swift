@@ -88,14 +88,8 @@ package struct ImageBuilder: Sendable {
             return ([Order(reader: reader, platforms: wanted, expected: wanted.first)], false)
         }
         var entries: [Descriptor] = []
-        if wanted.isEmpty {
-            // An index may also list attestations, whose platform is "unknown".
-            entries = index.manifests.filter { $0.platform?.os == "linux" && MediaTypes.isManifest($0.mediaType) }
-            guard !entries.isEmpty else { throw ImageBuildError(.badSource, "\(source) has no image for Linux") }
-        } else {
-            do throws(OCISpecError) {
-                for platform in wanted { entries.append(try index.select(platform)) }
-            } catch { throw ImageBuildError(.badSource, "\(source)", cause: error) }
+        for platforms in wanted.isEmpty ? [nil] : wanted.map({ Optional($0.compatible) }) {
+            entries += try await reader.images(in: index, for: platforms, of: source.description)
         }
         let orders = entries.map { Order(reader: reader.reader(of: $0), platforms: $0.platform.map { [$0] } ?? []) }
         return (orders, wanted.count != 1)

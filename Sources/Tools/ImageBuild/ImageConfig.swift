@@ -40,6 +40,8 @@ struct ImageConfig: Equatable, Sendable {
 
     /// Digests of the layers' uncompressed content; nil when there are none or one is malformed.
     var diffIDs: [Digest]? {
+        // Go writes an empty list as null.
+        if case .null? = document["rootfs"]?["diff_ids"] { return [] }
         guard let strings = document["rootfs"]?["diff_ids"]?.strings else { return nil }
         let digests = strings.compactMap { Digest($0) }
         return digests.count == strings.count ? digests : nil

@@ -37,7 +37,7 @@ struct LayoutReader: ImageReader {
     var chosen: Descriptor?
 
     func index() async throws -> ImageIndex? {
-        let found = try entries()
+        let found = try chosen.map { [$0] } ?? entries()
         // Several entries with one tag are one image per platform.
         guard found.count == 1 else { return ImageIndex(manifests: found) }
         guard MediaTypes.isIndex(found[0].mediaType) else { return nil }
@@ -49,35 +49,21 @@ struct LayoutReader: ImageReader {
     func reader(of entry: Descriptor) -> any ImageReader { LayoutReader(path: path, tag: tag, chosen: entry) }
 
     func manifest(_ platform: Platform) async throws -> (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) {
-        var descriptor = try entry(platform)
-        // An index may name one manifest per platform. No image builder makes an index of indexes.
-        for _ in 0..<2 {
-            let bytes = try await content(descriptor, limit: Limits.maxManifestSize)
-            switch try decode(bytes, descriptor) {
-            case .manifest(let manifest): return (descriptor, manifest, bytes)
-            case .index(let index):
-                do throws(OCISpecError) {
-                    descriptor = try index.select(platform)
-                } catch { throw ImageBuildError(.badSource, "oci:\(path)", cause: error) }
-            }
+        var descriptor: Descriptor = try chosen ?? entries()[0]
+        if let index = try await index() {
+            descriptor = try await images(in: index, for: platform.runnable, of: "oci:\(path)")[0]
         }
-        throw ImageBuildError(.unsupported, "oci:\(path) nests image indexes")
+        let bytes = try await content(descriptor, limit: Limits.maxManifestSize)
+        guard case .manifest(let manifest) = try decode(bytes, descriptor) else {
+            throw ImageBuildError(.badSource, "oci:\(path): \(descriptor.digest) is not an image manifest")
+        }
+        return (descriptor, manifest, bytes)
     }
 
     private func decode(_ bytes: [UInt8], _ descriptor: Descriptor) throws(ImageBuildError) -> ManifestDocument {
         do throws(RegistryError) {
             return try OCIJSON.document(bytes, mediaType: descriptor.mediaType).document
         } catch { throw ImageBuildError(.badSource, "oci:\(path), \(descriptor.digest)", cause: error) }
-    }
-
-    /// The entry of `index.json` for the tag.
-    private func entry(_ platform: Platform) throws(ImageBuildError) -> Descriptor {
-        if let chosen { return chosen }
-        let found = try entries()
-        if found.count == 1 { return found[0] }
-        do throws(OCISpecError) {
-            return try ImageIndex(manifests: found).select(platform)
-        } catch { throw ImageBuildError(.badSource, "oci:\(path)", cause: error) }
     }
 
     /// The entries of `index.json` for the tag, or for the only tag. Never empty.

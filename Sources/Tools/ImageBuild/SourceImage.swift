@@ -47,12 +47,14 @@ struct SourceImage: Sendable {
         if let wanted = platform, let found = config.platform, !found.matches(wanted) {
             throw ImageBuildError(.badSource, "\(source) is for \(found), expected \(wanted)")
         }
-        guard let diffIDs = config.diffIDs, diffIDs.count == manifest.layers.count else {
+        let descriptors: [Descriptor] =
+            config.diffIDs?.count == manifest.layers.count ? manifest.layers : manifest.fileSystemLayers
+        guard let diffIDs = config.diffIDs, diffIDs.count == descriptors.count else {
             throw ImageBuildError(
                 .badSource,
                 "\(source): config names \(config.diffIDs?.count ?? 0) layers, manifest \(manifest.layers.count)")
         }
-        layers = try zip(manifest.layers, diffIDs).map { layer, diffID in
+        layers = try zip(descriptors, diffIDs).map { layer, diffID in
             guard let compression = MediaTypes.layerCompression(layer.mediaType) else {
                 throw ImageBuildError(
                     .unsupported,
@@ -183,8 +185,8 @@ struct SourceImage: Sendable {
             _ layer: Layer, _ path: String, _ cancellation: Cancellation, _ progress: (UInt64) -> Void,
             _ take: (UnsafeRawBufferPointer) throws -> Void
         ) throws {
-            var gzip = try GzipReader(limit: maxLayerSize)
-            var zstd = try StreamDecompressor(limit: maxLayerSize)
+            var gzip = try GzipReader(limit: maxLayerSize, ignoresTrailingBytes: true)
+            var zstd = try StreamDecompressor(limit: maxLayerSize, maxWindowLog: StreamDecompressor.maxLayerWindowLog)
             var done: UInt64 = 0
             var compression = layer.compression
             try FileTransfer.each(try File(path: path, flags: O_RDONLY), cancellation) { piece in
@@ -209,6 +211,9 @@ struct SourceImage: Sendable {
                 return extents
             }
             let kept = used.sorted()
+            guard kept.count <= Limits.maxBlobsPerImage else {
+                throw ImageBuildError(.limitExceeded, "\(image.name): \(ImageDocument.tooManyDataLayers)")
+            }
             let numbers = Dictionary(uniqueKeysWithValues: kept.enumerated().map { ($1, UInt16($0 + 1)) })
             tree.replaceExtents { _, extents in
                 extents.map { extent in

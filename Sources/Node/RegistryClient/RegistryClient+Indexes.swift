@@ -1,0 +1,30 @@
+import OCISpec
+
+extension RegistryClient {
+    /// The image that containerd would choose from an image index: see `IndexWalk`.
+    package func image(
+        in index: ImageIndex, of reference: Reference, platform: Platform
+    ) async throws(RegistryError) -> FetchedManifest {
+        var walk: IndexWalk = IndexWalk(index, for: platform.runnable)
+        while true {
+            let entry: Descriptor
+            do throws(OCISpecError) {
+                guard let next = try walk.next() else { throw walk.failure }
+                entry = next
+            } catch {
+                throw RegistryError(
+                    error.code == .noMatchingPlatform ? .noMatchingPlatform : .invalidDocument,
+                    "\(reference): \(error.message)")
+            }
+            let fetched: FetchedManifest = try await manifest(reference.pinned(to: entry.digest))
+            switch fetched.document {
+            case .index(let nested): walk.enter(nested)
+            case .manifest(let manifest):
+                if entry.platform != nil { return fetched }
+                guard MediaTypes.isConfig(manifest.config.mediaType) else { continue }
+                let config: [UInt8] = try await blob(manifest.config, of: reference, limit: OCILimits.maxConfigSize)
+                if walk.accepts(try OCIJSON.decode(Platform.self, from: config)) { return fetched }
+            }
+        }
+    }
+}
