@@ -189,7 +189,8 @@ package struct LayerTree {
             return nodes[Int(node)].inode
         }
         throw LayerError(
-            .conflict, "\(LayerError.quote(entry.path)) is a link to \(LayerError.quote(path)), which the layer has not"
+            .conflict,
+            "\(LayerError.quote(entry.path)) is a link to \(LayerError.quote(path)), which is not a file of the same layer"
         )
     }
 
