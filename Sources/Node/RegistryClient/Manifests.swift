@@ -60,13 +60,7 @@ extension RegistryClient {
     ) async throws(RegistryError) -> (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) {
         var fetched = try await manifest(reference)
         if case .index(let index) = fetched.document {
-            let chosen: Descriptor
-            do throws(OCISpecError) {
-                chosen = try index.select(platform)
-            } catch {
-                throw RegistryError(.noMatchingPlatform, "\(reference): \(error.message)")
-            }
-            fetched = try await manifest(reference.pinned(to: chosen.digest))
+            fetched = try await image(in: index, of: reference, platform: platform)
         }
         guard case .manifest(let manifest) = fetched.document else {
             throw RegistryError(.invalidDocument, "\(reference): an image index inside an image index")

@@ -206,9 +206,17 @@ extension MountCommand {
         let client = RegistryClient(
             configuration: try common.settings().registryConfiguration(userAgent: "chunkctl/\(chunkdVersion)"))
         let found = try? await client.manifest(named.pinned(to: digest))
+        var isListed: Bool = false
+        if case .index(let index) = found?.document {
+            isListed = index.manifests.contains { $0.digest == manifest }
+            if !isListed {
+                // It may be in a nested index.
+                let nested: FetchedManifest? = try? await client.image(in: index, of: named, platform: .current)
+                isListed = nested?.descriptor.digest == manifest
+            }
+        }
         await client.shutDown()
-        guard case .index(let index) = found?.document else { return false }
-        return index.manifests.contains { $0.digest == manifest }
+        return isListed
     }
 }
 

@@ -213,7 +213,14 @@ private func readAll(_ image: [UInt8], _ devices: [UInt64], _ summary: Bootstrap
         guard let text = try? JSONEncoder().encode(manifest) else { fatalError("a manifest cannot be written") }
         require((try? JSONDecoder().decode(Manifest.self, from: text)) == manifest, "writing changes the manifest")
     }
-    if let index = try? JSONDecoder().decode(ImageIndex.self, from: data) { _ = try? index.select(.current) }
+    guard let index = try? JSONDecoder().decode(ImageIndex.self, from: data) else { return }
+    _ = try? index.select(.current)
+    // Each nested index is this one again, so only the limit ends the walk.
+    var walk: IndexWalk = IndexWalk(index, for: Platform.current.runnable)
+    while let entry = try? walk.next() {
+        require(entry.platform.map(Platform.current.runnable.contains) ?? true, "an entry for another platform")
+        if MediaTypes.isIndex(entry.mediaType) { walk.enter(index) }
+    }
 }
 
 @Sendable private func fuzzFrame(_ bytes: [UInt8]) {
