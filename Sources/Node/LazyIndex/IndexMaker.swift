@@ -122,6 +122,7 @@ package struct IndexMaker: Sendable {
         var packs: [Descriptor] = []
         var archives: Set<Digest> = []
         var (done, reused): (UInt64, Int) = (0, 0)
+        let check: MountCheck = MountCheck(image)
         for layer in image.layers {
             if archives.insert(layer.archive).inserted {
                 // Parts that are gone or damaged are made anew.
@@ -132,6 +133,9 @@ package struct IndexMaker: Sendable {
                     if let copy { copy.parts } else {
                         try await read(layer, reference) { progress(before + $0, total) }
                     }
+                try await work.run {
+                    try check.add(layer.archive, headers: parts.headers, hasData: parts.chunks != nil)
+                }
                 let kept = await voucher(earlier?.index.layers[layer.archive], earlier?.vouchers, for: parts, of: layer)
                 for pack in try add(parts, kept ?? copy?.voucher, of: layer, to: &writer) {
                     packs.append(try await push(pack, to: place))
@@ -140,6 +144,7 @@ package struct IndexMaker: Sendable {
             done += layer.descriptor.size
             progress(done, total)
         }
+        try await work.run { try check.finish() }
         for pack in writer.rest { packs.append(try await push(pack, to: place)) }
         let index: LazyIndex = LazyIndex(blobs: packs, artifact: nil)
         var annotations = annotations

@@ -193,7 +193,8 @@ private struct IndexCarrier {
     /// signed them.
     private func check(_ index: LazyIndex, of manifest: Manifest, in image: Reference, from path: String) async throws {
         let config = try await client.blob(manifest.config, of: image, limit: OCILimits.maxConfigSize)
-        let wanted = try OrdinaryImage(manifest: manifest, config: config).layers.map(\.archive)
+        let ordinary: OrdinaryImage = try OrdinaryImage(manifest: manifest, config: config)
+        let wanted = ordinary.layers.map(\.archive)
         let signed: Set<Digest>
         do {
             let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
@@ -205,6 +206,15 @@ private struct IndexCarrier {
         if let archive = wanted.first(where: { !signed.contains($0) }) {
             throw damaged(path, "layer \(archive) has no parts that an indexer has signed")
         }
+        // Earlier releases made indexes without this check.
+        let (check, reader) = (MountCheck(ordinary), IndexPartReader(index) { try await layout.content($0, limit: $1) })
+        var seen: Set<Digest> = []
+        for archive in wanted where seen.insert(archive).inserted {
+            guard let parts = index.layers[archive] else { continue }
+            let headers: [UInt8] = try await reader.read(parts.headers, limit: Limits.maxBootstrapSize)
+            try check.add(archive, headers: headers, hasData: parts.chunks != nil)
+        }
+        try check.finish()
     }
 
     private func damaged(_ path: String, _ reason: String) -> ToolError {
