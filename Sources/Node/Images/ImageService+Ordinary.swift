@@ -25,6 +25,7 @@ extension ImageService {
     private func pull(
         _ manifest: ImageManifest, progress: @escaping @Sendable (_ done: UInt64, _ total: UInt64) -> Void
     ) async throws -> ImageManifest {
+        try manifest.checkDeviceLimit()
         var missing = manifest.missingLayers
         guard !missing.isEmpty, case .ordinary(let image, _, _) = manifest.content else { return manifest }
         // When room is made, the gate spares layers that were asked for.
@@ -124,6 +125,7 @@ extension ImageService {
         guard case .ordinary(_, let config, _) = manifest.content else {
             throw AgentError(.image, "image \(manifest.digest) is no ordinary image")
         }
+        try manifest.checkDeviceLimit()
         await parts.loader.findPlaces(for: manifest)
         let blobs = try await prepare(manifest, mount: mount)
         let documents = [try Self.sealed("manifest", manifest.bytes), try Self.sealed("config", config)]
@@ -232,6 +234,7 @@ extension ImageService {
         let indexed: ImageManifest = await indexed(manifest)
         var facts: PullPlan.Facts = known
         facts.missingLayers = indexed.missingLayers.count
+        facts.obstacle = facts.obstacle ?? indexed.deviceLimitObstacle
         let plan: PullPlan = PullPlan(facts)
         guard plan.method != .containerd else { throw LeftToContainerd(plan) }
         // The pull may have ended between two requests.

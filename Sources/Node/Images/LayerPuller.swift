@@ -114,7 +114,10 @@ package struct LayerPuller: Sendable {
                     // If peers have given wrong bytes, the registry gives the right ones.
                     if shared?.doubt(layer.descriptor.digest) == true { continue }
                     // If a cache on the way has given them, the registry itself is asked, once.
-                    guard !isPastCaches else { throw error }
+                    guard !isPastCaches else {
+                        if error is AgentError { throw error }
+                        throw AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
+                    }
                     isPastCaches = true
                 }
             }

@@ -58,7 +58,10 @@ extension PartsLoader {
         guard case .ordinary(let image, _, _) = progress.manifest.content else { return true }
         let layers: [Digest: LazyIndex.Layer] = source.index.layers
         let missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = progress.missing.compactMap { layer in
-            layers[layer.archive].map { (layer, $0) }
+            guard let parts = layers[layer.archive],
+                layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil)
+            else { return nil }
+            return (layer, parts)
         }
         // Peers may lack the layers that this node has from other images, and need vouchers for those too.
         let others: [OrdinaryImage.Layer] = image.layers.filter { layer in
