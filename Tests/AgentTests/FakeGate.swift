@@ -310,7 +310,7 @@ final class FakeGate: Sendable {
             case .openNamed: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .openLayers,
                 .openChain:
-                return [Self.refusal(EPERM, "only chunksnap may ask for snapshots of containers")]
+                return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]
             }
         }
     }

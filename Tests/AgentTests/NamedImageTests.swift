@@ -56,7 +56,7 @@ struct NamedImageTests {
                 try await agent.images.only([image.manifest] + others, "abcd")
             }
             let text = error?.message ?? ""
-            #expect(error?.code == .conflict && text.contains("abcd could be several images"), "\(text)")
+            #expect(error?.code == .conflict && text.contains("abcd matches several images"), "\(text)")
             #expect(text.contains("and 4 more"), "\(text)")
             let two = await #expect(throws: AgentError.self) {
                 try await agent.images.only([image.manifest, others[0]], "abcd")

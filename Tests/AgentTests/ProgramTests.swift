@@ -98,7 +98,7 @@ import Testing
             }
             #expect(isSaid, "\(words): \(process.log)")
         }
-        try said("the settings stay as they were", "limits.registry", after: "limits: {registry: much}")
+        try said("keeping the current settings", "limits.registry", after: "limits: {registry: much}")
         try said(
             "changed", "limits.registry, quota.highWater", after: "limits: {registry: 9MiB/s}\nquota: {highWater: 1GiB}"
         )

@@ -116,14 +116,14 @@ struct ReloadTests {
                 return Dictionary(uniqueKeysWithValues: checks.map { ($0.name, $0) })
             }
             let right = try await checks(password: "p")
-            #expect(right["registry \(workshop.host)"]?.found == "answers (plain HTTP), asks for no login")
+            #expect(right["registry \(workshop.host)"]?.found == "answers (plain HTTP), requires no credentials")
             let accepted = right["registry \(locked.host)"]
             #expect(accepted?.status == .ok && accepted?.found.contains("accepts the password of u from") == true)
             let silent = right["registry \(gone)"]
             #expect(silent?.status == .fail && silent?.advice.contains("start the registry") == true)
             let wrong = try await checks(password: "x")["registry \(locked.host)"]
-            #expect(wrong?.status == .fail && wrong?.found.contains("refuses the password of u") == true)
-            #expect(wrong?.advice.contains("Logins") == true)
+            #expect(wrong?.status == .fail && wrong?.found.contains("rejects the password of u") == true)
+            #expect(wrong?.advice.contains("docs/use/registries.md") == true)
         }
     }
 }

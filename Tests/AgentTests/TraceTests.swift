@@ -122,11 +122,11 @@ import Testing
         try await workshop.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let empty = await #expect(throws: ControlError.self) { try await record(agent, image) {} }
-            #expect(empty?.code == .conflict && empty?.message.contains("nothing of") == true)
+            #expect(empty?.code == .conflict && empty?.message.contains("no part of") == true)
             _ = try await record(agent, image) {
                 await expect(workshop, image, 0..<1)
                 let second = await #expect(throws: ControlError.self) { try await record(agent, image) {} }
-                #expect(second?.message.contains("is being recorded") == true, "\(second?.message ?? "")")
+                #expect(second?.message.contains("is already being recorded") == true, "\(second?.message ?? "")")
                 // The refused one's client ended the recording by its reference: it returns what it has.
             }
             await expect(workshop, image, 0..<32)

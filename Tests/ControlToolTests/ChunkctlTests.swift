@@ -36,7 +36,7 @@ import Testing
     @Test func aWrongConfigurationExits2AndNamesTheKey() async throws {
         let run = try await ChunkctlRun.run("images", environment: ["CHUNKD_FETCH_PARALLEL": "many"])
         #expect(run.status == 2)
-        #expect(run.errors.contains("CHUNKD_FETCH_PARALLEL: fetch.parallel: expected a whole number"), "\(run.errors)")
+        #expect(run.errors.contains("CHUNKD_FETCH_PARALLEL: fetch.parallel: expected an integer"), "\(run.errors)")
         let missing = try await ChunkctlRun.run("stat", "--config", "/nonexistent.yaml")
         #expect(missing.status == 2 && missing.errors.contains("/nonexistent.yaml"))
     }
@@ -44,7 +44,7 @@ import Testing
     @Test func settingsOfAnImageAreCheckedBeforeItIsBuilt() async throws {
         for (option, value, hint) in [
             ("--entrypoint", "serve 100", #"'["serve","100"]'"#), ("--env", "HOME", "NAME=VALUE"),
-            ("--workdir", "srv", "path from the root"), ("--platform", "linux", "OS/ARCH"),
+            ("--workdir", "srv", "expected an absolute path"), ("--platform", "linux", "OS/ARCH"),
         ] {
             let run = try await ChunkctlRun.run("image", "build", "/nonexistent", "oci:/nonexistent", option, value)
             #expect(run.status == 2 && run.errors.contains(hint), "\(run.errors)")
@@ -60,7 +60,7 @@ import Testing
         #expect(json.status == 1 && json.output.isEmpty)
         #expect(json.errors.hasPrefix(#"{"apiVersion":"chunkd/v1","error":{"code":"agentAway","#), "\(json.errors)")
         let version = try await ChunkctlRun.run("version", "--socket", "/nonexistent/c.sock")
-        #expect(version.status == 0 && version.output.contains("not reached"))
+        #expect(version.status == 0 && version.output.contains("unreachable"))
     }
 
     @Test func completionsAndGateOptionsArePrinted() async throws {
@@ -148,7 +148,7 @@ import Testing
         let done = try await ChunkctlRun.run("drain", "--no-hydrate", "--socket", agent.socket)
         #expect(done.status == 0)
         #expect(
-            done.output == "1 mounted images, 3 chunks fetched; the cluster knows that this node leaves; 500 ms\n")
+            done.output == "1 mounted images, 3 chunks fetched; the cluster knows that this node is leaving; 500 ms\n")
         await agent.end()
     }
 

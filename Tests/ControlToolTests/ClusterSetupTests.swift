@@ -78,7 +78,7 @@ import Testing
             (try await run(on: "one", "invite", "a"), "this host"),
             (try await run(on: "b", "join", wrongKey), "is not the key"),
             (try await run(on: "b", "join", cut), "not a complete join bundle"),
-            (try await run(on: "c", "init", "--name", "c"), "config.yaml:2: cluster.certFile: is set already"),
+            (try await run(on: "c", "init", "--name", "c"), "config.yaml:2: cluster.certFile: is already set"),
         ] { #expect(result.status != 0 && result.errors.contains(message), "\(result.errors)") }
         #expect(text("b/cluster/node.key") == key)
         #expect(try Directory.names(files.path + "/b") == ["cluster", "config.yaml"])

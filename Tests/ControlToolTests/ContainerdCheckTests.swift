@@ -70,7 +70,7 @@ import Testing
     @Test func aContainerdThatDoesNotKnowChunkdIsRecognised() {
         // A file of version 3 with the tables of version 2: containerd leaves them out of what it dumps.
         let check = judge("version = 3\n[plugins.'io.containerd.cri.v1.images']\n  snapshotter = 'overlayfs'\n")
-        #expect(check?.status == .fail && check?.found == "does not know the snapshotter chunkd")
+        #expect(check?.status == .fail && check?.found == "is not configured with the snapshotter chunkd")
         #expect(judge("version = 3\n", socket: nil) == nil, "chunkd serves no containers, and need not")
         #expect(judge(Self.version3 + Self.plugin, socket: nil)?.status == .fail)
         #expect(

@@ -69,7 +69,7 @@ import Testing
         let secure = try await inspect()
         #expect(secure.status == 1 && secure.errors.contains("does not speak TLS"), "\(secure.errors)")
         let anonymous = try await inspect("--plain-http")
-        #expect(anonymous.status == 1 && anonymous.errors.contains("asks for a login"), "\(anonymous.errors)")
+        #expect(anonymous.status == 1 && anonymous.errors.contains("requires credentials"), "\(anonymous.errors)")
         let file = try directory.write("login.json", login)
         // Let in: there is no such image.
         let known = try await inspect("--plain-http", "--authfile", file)

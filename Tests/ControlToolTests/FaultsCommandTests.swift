@@ -17,7 +17,7 @@ import Testing
                 "fetching", "registry/r.example", "(attempt", "3)", "250", "ms", "peer/b,", "registry/r.example",
             ])
         #expect(lines[2] == ["-", "-", "-", "-", "18", "100", "ms", "describing", "-", "-", "-"])
-        #expect(run.output.hasSuffix("and more: these have waited longest\n"))
+        #expect(run.output.hasSuffix("list truncated: these readers have waited longest\n"))
         let json = try await ChunkctlRun.run("faults", "--socket", agent.socket, "-o", "json").json()
         #expect(json["apiVersion"] as? String == "chunkd/v1")
         #expect((json["blocked"] as? [[String: Any]])?.first?["pid"] as? Int == 4711)

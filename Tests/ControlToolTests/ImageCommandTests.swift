@@ -43,7 +43,7 @@ struct ImageCommandTests {
         #expect(blobs.map { $0["compression"] as? String } == [compression])
         let again = try await ChunkctlRun.run(
             "image", "build", layout, "oci:\(work.directory)/tree/again:v1", "--temp-dir", work.directory)
-        #expect(again.status == 1 && again.errors.contains("is an image of chunkd already"), "\(again.errors)")
+        #expect(again.status == 1 && again.errors.contains("is already a native image"), "\(again.errors)")
         // Nothing temporary is left.
         #expect(try FileManager.default.contentsOfDirectory(atPath: work.directory).sorted() == ["out", "tree"])
     }
@@ -67,7 +67,7 @@ struct ImageCommandTests {
         let work = try Work()
         for (arguments, text) in [
             (["tree", "oci:/x"], "a source is a directory"), (["/tmp", "nowhere"], "a destination is oci:"),
-            (["/tmp", "oci:/x", "--level", "3", "--compression", "raw"], "--level goes with"),
+            (["/tmp", "oci:/x", "--level", "3", "--compression", "raw"], "--level requires"),
             (["/tmp", "oci:/x", "--level", "99"], "expected 1 to 19"),
             (["/tmp", "oci:/x", "--platform", "linux"], "expected OS/ARCH"),
         ] {

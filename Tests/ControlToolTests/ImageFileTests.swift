@@ -188,7 +188,7 @@ struct ImageFileTests {
             ])
         command.environment = ["CHUNKD_CONFIG": "/dev/null"]
         let output = try command.run()
-        #expect(output.status == 0 && output.errors.contains("3 device nodes were left out"), "\(output.errors)")
+        #expect(output.status == 0 && output.errors.contains("3 device nodes were skipped"), "\(output.errors)")
         try Command.run("rm", "-r", source.tree + "/special")
         try Command.run("rm", "-r", home + "/tree/special")
         try GoldenReader(original: source.tree, seed: source.seed, metadata: false).compare(with: home + "/tree")
@@ -233,8 +233,8 @@ struct ImageFileTests {
         try source.require("pki", "init", pki, "--trust-domain", "test.local")
         try source.require("pki", "issue", pki, "pipeline", "--indexer")
         try source.require("image", "index", image, "--cert", pki + "/pipeline.crt", "--key", pki + "/pipeline.key")
-        #expect(try extract("untrusted", of: image, trusting: "/nonexistent").contains("has signed its lazy index"))
-        #expect(try !extract("lazy", of: image, trusting: pki + "/ca.crt").contains("as a whole"))
+        #expect(try extract("untrusted", of: image, trusting: "/nonexistent").contains("is not signed by an indexer"))
+        #expect(try !extract("lazy", of: image, trusting: pki + "/ca.crt").contains("downloaded in full"))
 
         let before = source.sent
         let read = try source.cat(image, "/data/links/relative", "--indexers", pki + "/ca.crt")
@@ -251,7 +251,7 @@ struct ImageFileTests {
             "sh", "-c", "echo 'indexer: {repository: \"\(source.registry.host)/test/ordinary\"}' >\(settings)")
         let list = try source.require(
             "image", "ls", unindexed, "--indexers", pki + "/ca.crt", "--config", settings)
-        #expect(!list.contains("as a whole"), "\(list)")
+        #expect(!list.contains("downloaded in full"), "\(list)")
 
         // A layer in zstd can only be read from its beginning, and is read once all the same.
         let (other, copy) = (source.reference("zstd"), "dir:" + source.scratch.appending("copy"))
@@ -262,7 +262,7 @@ struct ImageFileTests {
             "skopeo", "copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false", copy, "docker://\(other)")
         try source.require("image", "index", other, "--cert", pki + "/pipeline.crt", "--key", pki + "/pipeline.key")
         let sent = source.sent
-        #expect(try !extract("zstd", of: other, trusting: pki + "/ca.crt").contains("as a whole"))
+        #expect(try !extract("zstd", of: other, trusting: pki + "/ca.crt").contains("downloaded in full"))
         let layer = try File(path: try #require(try source.registry.largestBlob()), flags: O_RDONLY).size()
         #expect(UInt64(source.sent - sent) < layer + layer / 10, "\(source.sent - sent) bytes came, of \(layer)")
     }

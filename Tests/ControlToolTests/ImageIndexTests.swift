@@ -208,7 +208,7 @@ struct ImageIndexTests {
         let front = try PythonServer.start(Self.movingTag, arguments: [work.registry.host])
         let moved = try await ChunkctlRun.run(
             ["image", "index", "\(front.host)/team/app:1", "--plain-http", "--in-index"] + work.signing)
-        #expect(moved.status == 1 && moved.errors.contains("was changed meanwhile"), "\(moved.errors)\(front.log)")
+        #expect(moved.status == 1 && moved.errors.contains("changed during indexing"), "\(moved.errors)\(front.log)")
         let listing = try await ChunkctlRun.run(
             "image", "inspect", "\(work.registry.host)/team/app:1-lazy", "--plain-http")
         #expect(listing.status == 1, "an index of two images was pushed")
@@ -298,9 +298,9 @@ struct ImageIndexTests {
     @Test("wrong usage is refused before anything is read")
     func usage() async throws {
         for (words, text) in [
-            ([], "--cert and --key are needed"), (["--cert", "a"], "--cert and --key are needed"),
-            (["--from", "a", "--to", "b"], "leave out"), (["--from", "a", "--cert", "b", "--key", "c"], "leave out"),
-            (["--to", "a", "--in-index", "--cert", "b", "--key", "c"], "leave out --to"),
+            ([], "--cert and --key are required"), (["--cert", "a"], "--cert and --key are required"),
+            (["--from", "a", "--to", "b"], "omit"), (["--from", "a", "--cert", "b", "--key", "c"], "omit"),
+            (["--to", "a", "--in-index", "--cert", "b", "--key", "c"], "omit --to"),
         ] {
             let run = try await ChunkctlRun.run(["image", "index", "r.example/a:1"] + words)
             #expect(run.status == 2 && run.errors.contains(text), "\(words): \(run.errors)")

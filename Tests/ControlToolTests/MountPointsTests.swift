@@ -48,7 +48,7 @@ private let table = """
         try points.checkFree("/mnt")
         try points.checkFree("/mnt/covered")
         let error = #expect(throws: ToolError.self) { try points.checkFree("/mnt/my image") }
-        #expect(error?.message.contains("has an image mounted already") == true)
+        #expect(error?.message.contains("already has an image mounted") == true)
         #expect(error?.hint == "chunkctl umount /mnt/my image")
     }
 

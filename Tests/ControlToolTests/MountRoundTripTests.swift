@@ -82,14 +82,14 @@ struct MountRoundTripTests {
         let mounted = try await ChunkctlRun.run(
             "mount", "r.example/a:1", gate.target, "--socket", agent.socket, environment: gate.environment)
         #expect(mounted.status == 0, "\(mounted.errors)")
-        #expect(mounted.output.hasPrefix("mounted r.example/a:1 on \(gate.target): 1 GiB in 2000 chunks, 25% here"))
+        #expect(mounted.output.hasPrefix("mounted r.example/a:1 on \(gate.target): 1 GiB in 2000 chunks, 25% cached"))
         #expect(try String(contentsOfFile: gate.target + "/file", encoding: .utf8) == "hello")
         let options = try #require(try gate.options(gate.target)).split(separator: ",")
         #expect(options.contains("ro") && options.contains("nosuid") && options.contains("nodev"))
 
         let again = try await ChunkctlRun.run(
             "mount", "r.example/a:1", gate.target, "--socket", agent.socket, environment: gate.environment)
-        #expect(again.status == 1 && again.errors.contains("has an image mounted already"), "\(again.errors)")
+        #expect(again.status == 1 && again.errors.contains("already has an image mounted"), "\(again.errors)")
         #expect(agent.asked == ["mount r.example/a:1"])
 
         let own = try await ChunkctlRun.run(
@@ -196,7 +196,7 @@ struct MountRoundTripTests {
         try Data("stateDir: \(gate.directory)\ncontrolSocket: \(agent.socket)\n".utf8).write(to: URL(filePath: config))
         let mounted = try await ChunkctlRun.run(
             "mount", "--persist", "r.example/a:1", gate.target, "--config", config, environment: environment)
-        #expect(mounted.status == 0 && mounted.output.contains("again at each start"), "\(mounted.errors)")
+        #expect(mounted.status == 0 && mounted.output.contains("again at every boot"), "\(mounted.errors)")
         // As after a restart: no mount, and the table.
         try Mount.unmount(gate.target)
         let said = try gate.mountByTable(table)
@@ -205,7 +205,7 @@ struct MountRoundTripTests {
         // Not mounted at the moment, and still undone.
         let forgotten = try await ChunkctlRun.run(
             "umount", gate.target, "--socket", agent.socket, environment: environment)
-        #expect(forgotten.status == 0 && forgotten.output.contains("nor will be"), "\(forgotten.errors)")
+        #expect(forgotten.status == 0 && forgotten.output.contains("no longer be mounted"), "\(forgotten.errors)")
         #expect(try String(contentsOfFile: table, encoding: .utf8) == "tmpfs /tmp tmpfs defaults 0 0\n")
 
         for command in [["mount", "--persist", "r.example/a:1"], ["umount"]] {
@@ -260,7 +260,8 @@ struct MountRoundTripTests {
 
     private func expectUnmounted(_ gate: GateMount, _ options: [String]) async throws {
         let unmounted = try await ChunkctlRun.run(["umount", gate.target] + options, environment: gate.environment)
-        #expect(unmounted.status == 0 && unmounted.errors.contains("chunkd could not be told"), "\(unmounted.errors)")
+        #expect(
+            unmounted.status == 0 && unmounted.errors.contains("chunkd could not be notified"), "\(unmounted.errors)")
         #expect(unmounted.output == "unmounted \(gate.target)\n", "it speaks of others")
         #expect(access(gate.target + "/file", F_OK) != 0)
     }

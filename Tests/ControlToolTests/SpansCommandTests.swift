@@ -11,7 +11,7 @@ import Testing
         #expect(
             run.output == """
                 SPAN                        AFTER   TOOK  RESULT      WHAT
-                trace abababababababababababababababab at 2025-11-21T21:20:00.123Z on a, 2 spans not kept
+                trace abababababababababababababababab at 2025-11-21T21:20:00.123Z on a, 2 spans dropped
                   miss                       0 us    2 s  ! deadline  chunk 7, r.example/a
                     ask peer/b               1 ms   2 ms  absent
                     ask registry/r.example   4 ms  1.6 s  ! timeout   4 chunks, hedge, in trace abababababababababababababababab
@@ -24,7 +24,7 @@ import Testing
         let agent = try await ScriptedAgent()
         let other = String(repeating: "12", count: 16)
         let missing = try await ChunkctlRun.run("spans", "--trace", other, "--socket", agent.socket)
-        #expect(missing.status == 1 && missing.errors.contains("a keeps no trace \(other)"), "\(missing.errors)")
+        #expect(missing.status == 1 && missing.errors.contains("a has no trace \(other)"), "\(missing.errors)")
         for wrong in [["--trace", "12"], ["--slowest", "0"], ["--slowest", "1", "--trace", other], ["-o", "xml"]] {
             #expect(try await ChunkctlRun.run(["spans"] + wrong, environment: [:]).status == 2, "\(wrong)")
         }
@@ -39,7 +39,7 @@ import Testing
         #expect(run.status == 0 && run.output.isEmpty, "\(run.errors)")
         #expect(try FileManager.default.attributesOfItem(atPath: file)[.posixPermissions] as? Int == 0o600)
         let again = try await ChunkctlRun.run("spans", "-o", "otlp", "--file", file, "--socket", agent.socket)
-        #expect(again.status == 1 && again.errors.contains("is there already"))
+        #expect(again.status == 1 && again.errors.contains("already exists"))
 
         let data = try Data(contentsOf: URL(filePath: file))
         let root = try #require(try JSONSerialization.jsonObject(with: data) as? [String: Any])

@@ -151,7 +151,7 @@ import Testing
         let home = try Home()
         let file = home.path + "/b.tar.gz"
         let run = try await home.bundle(file, "--journal-lines", "0", "-o", "json", socket: home.path + "/none")
-        #expect(run.status == 0 && run.errors.contains("chunkd does not answer"), "\(run.errors)")
+        #expect(run.status == 0 && run.errors.contains("chunkd is not responding"), "\(run.errors)")
         #expect(try run.json()["file"] as? String == file)
         let (folder, names) = try home.unpack(file)
         let listed = try manifest(folder)
@@ -174,6 +174,6 @@ import Testing
         let endless = try await OwnThread.run { try SupportCapture.program("yes", [], limit: 10_000) }
         #expect(endless.bytes.count == 10_000 && endless.isCut)
         let slow = try await OwnThread.run { try SupportCapture.program("sleep", ["600"], seconds: 1) }
-        #expect(slow.error == "sleep was ended after 1 s")
+        #expect(slow.error == "sleep timed out after 1 s")
     }
 }

@@ -39,7 +39,7 @@ import Testing
             run.output == """
                 ran
                 \(scratch.path)/out: 130 of 2000 chunks (6%), 64 MiB, recorded in 1.5 s
-                7 chunks were here before: those of them that had been read are not in it
+                7 chunks were already cached: any that had been read before are missing from the trace
 
                 """)
         #expect(scratch.read("out") == ScriptedAgent.trace)

@@ -197,7 +197,7 @@ extension EndToEnd {
                 try cluster.read(node).expectSuccess(.seconds(20))
                 #expect(try cluster.stat(node).bytes(from: "peer") == 0)
                 #expect(try cluster.exec(node, "events").contains(reason))
-                #expect(try cluster.findings(node, "doctor").contains("peers refuse"))
+                #expect(try cluster.findings(node, "doctor").contains("peers reject"))
             }
             // The alert for expired certificates looks at this.
             let end = try cluster.metric(2, "chunkd_certificate_expiry_seconds")

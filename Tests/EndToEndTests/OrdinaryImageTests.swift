@@ -370,7 +370,7 @@ extension EndToEnd {
             try cluster.mount(1, image.ordinary)
             #expect(try cluster.images(1).first?.blobs.allSatisfy { $0.residentChunks == $0.chunks } == true)
             let log = cluster.directory + "/indexer.log"
-            let isMade = Wait.until(.seconds(30)) { TemporaryDirectory.text(of: log).contains("index made") }
+            let isMade = Wait.until(.seconds(30)) { TemporaryDirectory.text(of: log).contains("index created") }
             #expect(isMade, "\(TemporaryDirectory.text(of: log))")
             try cluster.mount(2, image.ordinary)
             #expect(

@@ -12,7 +12,7 @@ extension EndToEnd {
         }
 
         private func waitForIndexes(_ count: Int, _ cluster: Cluster) throws {
-            let isMade: Bool = Wait.until(.seconds(40)) { log(cluster).ranges(of: "index made").count == count }
+            let isMade: Bool = Wait.until(.seconds(40)) { log(cluster).ranges(of: "index created").count == count }
             try #require(isMade, "\(log(cluster))\(TemporaryDirectory.text(of: cluster.path(1, "agent.log")))")
         }
 

@@ -31,7 +31,7 @@ import Testing
     @Test func aWrongVariableIsNamed() {
         #expect(
             GateOptions.parse([], environment: ["CHUNKD_SHARDS": "many"])
-                == .usage("CHUNKD_SHARDS=many: not understood"))
+                == .usage("CHUNKD_SHARDS=many: invalid value"))
     }
 
     @Test func helpAndVersionAreAnswered() {

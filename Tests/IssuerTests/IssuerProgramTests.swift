@@ -139,7 +139,7 @@ import Testing
             try #require(
                 await eventually { await agent.get("/metrics").text.contains(#"cluster_members{state="alive"} 3"#) },
                 "\(agent.process.log)")
-            #expect(await agent.certificateCheck().hasPrefix("valid, of node-"))
+            #expect(await agent.certificateCheck().hasPrefix("valid, for node-"))
         }
         try #require(await eventually { await indexer.get("/readyz").status == 200 }, "\(indexer.process.log)")
 

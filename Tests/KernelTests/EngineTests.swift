@@ -141,7 +141,7 @@ struct EngineTests {
         try client.serve(image) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(big)])
         #expect(try file.bytes(at: 0, count: 4096) == Array(big.prefix(4096)))
-        #expect(second.process.log.contains("counts from the next start"))
+        #expect(second.process.log.contains("takes effect at the next start"))
     }
 
     @Test(arguments: ["fuse", "loop", "tree"])
@@ -242,7 +242,7 @@ struct EngineTests {
         #expect(try Wait.until(.seconds(10)) { try client.counters()[.graduations] == 1 })
         // The mount is in a namespace of the gate's own.
         let path = "/proc/\(try gate.child())/root" + (try client.open(image).path)
-        #expect(gate.process.log.contains("it got no loop devices"))
+        #expect(gate.process.log.contains("no loop devices were available"))
         let readers = try Readers(1, path: path + "/big", offset: 0, length: big.count)
         #expect(try readers.wait() == [.bytes(big)])
         try client.unmount(image)

@@ -139,7 +139,7 @@ struct VoucherTests {
             command.environment = ["CHUNKD_CONFIG": "/dev/null", "CHUNKD_STATE_DIR": gate.state]
             return try command.run().text
         }
-        #expect(try doctor().contains("signed a false index: spiffe://test.local/chunkd/indexer/pipeline"))
+        #expect(try doctor().contains("signed an invalid index: spiffe://test.local/chunkd/indexer/pipeline"))
         try Directory.removeFlat(gate.state + "/gate/distrusted")
         #expect(try !doctor().contains("indexer"))
         let other = try Layer("c")

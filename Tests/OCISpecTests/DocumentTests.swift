@@ -139,7 +139,7 @@ private func decode<T: Decodable>(_: T.Type, _ json: String) throws -> T {
         for manifest in [ordinary, try manifest { $0.layers = [] }] {
             #expect { try self.image(manifest) } throws: { error in
                 let text = "\(error)"
-                return (error as? OCISpecError)?.code == .notChunkdImage && text.hasPrefix("not a chunkd image: ")
+                return (error as? OCISpecError)?.code == .notChunkdImage && text.hasPrefix("not a native image: ")
                     && text.hasSuffix("; build one with chunkctl image build")
             }
         }

@@ -30,7 +30,7 @@ import Testing
             ("r.example/App", "r.example/app"), ("R.example/app", "r.example/app"),
             ("https://r.example/app", "r.example/app"), ("r.example:5000/app:1", "r.example:5000/app"),
             ("r.example/app@sha256:" + String(repeating: "0", count: 64), "r.example/app"),
-            ("r.example/app/", "r.example/app, and r.example/app/* for those beneath it"), ("r.example", "r.example/*"),
+            ("r.example/app/", "r.example/app, and r.example/app/* for those below it"), ("r.example", "r.example/*"),
             ("r.example:5000/", "r.example:5000/*"), ("r.example/team/**", "r.example/team/*"),
             ("index.docker.io/library/nginx", "docker.io/library/nginx"),
             ("registry-1.docker.io/team/*", "docker.io/team/*"),

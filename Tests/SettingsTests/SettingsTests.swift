@@ -206,7 +206,7 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         ("fetch: {deadline: 5}", "fetch.deadline", "us, ms, s, m, h"),
         ("fetch: {deadline: 5 sec}", "fetch.deadline", "us, ms, s, m, h"),
         ("fetch: {parallel: 0}", "fetch.parallel", "from 1 to 256"),
-        ("fetch: {parallel: 1.5}", "fetch.parallel", "whole number"),
+        ("fetch: {parallel: 1.5}", "fetch.parallel", "an integer"),
         ("hydrate: {rate: 100MiB}", "hydrate.rate", "100MiB/s"),
         ("hydrate: {enabled: yes}", "hydrate.enabled", "true or false"),
         ("limits: {download: 50MB/s}", "limits.download", "100MiB/s"),

@@ -56,7 +56,7 @@ struct ImageRequestTests {
         #expect(try ask("HTTP/1.1 422 Unprocessable\r\n") == .ordinary)
         #expect(try ask("HTTP/1.1 200", more: String(repeating: "x", count: 4000)) == .mounted)
         guard case .unavailable = try ask("HTTP/1.1 507 Full\r\n") else { Issue.record("507"); return }
-        for (status, words) in [("429", "requests"), ("520", "5xx"), ("521", "does not answer"), ("529", "429")] {
+        for (status, words) in [("429", "requests"), ("520", "5xx"), ("521", "is not responding"), ("529", "429")] {
             guard case .unavailable(let reason) = try ask("HTTP/1.1 \(status) \r\n") else {
                 Issue.record("containerd would go on after \(status)")
                 return
@@ -111,7 +111,7 @@ struct ImageRequestTests {
     func abandoned() throws {
         guard case .unavailable(let reason) = try ask("HTTP/1.1 522 \r\n", "HTTP/1.1 200 OK\r\n", isNeeded: false)
         else { Issue.record("asked again"); return }
-        #expect(reason.contains("given up"))
+        #expect(reason.contains("was cancelled"))
     }
 
     @Test("a chunkd that does not answer, or is not there, costs a bounded time")
@@ -130,6 +130,6 @@ struct ImageRequestTests {
     func references() throws {
         let odd = SnapshotRecord.Image(manifest: image.manifest, reference: "a\",\"manifestDigest\":\"b")
         guard case .undecided(let reason) = ImageRequest(socket: socket).ask(odd) else { Issue.record("sent"); return }
-        #expect(reason.contains("is no reference"))
+        #expect(reason.contains("is not a valid reference"))
     }
 }

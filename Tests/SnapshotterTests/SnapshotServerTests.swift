@@ -70,7 +70,7 @@ struct SnapshotServerTests {
             #expect(names == ["A", "sha256:chain10-0"])
 
             let missing = await #expect(throws: RPCError.self) { try await client.stat(.with { $0.key = "none" }) }
-            #expect(missing?.code == .notFound && missing?.message == "snapshot none is not there")
+            #expect(missing?.code == .notFound && missing?.message == "snapshot none does not exist")
             let child = await #expect(throws: RPCError.self) { try await client.remove(.with { $0.key = "A" }) }
             // containerd's own tests look for the word.
             #expect(child?.code == .failedPrecondition && child?.message.contains("remove") == true)
@@ -157,7 +157,7 @@ struct SnapshotServerTests {
             _ = try await client.prepare(.with { $0.key = "a" })
             // Every letter of a message comes through.
             let error = await #expect(throws: RPCError.self) { try await client.stat(.with { $0.key = "50 % ü\n" }) }
-            #expect(error?.message == "snapshot 50 % ü\n is not there")
+            #expect(error?.message == "snapshot 50 % ü\n does not exist")
         }
     }
 }

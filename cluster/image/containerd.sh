@@ -100,7 +100,7 @@ apply() {
     host journalctl --no-pager -o cat -n 10 -u containerd.service >&2 || true
     if [ -n "$former" ]; then echo "$former" >"$root$HOST_DIR/containerd"; else rm -f "$root$HOST_DIR/containerd" "$root$drop_in"; fi
     restart_containerd
-    fail "containerd did not accept chunkd's settings, and runs with its former ones; its log is above"
+    fail "containerd did not accept chunkd's settings, and runs with its previous ones; its log is above"
 }
 
 make_default() {

@@ -62,7 +62,7 @@ private struct JSONReader {
     init(_ bytes: [UInt8]) { self.bytes = bytes }
 
     private func invalid(_ expected: String) -> ImageDocument.Invalid {
-        ImageDocument.Invalid(description: "not a document of an image: expected \(expected) at byte \(at)")
+        ImageDocument.Invalid(description: "not an image document: expected \(expected) at byte \(at)")
     }
 
     private mutating func skipSpace() {

@@ -70,7 +70,7 @@ package struct ResidencyMap: Equatable, Sendable {
         package var description: String {
             switch self {
             case .newerVersion(let found):
-                "residency map has format \(found), this program knows \(ResidencyMap.version): upgrade chunkgate"
+                "residency map has format \(found), this program supports \(ResidencyMap.version): upgrade chunkgate"
             case .wrongKey(let expected, let found):
                 "residency map is of blob \(found.blob) index \(found.index), expected \(expected.blob) \(expected.index)"
             }

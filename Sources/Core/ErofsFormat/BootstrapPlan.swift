@@ -51,7 +51,7 @@ struct BootstrapPlan {
     init(_ tree: FileTree) throws(ErofsError) {
         places = [Place](repeating: Place(), count: tree.inodes.count)
         guard case .directory = tree.inodes.first?.body else {
-            throw ErofsError(.badDirectory, "root", "the first inode is no directory")
+            throw ErofsError(.badDirectory, "root", "the first inode is not a directory")
         }
         try place(0, tree.inodes[0])
         // A directory's own name and `.` are two links; each subdirectory adds one with its `..`.

@@ -135,7 +135,7 @@ extension BootstrapValidator {
             throw ErofsError(.badXattr, inode.place, "long name prefix \(index & 0x7F), the superblock has none")
         }
         let name = try bytes.slice(at: offset + 4, count: UInt64(nameSize), inode.place)
-        guard !name.contains(0) else { throw ErofsError(.badXattr, inode.place, "name holds a NUL") }
+        guard !name.contains(0) else { throw ErofsError(.badXattr, inode.place, "name contains a NUL") }
         let size = (4 + UInt64(nameSize) + UInt64(valueSize) + 3) / 4 * 4
         guard bytes.contains(offset, size) else {
             throw ErofsError(.outsideImage, inode.place, "xattr of \(size) bytes at \(offset)")

@@ -79,7 +79,7 @@ extension BootstrapValidator {
             throw ErofsError(.badName, progress.place, "\(name.count) bytes, expected 1 to \(Self.maxNameSize)")
         }
         for byte in name where byte == 0 || byte == UInt8(ascii: "/") {
-            throw ErofsError(.badName, progress.place, "holds byte \(byte)")
+            throw ErofsError(.badName, progress.place, "contains byte \(byte)")
         }
         guard progress.previous.count == 0 || Self.precedes(progress.previous, name) else {
             throw ErofsError(.badDirectory, progress.place, "names are not in ascending order without repetition")

@@ -193,6 +193,6 @@ package struct BootstrapValidator {
         try checkFlatData(inode)
         try charge(inode.size, inode.place)
         let target = try bytes.slice(at: inode.flatOffset(block: 0), count: inode.size, inode.place)
-        guard !target.contains(0) else { throw ErofsError(.badSymlink, inode.place, "target holds a NUL") }
+        guard !target.contains(0) else { throw ErofsError(.badSymlink, inode.place, "target contains a NUL") }
     }
 }

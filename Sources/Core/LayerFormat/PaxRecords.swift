@@ -114,12 +114,14 @@ struct PaxRecords {
     }
 
     fileprivate static func text(_ value: Slice<UnsafeRawBufferPointer>) throws(LayerError) -> [UInt8] {
-        guard !value.contains(0) else { throw LayerError(.invalidArchive, "a name holds a NUL") }
+        guard !value.contains(0) else { throw LayerError(.invalidArchive, "a name contains a NUL") }
         return Array(value)
     }
 
     fileprivate static func number(_ value: Slice<UnsafeRawBufferPointer>) throws(LayerError) -> UInt64 {
-        guard let number = decimal(value) else { throw LayerError(.invalidArchive, "a pax header has no number") }
+        guard let number = decimal(value) else {
+            throw LayerError(.invalidArchive, "a pax header has an invalid number")
+        }
         return number
     }
 
@@ -145,12 +147,14 @@ struct PaxRecords {
         let isNegative = value.first == UInt8(ascii: "-")
         let parts = value.dropFirst(isNegative ? 1 : 0).split(
             separator: UInt8(ascii: "."), maxSplits: 1, omittingEmptySubsequences: false)
-        guard let seconds = decimal(parts[0]) else { throw LayerError(.invalidArchive, "a pax header has no time") }
+        guard let seconds = decimal(parts[0]) else {
+            throw LayerError(.invalidArchive, "a pax header has an invalid time")
+        }
         var fraction: UInt32 = 0
         if parts.count == 2 {
             let digits = parts[1].prefix(9)
             guard digits.allSatisfy({ (48...57).contains($0) }) else {
-                throw LayerError(.invalidArchive, "a pax header has no time")
+                throw LayerError(.invalidArchive, "a pax header has an invalid time")
             }
             for digit in digits { fraction = fraction * 10 + UInt32(digit - 48) }
             for _ in digits.count..<9 { fraction *= 10 }

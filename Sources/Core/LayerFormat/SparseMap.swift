@@ -19,7 +19,7 @@ struct SparseMap {
     init(_ map: [UInt64], size: UInt64) throws(LayerError) {
         var pieces: [Range<UInt64>] = []
         var end: UInt64 = 0
-        guard map.count % 2 == 0 else { throw LayerError(.invalidArchive, "the map of a sparse file is cut off") }
+        guard map.count % 2 == 0 else { throw LayerError(.invalidArchive, "the map of a sparse file is truncated") }
         for at in stride(from: 0, to: map.count, by: 2) {
             let (start, count) = (map[at], map[at + 1])
             guard start >= end, start <= size, count <= size - start else {

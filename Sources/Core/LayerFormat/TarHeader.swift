@@ -92,7 +92,7 @@ struct TarHeader {
     private static func number(_ block: UnsafeRawBufferPointer, _ at: Int, _ count: Int) throws(LayerError) -> Int64 {
         guard block[at] & 0x80 != 0 else {
             guard let value = octal(block, at, count) else {
-                throw LayerError(.invalidArchive, "a field of a tar header is no number")
+                throw LayerError(.invalidArchive, "a field of a tar header is not a number")
             }
             return value
         }

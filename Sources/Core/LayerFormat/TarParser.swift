@@ -262,7 +262,7 @@ package struct TarParser {
         case UInt8(ascii: "6"): return .fifo
         default:
             throw LayerError(
-                .unsupported, "\(LayerError.quote(name(of: header))) has type \(type), which containerd refuses as well"
+                .unsupported, "\(LayerError.quote(name(of: header))) has type \(type), which containerd also rejects"
             )
         }
     }

@@ -234,7 +234,7 @@ extension AccessTrace {
             guard major == 1 else {
                 throw OCISpecError(
                     .invalidDocument,
-                    "trace has version \(major).\(minor), expected 1: it was recorded by another chunkd; record it anew"
+                    "trace has version \(major).\(minor), expected 1: it was recorded by another chunkd; record it again"
                 )
             }
             isNewer = minor > 0

@@ -80,7 +80,10 @@ package struct ChunkdImage: Hashable, Sendable {
         } catch { throw Self.refuse("\(error)") }
         guard tokens.config == config.digest, tokens.bootstrap == bootstrap.digest,
             tokens.blobs == blobs.map({ ResidencyMap.Key(blob: $0.descriptor.digest, index: $0.index.digest) })
-        else { throw Self.refuse("the manifest holds digests beside those of config and layers, or in another order") }
+        else {
+            throw Self.refuse(
+                "the manifest contains digests other than those of config and layers, or in another order")
+        }
     }
 
     private init(manifest: Manifest) throws(OCISpecError) {
@@ -101,7 +104,7 @@ package struct ChunkdImage: Hashable, Sendable {
         }
         guard rest.count / 2 <= Limits.maxBlobsPerImage else {
             throw OCISpecError(
-                .limitExceeded, "chunkd image has \(rest.count / 2) blobs, limit \(Limits.maxBlobsPerImage)")
+                .limitExceeded, "native image has \(rest.count / 2) blobs, limit \(Limits.maxBlobsPerImage)")
         }
         var blobs: [Blob] = []
         for number in 0..<rest.count / 2 {
@@ -181,7 +184,7 @@ package struct ChunkdImage: Hashable, Sendable {
     }
 
     private static func refuse(_ found: String) -> OCISpecError {
-        OCISpecError(.notChunkdImage, "not a chunkd image: \(found); build one with chunkctl image build")
+        OCISpecError(.notChunkdImage, "not a native image: \(found); build one with chunkctl image build")
     }
 
     /// The layers of a manifest for these blobs, in the order that `init(manifest:bytes:)` expects; sets each media

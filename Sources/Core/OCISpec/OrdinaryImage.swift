@@ -36,7 +36,8 @@ package struct OrdinaryImage: Hashable, Sendable {
             guard let compression = MediaTypes.layerCompression(descriptor.mediaType) else {
                 throw OCISpecError(
                     .invalidDocument,
-                    "a layer of type \(OCISpecError.quote(descriptor.mediaType)) is no archive that chunkd can read")
+                    "a layer of type \(OCISpecError.quote(descriptor.mediaType)) is not an archive that chunkd can read"
+                )
             }
             layers.append(Layer(descriptor: descriptor, compression: compression, archive: archive))
         }

@@ -35,7 +35,7 @@ package struct PullPlan: Equatable, Sendable {
     package init(_ facts: Facts) {
         (method, reason) =
             if facts.isNative {
-                (.lazy, "it is a chunkd image, which containerd cannot unpack")
+                (.lazy, "it is a native image, which containerd cannot unpack")
             } else if let obstacle = facts.obstacle {
                 (.containerd, "chunkd cannot pull it: \(obstacle)")
             } else if facts.isExcluded {

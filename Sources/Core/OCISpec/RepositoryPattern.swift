@@ -81,7 +81,7 @@ package struct RepositoryPattern: Hashable, Sendable {
         let guess: Guess = Guess(pattern)
         let text: String = guess.full
         guard RepositoryPattern(text) != nil else { return nil }
-        return guess.isTree && !text.hasSuffix("*") ? "\(text), and \(text)/* for those beneath it" : text
+        return guess.isTree && !text.hasSuffix("*") ? "\(text), and \(text)/* for those below it" : text
     }
 
     /// A pattern as docker would read it, without scheme, tag and digest.

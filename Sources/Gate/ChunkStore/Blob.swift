@@ -200,7 +200,7 @@ package final class Blob: Sendable {
     /// never marked as written on disk, and read as zeros once the page has left memory.
     private func beginWrite() throws(StoreError) -> Int {
         // A write past the end of a file that was cut would put a hole in place of resident chunks.
-        let size = try attempt("look at blob \(key.blob)") { () throws(SystemError) in try data.size() }
+        let size = try attempt("stat blob \(key.blob)") { () throws(SystemError) in try data.size() }
         guard size == Self.backingSize(boundaries.rawSize) else {
             throw StoreError(.system, "another program changed the size of \(path): remove its images", errno: EIO)
         }
@@ -217,7 +217,7 @@ package final class Blob: Sendable {
         switch admission {
         case .go(let failures): return failures
         case .refuse:
-            throw StoreError(.system, "blob \(key.blob): a sync failed, no writes for a second", errno: EIO)
+            throw StoreError(.system, "blob \(key.blob): a sync failed, writes are paused for a second", errno: EIO)
         case .correctMap:
             // A power cut in the middle of this write would leave half a chunk that the map calls whole.
             _ = try sync()
@@ -276,7 +276,7 @@ package final class Blob: Sendable {
     ) throws(StoreError) {
         let entry = try entry(number)
         guard buffer.count >= entry.size else {
-            throw StoreError(.digestMismatch, "no room for a chunk of \(entry.size) bytes", errno: EINVAL)
+            throw StoreError(.digestMismatch, "no space for a chunk of \(entry.size) bytes", errno: EINVAL)
         }
         let room = UnsafeMutableRawBufferPointer(rebasing: buffer[..<entry.size])
         try attempt("read local copy from blob \(blob)") { () throws(SystemError) in

@@ -15,7 +15,7 @@ package enum DiskFloor {
 
     /// Throws ENOSPC when writing `count` bytes more would take the file system of `file` below the floor.
     static func check(_ file: File, _ path: String, for count: Int) throws(StoreError) {
-        let space = try attempt("look for free space at \(path)") { () throws(SystemError) in
+        let space = try attempt("check free space at \(path)") { () throws(SystemError) in
             try FileSystemSpace(of: file)
         }
         guard space.free < bytes(of: space) + UInt64(count) else { return }
@@ -34,14 +34,14 @@ package enum DiskFloor {
         if errno == EDQUOT {
             return StoreError(
                 .diskFull,
-                "the disk quota for \(path) is used up, though \(space.free >> 20) of \(space.total >> 20) MiB are free. "
-                    + "Resident data can be read; chunkd removes unused images. If this goes on, raise the quota",
+                "the disk quota for \(path) is exhausted, though \(space.free >> 20) of \(space.total >> 20) MiB are free. "
+                    + "Resident data can be read; chunkd removes unused images. If this persists, raise the quota",
                 errno: errno)
         }
         return StoreError(
             .diskFull,
             "the file system of \(path) is full: \(space.free >> 20) of \(space.total >> 20) MiB are free, and chunkgate "
                 + "leaves \(bytes(of: space) >> 20) MiB to others. Resident data can be read; chunkd removes "
-                + "unused images. If this goes on, free space there or use a larger disk", errno: errno)
+                + "unused images. If this persists, free space there or use a larger disk", errno: errno)
     }
 }

@@ -45,7 +45,7 @@ extension Store {
         guard let layer = falseLayer(among: blobs) else { return }
         throw StoreError(
             .untrusted,
-            "the lazy index of layer \(layer) was false: remove the images that `chunkctl images` shows as TAINTED, "
+            "the lazy index of layer \(layer) was invalid: remove the images that `chunkctl images` shows as TAINTED, "
                 + "then try again", errno: EACCES)
     }
 }

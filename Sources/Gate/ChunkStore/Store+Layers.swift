@@ -14,7 +14,7 @@ extension Store {
     /// Begins to write a layer. Throws EEXIST when the gate has it.
     package func beginLayer(_ layer: Digest) throws(StoreError) -> LayerDraft {
         if (try? self.layer(layer)) != nil {
-            throw StoreError(.busy, "layer \(layer) is on this node", errno: EEXIST)
+            throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
         return try LayerDraft(layer, path: "\(root)/layers/.new-\(layer.hex)")
     }
@@ -78,7 +78,7 @@ extension Store {
     /// A layer's record; `.notFound` when the layer is not here, or damaged, so that it has to be brought again.
     package func layer(_ layer: Digest) throws(StoreError) -> OrdinaryParts.Layer {
         guard try attempt("layer \(layer)", { () throws(SystemError) in try isWhole(layer) }) else {
-            throw StoreError(.notFound, "what is known of layer \(layer) is damaged", errno: ENOENT)
+            throw StoreError(.notFound, "the metadata of layer \(layer) is damaged", errno: ENOENT)
         }
         guard let index = try indexDigest(of: layer) else { return .init(archive: layer, index: nil) }
         do throws(StoreError) { _ = try blob(.init(blob: layer, index: index)) } catch {

@@ -71,7 +71,7 @@ extension Store {
         let layer = blob.key.blob
         // Headers that the disk has damaged say nothing about the indexer.
         guard try self.layer(layer).index == blob.key.index else {
-            throw StoreError(.manifestMismatch, "layer \(layer) has other data than this blob", errno: EINVAL)
+            throw StoreError(.manifestMismatch, "layer \(layer) does not match this blob", errno: EINVAL)
         }
         var parser = TarParser()
         var archive = SHA256()

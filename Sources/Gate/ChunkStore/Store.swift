@@ -48,7 +48,8 @@ package final class Store: Sendable {
         // An overlay is the inside of a container, which goes with all that is in it.
         guard kind.carriesPreContentMarks || (!needsMarks && kind != .overlayfs) else {
             let reason =
-                needsMarks ? "fanotify pre-content events need ext4, xfs or btrfs" : "it would go with the container"
+                needsMarks
+                ? "fanotify pre-content events need ext4, xfs or btrfs" : "it would be lost with the container"
             throw StoreError(
                 .unsupportedFileSystem,
                 "\(root) is on \(kind): \(reason); use another --state-dir",
@@ -81,7 +82,7 @@ package final class Store: Sendable {
         guard found == format else {
             throw StoreError(
                 .newerFormat,
-                "\(path) says format \(found.prefix(16)), this program knows \(format): upgrade chunkgate",
+                "\(path) has format \(found.prefix(16)), this program supports \(format): upgrade chunkgate",
                 errno: EPROTO)
         }
     }
@@ -186,7 +187,8 @@ package final class Store: Sendable {
         }
         if let names {
             guard let named = digests.named(names) else {
-                throw StoreError(.manifestMismatch, "image \(digest) needs another name for each blob", errno: EINVAL)
+                throw StoreError(
+                    .manifestMismatch, "image \(digest) needs a distinct name for each blob", errno: EINVAL)
             }
             digests = named
         }
@@ -304,7 +306,7 @@ package final class Store: Sendable {
         let blob = try Blob(
             directory: directory, path: path, key: key, kept: files, isVouched: isVouched(blob: key))
         if blob.data !== files.0 || blob.reader !== files.1 {
-            try attempt("hand blob \(key.blob) to the keeper") { () throws(SystemError) in
+            try attempt("pass blob \(key.blob) to the supervisor") { () throws(SystemError) in
                 try keep(names.data, blob.data)
                 try keep(names.reader, blob.reader)
             }

@@ -63,7 +63,9 @@ package final class SnapshotDirectories: Sendable {
     package func take(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) -> Bool {
         guard case .snapshotUsage(let id) = request else { return quick.add { [self] in carryOut(request, answer) } }
         if !slow.add({ [self] in measure(id, answer) }) {
-            refuse(answer, .snapshotUsageErrors, SystemError(EAGAIN, "measure snapshot", "\(id): too many wait"))
+            refuse(
+                answer, .snapshotUsageErrors,
+                SystemError(EAGAIN, "measure snapshot", "\(id): too many pending requests"))
         }
         return true
     }
@@ -76,7 +78,7 @@ package final class SnapshotDirectories: Sendable {
                 if isNew { counters.add(.snapshotsMade) }
                 return .reply(
                     errno: isNew ? 0 : UInt32(EEXIST), value: isShifted ? 1 : 0,
-                    message: isNew ? "" : "snapshot \(id) is there already")
+                    message: isNew ? "" : "snapshot \(id) already exists")
             }
         case .removeSnapshot(let id):
             attempt(answer, .snapshotRemoveErrors) { () throws(SystemError) in

@@ -35,7 +35,9 @@ final class SnapshotTrash: Sendable {
 
     /// Moves a tree here at once, to be deleted later; false when there is none.
     func take(_ name: String, from parent: File) throws(SystemError) -> Bool {
-        guard lane.hasRoom else { throw SystemError(EAGAIN, "remove snapshot", "\(lane.count) wait to be deleted") }
+        guard lane.hasRoom else {
+            throw SystemError(EAGAIN, "remove snapshot", "\(lane.count) are waiting to be deleted")
+        }
         let place = place()
         let directory = try opened()
         do throws(SystemError) {
@@ -72,7 +74,7 @@ final class SnapshotTrash: Sendable {
         guard let error = deletion.first else { return }
         counters.add(.snapshotLeftovers, UInt64(deletion.failures))
         log.log(
-            .error, "removed snapshot not deleted; tried again at the next start",
+            .error, "removed snapshot not deleted; retrying at the next start",
             ["path": path + "/" + name, "left": "\(deletion.failures)", "error": "\(error)"])
     }
 

@@ -50,7 +50,7 @@ struct TreeUsage: TreeVisitor {
         count(status)
         guard isDirectory else { return false }
         if depth == Self.maxDepth - 1 {
-            failed(SystemError(ENAMETOOLONG, "measure", "more than \(Self.maxDepth) directories in one another"))
+            failed(SystemError(ENAMETOOLONG, "measure", "more than \(Self.maxDepth) nested directories"))
             return false
         }
         return true

@@ -46,13 +46,14 @@ final class ContainerImages: Sendable {
             case .openImage(let digest, let mount, _):
                 // Pods may run on the lower layers of an ordinary image alone, so chunksnap names those by their chain.
                 guard try images.store.ordinaryParts(of: digest) == nil else {
-                    throw StoreError(.notFound, "image \(digest) is an ordinary one", errno: ENOENT)
+                    throw StoreError(.notFound, "image \(digest) is an OCI image", errno: ENOENT)
                 }
                 answer(.image(try open(digest, mount: mount)))
             case .openLayers(let digest, let chain):
                 let chains = try chains(of: digest)
                 guard let place = chains.firstIndex(of: chain) else {
-                    throw StoreError(.notFound, "image \(digest) with layers \(chain) is not here", errno: ENOENT)
+                    throw StoreError(
+                        .notFound, "image \(digest) with layers \(chain) is not on this node", errno: ENOENT)
                 }
                 _ = try open(digest, mount: true)
                 answer(.reply(errno: 0, value: UInt64(chains.count - 1 - place), message: ""))

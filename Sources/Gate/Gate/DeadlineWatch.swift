@@ -55,7 +55,7 @@ final class DeadlineWatch: Sendable {
         let denied = shards.reduce(0) { $0 + $1.denyOverdue(parkedBefore: cutoff, now: now) }
         guard denied > 0 else { return }
         log.log(
-            .error, "reads denied: no bytes within the deadline",
+            .error, "reads denied: no data within the deadline",
             ["readers": "\(denied)", "chunkd": isConnected ? "connected" : "away"])
     }
 }

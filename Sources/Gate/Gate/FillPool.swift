@@ -87,7 +87,7 @@ package final class FillPool: Sendable {
             } catch {
                 counters.add(.fillMismatches)
                 log.log(
-                    .warning, "chunk refused",
+                    .warning, "chunk rejected",
                     ["blob": "\(open.blob.key.blob)", "chunk": "\(at.chunk)", "error": "\(error)"])
                 return (.mismatch, 0)
             }
@@ -113,7 +113,7 @@ package final class FillPool: Sendable {
         } catch {
             guard error.code == .digestMismatch else { return writeFailed(target, to, error) }
             counters.add(.fillMismatches)
-            log.log(.warning, "local copy refused", ["blob": "\(target.blob.key.blob)", "error": "\(error)"])
+            log.log(.warning, "local copy rejected", ["blob": "\(target.blob.key.blob)", "error": "\(error)"])
             return (.mismatch, 0)
         }
         counters.add(.localCopies)
@@ -223,7 +223,7 @@ package final class Syncer: Sendable {
             // chunkd takes all chunks that it brought for resident, so it must hear which ones are gone.
             outbox.sendResidency(of: open)
             log.log(
-                .error, "sync failed: chunks since the last good one are absent again",
+                .error, "sync failed: chunks written since the last successful sync are discarded",
                 ["blob": "\(open.blob.key.blob)", "error": "\(error)"])
         }
     }

@@ -80,6 +80,6 @@ extension GateCore {
     }
 
     private func taint(_ image: Digest) {
-        images.taint(image, "the image was in use, partly fetched and unguarded; readers may have seen zeros")
+        images.taint(image, "the image was in use, partly fetched and unprotected; readers may have seen zeros")
     }
 }

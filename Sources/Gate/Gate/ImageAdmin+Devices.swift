@@ -34,7 +34,7 @@ extension ImageAdmin {
                 try trees.mount(image, bootstrap: bootstrap, readAheadKiB: readAheadKiB)
             }
             log.log(
-                .warning, "an image is read through chunkgate: it got no loop devices",
+                .warning, "an image is read through chunkgate: no loop devices were available",
                 ["image": "\(image.digest)", "error": "\(error)"])
         }
     }
@@ -155,6 +155,6 @@ extension ImageAdmin {
             counters.add(.lostMounts)
             log.log(.warning, "image mounted again: restart its containers", ["image": "\(digest)"])
             mountAgain(digest)
-        } catch { log.log(.error, "a dead mount stays", ["image": "\(digest)", "error": "\(error)"]) }
+        } catch { log.log(.error, "cannot remove a dead mount", ["image": "\(digest)", "error": "\(error)"]) }
     }
 }

@@ -98,7 +98,7 @@ extension ImageAdmin {
                     try store.withBootstrap(of: image) { bootstrap throws(StoreError) in
                         try MountProof.require(image, image.blobs.map { blobs.open($0) }, bootstrap: bootstrap)
                     }
-                } catch { taint(digest, "its reads cannot be held back, and part of it is damaged on disk") }
+                } catch { taint(digest, "its reads cannot be intercepted, and part of it is damaged on disk") }
             }
         } catch { log.log(.error, "mounts of a damaged blob not tried", ["error": "\(error)"]) }
     }

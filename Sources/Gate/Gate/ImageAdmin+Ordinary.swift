@@ -41,7 +41,7 @@ extension ImageAdmin {
             // These layers would be in the way of a right index.
             newLayers.withLock { layers in for archive in vouched { layers[archive] = nil } }
             _ = removeUnneeded()
-            throw StoreError(error.code, "\(error); its lazy index may be false: make that anew", errno: EINVAL)
+            throw StoreError(error.code, "\(error); its lazy index may be invalid: recreate it", errno: EINVAL)
         }
         let parts = OrdinaryParts(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)

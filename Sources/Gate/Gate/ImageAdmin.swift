@@ -24,7 +24,7 @@ final class ImageAdmin: Sendable {
     /// The uses of an image that no mount table shows. For containers in user namespaces, containerd leaves out the
     /// names of the file systems below them.
     static let unnamedUse =
-        "a container or an overlay stands on it, a process has a file of it open, or a mount namespace without a process "
+        "a container or an overlay uses it, a process has one of its files open, or a mount namespace without a process "
         + "holds it"
     /// The uses of images that the last search found.
     let lastUsers = Mutex<ImageUsers?>(nil)
@@ -116,7 +116,7 @@ final class ImageAdmin: Sendable {
             outbox.send(.image(info(try load(digest), in: entries)), number: number)
         } catch {
             // One bad image never hides the others (invariant I5).
-            log.log(.warning, "image passed over", ["image": "\(digest)", "error": "\(error)"])
+            log.log(.warning, "image skipped", ["image": "\(digest)", "error": "\(error)"])
         }
     }
 
@@ -166,7 +166,7 @@ final class ImageAdmin: Sendable {
         }
         for file in files where file.seals & 0xE != 0xE {
             throw StoreError(
-                .manifestMismatch, "a file that is not a sealed memory file was handed over", errno: EINVAL)
+                .manifestMismatch, "a file that is not a sealed memory file was passed", errno: EINVAL)
         }
         try blobs.requireRoom(for: files[2...], besides: try store.imageDigests().count)
         _ = try store.add(digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names) {
@@ -179,7 +179,7 @@ final class ImageAdmin: Sendable {
     private static func validate(_ map: UnsafeRawBufferPointer, _ sizes: [UInt64]) throws(StoreError) {
         do {
             _ = try BootstrapValidator.validate(map, devices: sizes)
-        } catch { throw StoreError(.invalidBootstrap, "bootstrap refused: \(error)", errno: EINVAL) }
+        } catch { throw StoreError(.invalidBootstrap, "bootstrap rejected: \(error)", errno: EINVAL) }
     }
 
     // MARK: Inspection and removal
@@ -219,7 +219,7 @@ final class ImageAdmin: Sendable {
     func removeUnneeded() -> UInt64 {
         do throws(StoreError) {
             for (digest, reason) in try store.removeTornImages() {
-                log.log(.warning, "torn image removed", ["image": "\(digest)", "reason": reason])
+                log.log(.warning, "partly written image removed", ["image": "\(digest)", "reason": reason])
             }
             return try removeUnnamedBlobs()
         } catch {

@@ -126,7 +126,7 @@ final class ImageTrees: ReaderLoop {
 
     private func drop(_ name: String) {
         do throws(SystemError) { try keeper.drop(name) } catch {
-            log.log(.warning, "the keeper holds a file system that is gone", ["error": "\(error)"])
+            log.log(.warning, "the supervisor holds a file system that no longer exists", ["error": "\(error)"])
         }
     }
 

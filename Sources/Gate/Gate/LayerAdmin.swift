@@ -66,7 +66,7 @@ final class LayerAdmin: Sendable {
                 outbox.send(.reply(errno: 0, value: 0, message: ""), number: caller, file: file)
             } catch {
                 if ![EEXIST, ENOENT].contains(error.errno) {
-                    log.log(.warning, "layer refused", ["error": "\(error)", "code": error.code.rawValue])
+                    log.log(.warning, "layer rejected", ["error": "\(error)", "code": error.code.rawValue])
                 }
                 outbox.send(.reply(errno: UInt32(error.errno), value: 0, message: error.message), number: caller)
             }
@@ -140,7 +140,7 @@ final class LayerAdmin: Sendable {
     private func take(_ layer: Digest, _ files: [File]) throws(StoreError) {
         if (try? images.store.layer(layer)) != nil {
             images.newLayers.withLock { $0[layer] = .now }
-            throw StoreError(.busy, "layer \(layer) is on this node", errno: EEXIST)
+            throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
         guard files.count >= 2 else { throw StoreError(.manifestMismatch, "files are missing", errno: EINVAL) }
         let voucher: LayerVoucher?
@@ -157,7 +157,7 @@ final class LayerAdmin: Sendable {
                 .untrusted, "the index of layer \(layer) is not signed by an indexer of \(authorities)", errno: EACCES)
         }
         try images.turn.withLock { _ throws(StoreError) in
-            let refusal = StoreError(.untrusted, "\(signer) has signed a false index", errno: EACCES)
+            let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
             if images.store.distrusts(signer) { throw refusal }
             guard try images.store.addVouched(voucher, by: signer, headers: files[0], index: files.dropFirst(2).first)
             else {

@@ -15,7 +15,8 @@ struct LayerProofs: Sendable {
         // If the queue is full, the layer is proven by a later process. Until then its reads ask this one.
         _ = thread.add {
             do throws(StoreError) { try prove(open) } catch {
-                images.log.log(.warning, "layer not proven", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])
+                images.log.log(
+                    .warning, "layer verification failed", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])
             }
         }
     }
@@ -35,13 +36,13 @@ struct LayerProofs: Sendable {
             guard try store.prove(open.blob) else {
                 let indexer = store.indexer(of: layer) ?? "unknown"
                 return images.turn.withLock { _ in
-                    images.taintImages(of: open, "its layer \(layer) is not what \(indexer) had signed")
+                    images.taintImages(of: open, "its layer \(layer) does not match what \(indexer) signed")
                     blame(indexer, for: layer)
                 }
             }
         }
         syncer.graduate(open)
-        images.log.log(.info, "layer proven", ["layer": "\(layer)"])
+        images.log.log(.info, "layer verified", ["layer": "\(layer)"])
     }
 
     /// Records that an indexer has vouched for a false layer.
@@ -51,7 +52,7 @@ struct LayerProofs: Sendable {
         }
         images.counters.add(.falseVouchers)
         images.log.log(
-            .error, "an indexer vouched for another layer than this: its indexes are not taken any more",
+            .error, "an indexer signed an index that does not match this layer: its indexes are no longer trusted",
             ["layer": "\(layer)", "indexer": indexer])
     }
 }

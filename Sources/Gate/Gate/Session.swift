@@ -118,7 +118,7 @@ final class AgentServer: Sendable {
                 // A descriptor that was opened for writing only is refused here, since the code that reads it later
                 // cannot handle a failure.
                 guard message.descriptors.allSatisfy(\.isReadable) else {
-                    throw SystemError(EBADF, "gate protocol", "a descriptor that cannot be read was handed over")
+                    throw SystemError(EBADF, "gate protocol", "a descriptor that cannot be read was passed")
                 }
                 let (request, number): (GateProtocol.Request, UInt32)
                 do throws(GateProtocol.Malformed) {
@@ -154,7 +154,7 @@ final class AgentServer: Sendable {
         gate.log.log(.warning, "chunkd sent an unknown request: upgrade chunkgate", ["kind": "\(kind)"])
         // A request with number 0 wants no answer.
         guard caller.number != 0 else { return }
-        let message = "this chunkgate (\(chunkdVersion)) does not know request \(kind): upgrade it"
+        let message = "this chunkgate (\(chunkdVersion)) does not support request \(kind): upgrade it"
         gate.outbox.send(.reply(errno: UInt32(ENOSYS), value: 0, message: message), number: caller)
     }
 
@@ -235,7 +235,7 @@ final class AgentServer: Sendable {
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.
             outbox.send(
-                .reply(errno: UInt32(EPERM), value: 0, message: "only chunksnap may ask for snapshots of containers"),
+                .reply(errno: UInt32(EPERM), value: 0, message: "only chunksnap may request snapshots of containers"),
                 number: number)
             return true
         }
@@ -243,6 +243,7 @@ final class AgentServer: Sendable {
 
     private func refuseForNow(_ caller: Caller) {
         gate.outbox.send(
-            .reply(errno: UInt32(EAGAIN), value: 0, message: "too many requests wait; try again later"), number: caller)
+            .reply(errno: UInt32(EAGAIN), value: 0, message: "too many pending requests; try again later"),
+            number: caller)
     }
 }

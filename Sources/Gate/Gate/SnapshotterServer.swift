@@ -110,9 +110,9 @@ final class SnapshotterServer: Sendable {
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots:
             isQueued = gate.snapshots.take(request, answer)
         default:
-            return answer(.reply(errno: UInt32(EPERM), value: 0, message: "only chunkd may ask for this"))
+            return answer(.reply(errno: UInt32(EPERM), value: 0, message: "only chunkd may request this"))
         }
-        if !isQueued { answer(.reply(errno: UInt32(EAGAIN), value: 0, message: "too many requests wait")) }
+        if !isQueued { answer(.reply(errno: UInt32(EAGAIN), value: 0, message: "too many pending requests")) }
     }
 }
 
@@ -124,7 +124,7 @@ extension SnapshotterServer {
         let (options, log) = (gate.options, gate.log)
         var user: AgentUser?
         do throws(SystemError) { user = try AgentUser.find(options.snapshotterUser) } catch {
-            log.log(.info, "no user for chunksnap: only root may ask for snapshots", ["error": "\(error)"])
+            log.log(.info, "no user for chunksnap: only root may request snapshots", ["error": "\(error)"])
         }
         do throws(SystemError) {
             try SnapshotterState.prepare(state: options.stateDirectory, user: user, agent: agent)

@@ -47,7 +47,7 @@ final class Verification: Sendable {
     private func discard(_ chunks: [Int], of open: OpenBlob) {
         counters.add(.verifyFailures, UInt64(chunks.count))
         log.log(
-            .error, "chunks on disk are damaged: they are not used any more, and fetched again",
+            .error, "chunks on disk are damaged: they are discarded and will be fetched again",
             ["blob": "\(open.blob.key.blob)", "chunks": chunks.map(String.init).joined(separator: " ")])
         do throws(SystemError) { try open.mark.discard(chunks) } catch {
             log.log(

@@ -23,7 +23,8 @@ package struct AgentUser: Equatable {
         if found == nil { found = lookUp(text, in: try contents(passwd)) }
         guard let user = found else {
             throw SystemError(
-                ENOENT, "look up user", "\(text): not in \(passwd). Create it, or give --agent-user another or UID:GID")
+                ENOENT, "look up user",
+                "\(text): not in \(passwd). Create it, or set --agent-user to another user or UID:GID")
         }
         guard user.uid != 0 else { throw SystemError(EINVAL, "look up user", "\(text): chunkd must not run as root") }
         return user

@@ -30,7 +30,9 @@ package enum Engine {
         if usesFiles != hadFiles, mayHaveMounts(options),
             try hadFiles || hasEvents(options.stateDirectory, hadFiles: hadFiles)
         {
-            log.log(.warning, "images may be in use: --engine counts from the next start without", ["note": note])
+            log.log(
+                .warning, "images may be in use: --engine takes effect at the next start with none in use",
+                ["note": note])
             usesFiles = hadFiles
         }
         guard usesFiles else {

@@ -64,7 +64,7 @@ package struct GateOptions: Equatable, Sendable {
     }
 
     private static let options: [Option] = [
-        Option(flag: "--state-dir", help: "PATH state on ext4, xfs or btrfs (default /var/lib/chunkd)") {
+        Option(flag: "--state-dir", help: "PATH state directory (default /var/lib/chunkd)") {
             $0.stateDirectory = $1
             return $1.hasPrefix("/")
         },
@@ -86,16 +86,16 @@ package struct GateOptions: Equatable, Sendable {
             $0.snapshotterSocket = $1
             return $1.isEmpty || $1.hasPrefix("/")
         },
-        Option(flag: "--engine", help: "NAME how reads wait: auto, fanotify, fuse, loop or tree (default auto)") {
+        Option(flag: "--engine", help: "NAME read engine: auto, fanotify, fuse, loop or tree (default auto)") {
             assign(&$0.engine, Engine(rawValue: $1.lowercased()))
         },
         Option(flag: "--shards", help: "N fanotify groups, 1-32 (default 4)") {
             assign(&$0.shards, Int($1).flatMap { (1...32).contains($0) ? $0 : nil })
         },
-        Option(flag: "--deadline", help: "TIME how long a read may wait for bytes, e.g. 500ms (default 30s)") {
+        Option(flag: "--deadline", help: "TIME how long a read may wait for data, e.g. 500ms (default 30s)") {
             assign(&$0.deadlineMilliseconds, milliseconds($1))
         },
-        Option(flag: "--agent-away-deadline", help: "TIME how long a read may wait if chunkd is away (default 120s)") {
+        Option(flag: "--agent-away-deadline", help: "TIME how long a read may wait if chunkd is down (default 120s)") {
             assign(&$0.agentAwayDeadlineMilliseconds, milliseconds($1))
         },
         Option(flag: "--read-ahead", help: "SIZE read-ahead of the mounts, e.g. 512KiB (default 512KiB)") {
@@ -103,7 +103,7 @@ package struct GateOptions: Equatable, Sendable {
             $0.readAheadKiB = Int(bytes >> 10)
             return true
         },
-        Option(flag: "--indexers", help: "PATH certificates of indexers (default /etc/chunkd/indexers.pem)") {
+        Option(flag: "--indexers", help: "PATH CAs of trusted indexers (default /etc/chunkd/indexers.pem)") {
             $0.indexers = $1
             return $1.isEmpty || $1.hasPrefix("/")
         },
@@ -192,7 +192,7 @@ package struct GateOptions: Equatable, Sendable {
         private mutating func set(_ option: Option, _ value: String, _ shown: String) -> Bool {
             var changed = options
             guard option.set(&changed, value) else {
-                refused.append("\(shown): not understood")
+                refused.append("\(shown): invalid value")
                 return false
             }
             options = changed
@@ -211,13 +211,13 @@ package struct GateOptions: Equatable, Sendable {
     /// The text of `--help`, for 80 columns.
     package static var help: String {
         """
-        OVERVIEW: Mounts images as EROFS; a read waits until its bytes are verified.
+        OVERVIEW: Mounts images as EROFS; a read waits until its data is verified.
 
         USAGE: chunkgate [options]
 
-        Runs as root, opens no network socket. chunkd connects to <run-dir>/gate.sock
-        and brings the bytes, chunksnap to <run-dir>/snapshots.sock for the snapshots of
-        containers.
+        Runs as root and opens no network socket. chunkd connects to <run-dir>/gate.sock
+        to supply data; chunksnap connects to <run-dir>/snapshots.sock for container
+        snapshots.
 
         OPTIONS:
         \(optionHelp)
@@ -233,9 +233,9 @@ package struct GateOptions: Equatable, Sendable {
           chunkgate
           chunkgate --state-dir /data/chunkd --agent-user 64710:64710 --deadline 10s
 
-        One state directory takes one chunkgate; a second one refuses to start.
-        SIGTERM stops it when no partly fetched image is in use, and says which one is
-        otherwise. SIGHUP replaces the working process with the binary now on disk;
+        Only one chunkgate can use a state directory; a second one refuses to start.
+        SIGTERM stops it unless a partly fetched image is in use, in which case it names
+        that image. SIGHUP replaces the worker process with the binary now on disk;
         blocked reads stay blocked and are served.
         """
     }

@@ -47,7 +47,7 @@ package struct Keeper: ~Copyable {
             if worker?.ownsEvents != true {
                 let denied = denial.run(kept)
                 if denied > 0 {
-                    log.say(.error, "keeper: reads denied: no working process is ready", ["reads": "\(denied)"])
+                    log.say(.error, "keeper: reads denied: no worker process is ready", ["reads": "\(denied)"])
                 }
             }
         }
@@ -136,7 +136,7 @@ package struct Keeper: ~Copyable {
             if pid > 0 && pid != worker?.pid { continue }
             if pid > 0 && status & 0xFF == 0x7F {
                 // While the worker is stopped, every reader waits, even for resident data, and no deadline ends that.
-                log.say(.warning, "keeper: the working process was stopped: continuing it")
+                log.say(.warning, "keeper: the worker process was stopped: resuming it")
                 kill(pid, SIGCONT)
                 continue
             }
@@ -148,13 +148,13 @@ package struct Keeper: ~Copyable {
     private mutating func ended(_ how: String, cameUp: Bool, wasReplaced: Bool) {
         let isOther = starter.ended(cameUp: cameUp, wasReplaced: wasReplaced)
         if !wasReplaced {
-            log.say(.error, "keeper: the working process \(cameUp ? "ended" : "did not start")", ["how": how])
+            log.say(.error, "keeper: the worker process \(cameUp ? "ended" : "did not start")", ["how": how])
         }
         if isOther {
             log.say(
                 .error,
                 starter.usesOwn
-                    ? "keeper: the program on disk does not come up: running the one this process was started with"
+                    ? "keeper: the program on disk fails to start: running the one this process was started with"
                     : "keeper: trying the program on disk again")
         }
     }

@@ -38,14 +38,15 @@ package final class KeeperClient: Sendable {
             try socket.send(Array(text.utf8), descriptors: file.map { [$0] } ?? [])
             guard answersAll else { return }
             guard try receive().bytes == Array(KeeperProtocol.done.utf8) else {
-                throw SystemError(EMFILE, "keep descriptor", "\(text.dropFirst()): the keeper holds as many as it may")
+                throw SystemError(
+                    EMFILE, "keep descriptor", "\(text.dropFirst()): the supervisor has reached its descriptor limit")
             }
         }
     }
 
     private func receive() throws(SystemError) -> PacketSocket.Message {
         guard let message = try socket.receive(limit: KeeperProtocol.maxName + 2, maxDescriptors: 1) else {
-            throw SystemError(EPIPE, "recvmsg", "the keeper is gone")
+            throw SystemError(EPIPE, "recvmsg", "the supervisor has exited")
         }
         return message
     }

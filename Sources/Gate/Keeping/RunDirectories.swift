@@ -26,7 +26,7 @@ package struct RunDirectories {
             return agent
         } catch {
             guard isTakeover else { throw error }
-            log.log(.error, "directories not prepared: going on with the existing ones", ["error": "\(error)"])
+            log.log(.error, "directories not prepared: continuing with the existing ones", ["error": "\(error)"])
             return ownerOfAgentDirectory
         }
     }
@@ -72,7 +72,7 @@ package struct RunDirectories {
         }
         do throws(SystemError) { return try bind(agent, keeper) } catch {
             guard let file = kept[KeptName.listener] else { throw error }
-            log.log(.error, "socket not made anew", ["path": socketPath, "error": "\(error)"])
+            log.log(.error, "cannot recreate the socket", ["path": socketPath, "error": "\(error)"])
             return PacketSocket(owning: file)
         }
     }

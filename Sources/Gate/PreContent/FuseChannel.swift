@@ -79,7 +79,7 @@ package final class FuseChannel: Sendable {
     ) throws(SystemError) -> Held {
         guard let slot = slots.take() else {
             refuse(request.unique, EAGAIN)
-            throw SystemError(EAGAIN, "read /dev/fuse", "more than \(RequestSlots.maxRequests) requests wait")
+            throw SystemError(EAGAIN, "read /dev/fuse", "more than \(RequestSlots.maxRequests) pending requests")
         }
         if let last { slots.journal.note(request.firstUnique, of: number, at: last) }
         let since = request.isSentAgain ? earlier.withLock { $0.removeValue(forKey: request.firstUnique) } : nil

@@ -14,11 +14,11 @@ package struct AgentCommand: ParsableCommand {
         commandName: "chunkd",
         abstract: "Fetches image chunks for chunkgate, and serves the control API and metrics.",
         discussion: """
-            Started as root it becomes the user of gate.agentUser (or --user) and keeps no capability. Exit status: 0 \
-            after SIGTERM or SIGINT, 1 when it cannot go on, 2 when the configuration or the command line is wrong. \
-            SIGHUP reads the configuration again: the log names the changed settings, and those that need a restart.
+            If started as root, it switches to gate.agentUser (or --user) and drops all capabilities. Exit status: 0 \
+            after SIGTERM or SIGINT, 1 on a fatal error, 2 when the configuration or the command line is invalid. \
+            SIGHUP reloads the configuration: the log lists the changed settings, and those that need a restart.
 
-            SETTINGS (also in the file and as CHUNKD_…; docs/reference/configuration.md has them all):
+            SETTINGS (also in the file and as CHUNKD_…; docs/reference/configuration.md lists them all):
             \(SettingsTable.flagHelp)
 
             EXAMPLES:
@@ -31,21 +31,21 @@ package struct AgentCommand: ParsableCommand {
 
     @Option(
         help: """
-            node; indexer: makes lazy indexes of the ordinary images that nodes ask it for; or issuer: issues \
-            certificates to the pods of a Kubernetes cluster.
+            node; indexer: creates lazy indexes of OCI images at the request of nodes; or issuer: issues certificates \
+            to the pods of a Kubernetes cluster.
             """)
     var role = Role.node
 
     @Option(help: "For the issuer: the directory with the token and ca.crt for the Kubernetes API server.")
     var serviceAccountDir: String = "/var/run/secrets/kubernetes.io/serviceaccount"
 
-    @Option(help: "The user to run as when started as root, in place of gate.agentUser.")
+    @Option(help: "The user to run as when started as root, instead of gate.agentUser.")
     var user: String?
 
     @Flag(help: "Print all settings, metrics, API routes and error codes as JSON, and exit.")
     var describe: Bool = false
 
-    @Argument(parsing: .allUnrecognized, help: "Settings, as --fetch-range-max 8MiB.")
+    @Argument(parsing: .allUnrecognized, help: "Settings, such as --fetch-range-max 8MiB.")
     var settings: [String] = []
 
     package init() {}
@@ -89,7 +89,7 @@ package struct AgentCommand: ParsableCommand {
         let log = try Log(format: settings.logFormat.lineFormat, level: settings.logLevel.level)
         log.bootstrap()
         do { try serve(configuration, loader, signals, log) } catch {
-            log.logger("chunkd").critical("cannot go on", metadata: ["error": "\(error)"])
+            log.logger("chunkd").critical("fatal error", metadata: ["error": "\(error)"])
             log.flush()
             throw ExitCode.failure
         }
@@ -103,7 +103,8 @@ package struct AgentCommand: ParsableCommand {
         do {
             guard geteuid() == 0 else { return try Privileges.renounce() }
             guard let user = Privileges.User(named: name), user.uid != 0 else {
-                Self.complain("no user \"\(name)\" to run as (or it is root): make one, or name another with --user")
+                Self.complain(
+                    "no user \"\(name)\" to run as (or it is root): create one, or specify another with --user")
                 throw ExitCode(SettingsError.exitCode)
             }
             if role != .issuer {
@@ -111,7 +112,7 @@ package struct AgentCommand: ParsableCommand {
             }
             try Privileges.become(uid: user.uid, gid: user.gid)
         } catch let error as SystemError {
-            Self.complain("cannot become an ordinary user: \(error)")
+            Self.complain("cannot drop privileges: \(error)")
             throw ExitCode.failure
         }
     }
@@ -156,7 +157,7 @@ package struct AgentCommand: ParsableCommand {
         Task.detached {
             var status: Int32 = 0
             do { try await run() } catch {
-                logger.critical("cannot go on", metadata: ["error": "\(error)"])
+                logger.critical("fatal error", metadata: ["error": "\(error)"])
                 status = 1
             }
             log.flush()
@@ -189,7 +190,7 @@ package struct AgentCommand: ParsableCommand {
                 return true
             } catch {
                 guard ContinuousClock.now < end else {
-                    throw AgentError(.state, "\(error): start chunkgate with --agent-user, or make it for this user")
+                    throw AgentError(.state, "\(error): start chunkgate with --agent-user, or create it for this user")
                 }
             }
             for signal in try signals.wait(milliseconds: 100).signals {

@@ -17,7 +17,7 @@ extension AgentRuntime {
         if !settings.advertise.isEmpty {
             guard let address = PeerAddress(settings.advertise) ?? PeerAddress(ip: settings.advertise, port: port)
             else {
-                throw AgentError(.cluster, "cluster.advertise: \"\(settings.advertise)\" is no ip:port of a host")
+                throw AgentError(.cluster, "cluster.advertise: \"\(settings.advertise)\" is not the ip:port of a host")
             }
             return address
         }
@@ -52,7 +52,7 @@ extension AgentRuntime {
         guard let address = settings.indexer.address else { return nil }
         guard let cluster else {
             throw AgentError(
-                .cluster, "indexer.address: the indexer knows nodes by their certificates: set cluster.certFile")
+                .cluster, "indexer.address: the indexer identifies nodes by their certificates: set cluster.certFile")
         }
         return IndexRequests(
             PeerAddress(configuredHost: address.host, port: address.port), store: cluster.store, metrics: metrics,

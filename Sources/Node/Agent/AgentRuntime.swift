@@ -189,7 +189,7 @@ package final class AgentRuntime: Sendable {
         case .opened, .created: break
         case .damaged(let aside, let reason):
             logger.error(
-                "the catalogue was damaged and is made again",
+                "the catalogue was damaged and is being rebuilt",
                 metadata: ["setAside": "\(aside)", "reason": "\(reason)"])
         case .withoutSpace(let reason):
             logger.error(
@@ -334,7 +334,7 @@ package final class AgentRuntime: Sendable {
         do throws(AgentError) { try await gate.keepPorts(files) } catch {
             // chunkgate takes no ports of a pod's network, where no other user could take them anyway. An older
             // chunkgate cannot keep ports.
-            logger.debug("chunkgate does not keep the ports", metadata: ["error": "\(error)"])
+            logger.debug("chunkgate cannot reserve the ports", metadata: ["error": "\(error)"])
         }
     }
 

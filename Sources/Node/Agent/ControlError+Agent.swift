@@ -23,7 +23,8 @@ extension ControlError {
     private static func from(_ error: AgentError) -> ControlError {
         switch error.code {
         case .gateAway, .gateTaken:
-            ControlError(.gateAway, error.message, hint: "see that chunkgate runs; chunkd connects again by itself")
+            ControlError(
+                .gateAway, error.message, hint: "check that chunkgate is running; chunkd reconnects automatically")
         case .gateTimeout: ControlError(.deadline, error.message)
         case .gateRefused: ControlError(code(of: error.refusal), error.message)
         case .gateProtocol, .state, .cluster: ControlError(.internal, error.message)
@@ -34,7 +35,7 @@ extension ControlError {
         case .inUse:
             ControlError(
                 .conflict, error.message,
-                hint: "chunkctl umount its directory, or remove its containers (crictl rmi), first")
+                hint: "first run chunkctl umount on its directory, or remove its containers (crictl rmi)")
         case .incomplete: ControlError(.unreachable, error.message, hint: "run it again: fetched chunks are kept")
         case .stopping: ControlError(.busy, error.message)
         }
@@ -61,7 +62,7 @@ extension ControlError {
     private static func from(_ error: RegistryError) -> ControlError {
         switch error.code {
         case .unauthorized, .credentials, .realmRefused:
-            ControlError(.unauthorized, error.message, hint: "chunkctl doctor tests the logins of all registries")
+            ControlError(.unauthorized, error.message, hint: "chunkctl doctor tests the credentials for all registries")
         case .notFound: ControlError(.notFound, error.message)
         case .digestMismatch, .sizeMismatch: ControlError(.integrity, error.message)
         case .invalidDocument, .noMatchingPlatform, .tooLarge: ControlError(.unsupported, error.message)

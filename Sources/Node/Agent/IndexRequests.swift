@@ -49,13 +49,13 @@ final class IndexRequests: Sendable {
         do throws(PeerError) {
             let (_, answer) = try await http.perform(call, at: address, try http.begin(), sink: .collecting(limit: 0))
             guard answer.head.status == 202 else {
-                throw PeerError(.unexpected, "the indexer answers with status \(answer.head.status)")
+                throw PeerError(.unexpected, "the indexer returned status \(answer.head.status)")
             }
             metrics.indexes["asked"].increment()
         } catch {
             metrics.indexes["unasked"].increment()
             logger.warning(
-                "the indexer was not told of an image",
+                "the indexer was not notified of an image",
                 metadata: ["image": "\(image)", "indexer": "\(address)", "error": "\(error)"])
         }
     }

@@ -38,7 +38,7 @@ final class IndexerHTTP: IndexerConnection {
         guard settings.store == .cluster, let address = settings.address else { return nil }
         guard let cluster else {
             throw AgentError(
-                .cluster, "indexer.address: the indexer knows nodes by their certificates: set cluster.certFile")
+                .cluster, "indexer.address: the indexer identifies nodes by their certificates: set cluster.certFile")
         }
         self.init(PeerAddress(configuredHost: address.host, port: address.port), store: cluster.store)
     }
@@ -49,7 +49,7 @@ final class IndexerHTTP: IndexerConnection {
         _ target: String, _ body: [UInt8], limit: Int, isUrgent: Bool
     ) async throws -> (status: Int, body: [UInt8]) {
         if isUrgent, let end = state.withLock({ $0.unavailableUntil }), .now < end {
-            throw PeerError(.unreachable, "the indexer at \(address) was unavailable a moment ago")
+            throw PeerError(.unreachable, "the indexer at \(address) was recently unavailable")
         }
         let end: ContinuousClock.Instant = .now + (isUrgent ? Self.urgentLimit : Self.backgroundLimit)
         var call: PeerHTTP.Call = PeerHTTP.Call(.post, target)

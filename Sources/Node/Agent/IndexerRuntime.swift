@@ -63,7 +63,7 @@ final class IndexerRuntime: Sendable {
         case .cluster:
             // The certificates may arrive later. Until then connections are refused, and nodes retry.
             if let failure = store.failure {
-                logger.warning("the indexer waits for its certificate", metadata: ["error": "\(failure.message)"])
+                logger.warning("the indexer is waiting for its certificate", metadata: ["error": "\(failure.message)"])
             }
             try Directory.create(directory, mode: 0o700)
             let indexer: ClusterIndexer = try ClusterIndexer(
@@ -86,9 +86,10 @@ final class IndexerRuntime: Sendable {
     private static func log(_ event: ClusterIndexer.Event, to logger: Logger) {
         switch event {
         case .made(let image, let layers, let bytes):
-            logger.info("index made", metadata: ["image": "\(image)", "layers": "\(layers)", "indexBytes": "\(bytes)"])
+            logger.info(
+                "index created", metadata: ["image": "\(image)", "layers": "\(layers)", "indexBytes": "\(bytes)"])
         case .failed(let image, let error):
-            logger.error("no index was made", metadata: ["image": "\(image)", "error": "\(error)"])
+            logger.error("indexing failed", metadata: ["image": "\(image)", "error": "\(error)"])
         }
     }
 
@@ -143,7 +144,7 @@ final class IndexerRuntime: Sendable {
             ) { _, _ in }
             metrics.indexes["made"].increment()
             logger.info(
-                "index made",
+                "index created",
                 metadata: [
                     "image": "\(image)", "layers": "\(made.layers)", "reusedLayers": "\(made.reusedLayers)",
                     "imageBytes": "\(made.imageSize)", "indexBytes": "\(made.indexSize)",
@@ -151,7 +152,7 @@ final class IndexerRuntime: Sendable {
             return true
         } catch {
             metrics.indexes["failed"].increment()
-            logger.error("no index was made", metadata: ["image": "\(image)", "error": "\(error)"])
+            logger.error("indexing failed", metadata: ["image": "\(image)", "error": "\(error)"])
             return false
         }
     }

@@ -10,7 +10,7 @@ struct PullFailure: Equatable {
     init(_ error: any Error) {
         let registry: RegistryError? = error as? RegistryError
         if let registry, [.unauthorized, .credentials].contains(registry.code) {
-            cause = "the registry refuses chunkd's credentials, or chunkd has none"
+            cause = "the registry rejects chunkd's credentials, or chunkd has none"
             cure = "check the pod's imagePullSecrets, or set registries.HOST.username and passwordFile"
         } else if registry?.transfer == .certificate {
             cause = "chunkd does not trust the registry's certificate"

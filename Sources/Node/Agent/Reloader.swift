@@ -29,7 +29,7 @@ struct Reloader: Sendable {
             }
         } catch {
             logger.error(
-                "the configuration has an error: the settings stay as they were", metadata: ["error": "\(error)"])
+                "the configuration is invalid: keeping the current settings", metadata: ["error": "\(error)"])
             return old
         }
         log.set(level: new.settings.logLevel.level)
@@ -37,12 +37,12 @@ struct Reloader: Sendable {
         await runtime.reload(new, from: old.settings)
         let changed = SettingsTable.changes(old.settings, new.settings, reloaded: true)
         logger.notice(
-            "configuration read again",
+            "configuration reloaded",
             metadata: ["changed": "\(changed.isEmpty ? "-" : changed.joined(separator: ", "))"])
         let left = SettingsTable.changes(started.settings, new.settings, reloaded: false)
         if !left.isEmpty {
             logger.warning(
-                "some settings hold after a restart only",
+                "some settings take effect only after a restart",
                 metadata: [
                     "settings": "\(left.joined(separator: ", "))",
                     "restart": "\(Self.programs(left, started.settings, new.settings))",
@@ -53,7 +53,7 @@ struct Reloader: Sendable {
 
     private func warn(about settings: AgentSettings) {
         for warning in settings.warnings {
-            log.logger("chunkd").warning("the configuration has a mistake", metadata: ["detail": "\(warning)"])
+            log.logger("chunkd").warning("configuration warning", metadata: ["detail": "\(warning)"])
         }
     }
 

@@ -83,7 +83,8 @@ enum DatabaseFile {
                     // `journalMode = .wal` would have Foundation look up the owner of the log. For a user that is not in
                     // /etc/passwd libc loads a library of the node then, and a static program, chunksnap, crashes.
                     if !isAlone, try String.fetchOne(database, sql: "PRAGMA journal_mode = WAL") != "wal" {
-                        throw CatalogueError(.io, "\(label) \(path): its file system allows no write-ahead log")
+                        throw CatalogueError(
+                            .io, "\(label) \(path): its file system does not support a write-ahead log")
                     }
                     try database.execute(sql: "PRAGMA synchronous = FULL")
                 }
@@ -98,7 +99,7 @@ enum DatabaseFile {
                 throw CatalogueError(
                     .newerSchema,
                     "\(label) \(path) was written by a newer chunkd: upgrade this one, or move the file away "
-                        + "to begin a new one")
+                        + "to create a new one")
             }
             try migrator.migrate(writer)
             try writer.write { try extend($0, isAlone) }
@@ -116,7 +117,7 @@ enum DatabaseFile {
             for suffix in ["-wal", "-shm"] where Directory.exists(path + suffix) {
                 try Directory.rename(path + suffix, to: target + suffix)
             }
-        } catch { throw CatalogueError(.io, "\(path) is damaged and cannot be set aside: \(error)") }
+        } catch { throw CatalogueError(.io, "\(path) is damaged and cannot be moved aside: \(error)") }
         return target
     }
 }

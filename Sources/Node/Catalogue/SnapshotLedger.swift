@@ -84,7 +84,7 @@ package final class SnapshotLedger: Sendable {
     package func add(_ record: SnapshotRecord) async throws -> (SnapshotRecord, ancestors: [SnapshotRecord]) {
         let result = try await write { database in
             guard try Self.id(of: record.name, database) == nil else {
-                throw SnapshotError(.exists, "snapshot \(record.name) is there already")
+                throw SnapshotError(.exists, "snapshot \(record.name) already exists")
             }
             let ancestors = try record.parent.map { try Self.chain($0, database) } ?? []
             if let parent = ancestors.first, parent.kind != .committed {
@@ -136,13 +136,13 @@ package final class SnapshotLedger: Sendable {
             let record = try Self.record(key, database)
             guard record.kind == .active else { throw Self.notActive(record) }
             guard try Self.id(of: name, database) == nil else {
-                throw SnapshotError(.exists, "snapshot \(name) is there already")
+                throw SnapshotError(.exists, "snapshot \(name) already exists")
             }
             if let parent, parent != record.parent {
                 throw SnapshotError(
                     .invalid,
-                    "snapshot \(key) has parent \(record.parent ?? "none"), not \(parent), and keeps it: take `rebase` out "
-                        + "of this plugin's capabilities")
+                    "snapshot \(key) has parent \(record.parent ?? "none"), not \(parent), and keeps it: remove `rebase` "
+                        + "from this plugin's capabilities")
             }
             try Self.execute(
                 database,
@@ -207,7 +207,7 @@ package final class SnapshotLedger: Sendable {
     static func record(_ name: String, _ database: Database) throws -> SnapshotRecord {
         let row = try Row.fetchOne(
             database.cachedStatement(sql: selection + " WHERE snapshot.name = ?"), arguments: [name])
-        guard let row else { throw SnapshotError(.notFound, "snapshot \(name) is not there") }
+        guard let row else { throw SnapshotError(.notFound, "snapshot \(name) does not exist") }
         return try record(row, database)
     }
 

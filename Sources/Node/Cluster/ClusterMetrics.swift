@@ -24,13 +24,13 @@ package struct ClusterMetrics: Sendable {
     package init(_ registry: MetricsRegistry) {
         let states = MemberState.allCases.map { "\($0)" }
         members = registry.gauges(
-            "chunkd_cluster_members", "Members as seen from here, by state.",
+            "chunkd_cluster_members", "Cluster members known to this node, by state.",
             labels: [MetricLabel("state", values: states)])
         changes = registry.counters(
-            "chunkd_cluster_member_changes_total", "Members that were seen to change, by new state.",
+            "chunkd_cluster_member_changes_total", "Observed changes of member state, by new state.",
             labels: [MetricLabel("state", values: states)])
         refusals = registry.counters(
-            "chunkd_peer_refusals_total", "Connections, certificates and records that were refused.",
+            "chunkd_peer_refusals_total", "Connections, certificates and records that were rejected.",
             labels: [MetricLabel("reason", values: PeerRefusalReason.allCases.map(\.rawValue))])
         gossipBytes = registry.counters(
             "chunkd_gossip_bytes_total", "Bytes of gossip frames.",
@@ -39,27 +39,28 @@ package struct ClusterMetrics: Sendable {
             "chunkd_gossip_errors_total", "Frames that were not delivered or not understood.",
             labels: [MetricLabel("reason", upTo: 64)])
         served = registry.counters(
-            "chunkd_peer_requests_total", "Requests of peers that were answered.",
+            "chunkd_peer_requests_total", "Peer requests served.",
             labels: [
                 MetricLabel("call", values: PeerCall.Kind.allCases.map(\.rawValue)),
                 MetricLabel("outcome", values: PeerServed.Outcome.allCases.map(\.rawValue)),
             ])
-        servedBytes = registry.counter("chunkd_peer_sent_bytes_total", "Chunk bytes given to peers.")
+        servedBytes = registry.counter("chunkd_peer_sent_bytes_total", "Chunk bytes served to peers.")
         ignoredTraces = registry.counter(
-            "chunkd_trace_contexts_ignored_total", "Requests of peers that named a trace in a malformed way.")
-        complaints = registry.counter("chunkd_peer_complaints_total", "Peers that said we sent wrong bytes.")
+            "chunkd_trace_contexts_ignored_total", "Peer requests with a malformed trace context.")
+        complaints = registry.counter(
+            "chunkd_peer_complaints_total", "Reports from peers that this node sent corrupt data.")
         quarantined = registry.counters(
-            "chunkd_peer_quarantines_total", "Peers that are asked no more for a while.",
+            "chunkd_peer_quarantines_total", "Peers that were temporarily quarantined.",
             labels: [MetricLabel("reason", values: ["wrong_bytes"])])
         seedErrors = registry.counters(
-            "chunkd_seed_errors_total", "Seeds that led nowhere when they were looked up.",
+            "chunkd_seed_errors_total", "Seeds that could not be resolved or joined.",
             labels: [MetricLabel("reason", values: SeedProblem.Reason.allCases.map(\.rawValue))])
         refused = registry.counters(
-            "chunkd_cluster_refused_total", "Entries that found no room in a table of the cluster.",
+            "chunkd_cluster_refused_total", "Entries dropped because a cluster table was full.",
             labels: [MetricLabel("table", values: ["members", "content", "own"])])
         certificateExpiry = registry.gauge(
-            "chunkd_certificate_expiry_seconds", "When this node's certificate ends, in seconds since 1970.")
+            "chunkd_certificate_expiry_seconds", "When this node's certificate expires, in seconds since 1970.")
         indexBlobs = registry.gauge("chunkd_index_blobs", "Blobs in the content index.")
-        indexBytes = registry.gauge("chunkd_index_bytes", "Memory of the content index.")
+        indexBytes = registry.gauge("chunkd_index_bytes", "Memory used by the content index.")
     }
 }

@@ -37,7 +37,7 @@ extension ClusterNode {
                 passedOver: Self.passedOver(name, state, time))
         }
         if swarm.isResident(chunk) {
-            reply.sources.append(ExplainedSource("disk", why: "it is resident: a reader is not held up"))
+            reply.sources.append(ExplainedSource("disk", why: "it is resident: reads do not block"))
         }
         // This uses a copy, since looking must not change later decisions.
         var selector = state.selector
@@ -61,10 +61,10 @@ extension ClusterNode {
         guard case .peer(let name, let fetch) = source else { return ExplainedSource("\(source)", why: "") }
         if fetch {
             return ExplainedSource(
-                name.text, why: "next above this node in the tree of segment \(segment): fetches it for those below")
+                name.text, why: "this node's parent in the tree of segment \(segment): fetches it for its children")
         }
         let zone = state.index.isSameZone(name, state.selector.own) ? ", same zone" : ""
-        let says = standings.first { $0.name == name }.map { "\($0.record.state)" } ?? "named by another"
+        let says = standings.first { $0.name == name }.map { "\($0.record.state)" } ?? "reported by another node"
         return ExplainedSource(name.text, why: "has it (\(says)\(zone))")
     }
 }

@@ -184,7 +184,7 @@ extension ClusterNode: PeerFetcher {
             return (PeerComplaint(chunk: name, blob: swarm.id, at: chunk), PeerEndpoint(name: peer, address: address))
         }
         parts.clusterMetrics.quarantined["wrong_bytes"].increment()
-        parts.metrics.events.note(.peerQuarantined, "\(peer)", "sent wrong bytes for chunk \(chunk) of \(blob.blob)")
+        parts.metrics.events.note(.peerQuarantined, "\(peer)", "sent corrupt data for chunk \(chunk) of \(blob.blob)")
         guard let told else { return }
         Task { [client] in
             // An error can be ignored: the peer is in quarantine in any case.

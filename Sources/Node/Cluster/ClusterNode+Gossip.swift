@@ -67,7 +67,7 @@ extension ClusterNode: GossipHandler {
             case .changed(let member): note(member)
             case .conflict(let record):
                 parts.logger.error(
-                    "another process speaks with this node's name: it has the same certificate, or the clock went back",
+                    "another process is using this node's name: it has the same certificate, or the clock went back",
                     metadata: ["node": "\(record.name)", "address": "\(record.address)"])
             case .departed: alarm.update { $0.hasDeparted = true }
             case .forgotten: break
@@ -103,7 +103,7 @@ extension ClusterNode: GossipHandler {
                 throw IdentityError(.chainTooLong, "record of \(proof.bytes.count) bytes")
             }
             perform(handle(.signed(signed)))
-        } catch { parts.logger.error("own record not signed", metadata: ["error": "\(error.message)"]) }
+        } catch { parts.logger.error("cannot sign this node's record", metadata: ["error": "\(error.message)"]) }
     }
 
     // MARK: - Outgoing frames
@@ -117,7 +117,7 @@ extension ClusterNode: GossipHandler {
         let bytes: [UInt8]
         do throws(PeerWireError) { bytes = try GossipCodec.encode(frame) } catch {
             // The frames of a Membership are never too long. If one is, the others go on without it.
-            return parts.logger.error("gossip not sent", metadata: ["error": "\(error)"])
+            return parts.logger.error("cannot send gossip", metadata: ["error": "\(error)"])
         }
         let hasRoom = outbox.withLock { outbox in
             guard outbox[text, default: 0] < Self.maxUnderWay else { return false }
@@ -205,7 +205,7 @@ extension ClusterNode: GossipHandler {
             parts.clusterMetrics.refusals[error.reason.rawValue].increment()
             charge(teller, bytes: Self.costOfSignature)
             parts.logger.warning(
-                "record refused",
+                "record rejected",
                 metadata: ["node": "\(record.name)", "from": "\(teller)", "error": "\(error.message)"])
             return false
         }

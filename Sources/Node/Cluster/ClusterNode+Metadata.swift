@@ -153,7 +153,7 @@ extension ClusterNode {
     package func noteWrongMetadata(of manifest: Digest, from peer: NodeName) {
         changeMetadata(of: manifest) { $0.avoided.insert(peer) }
         parts.metrics.noteFetchError("peer", "wrong_bytes")
-        parts.logger.warning("a peer sent wrong metadata", metadata: ["peer": "\(peer)", "manifest": "\(manifest)"])
+        parts.logger.warning("a peer sent corrupt metadata", metadata: ["peer": "\(peer)", "manifest": "\(manifest)"])
     }
 
     /// Requests a document from one peer, and again while that is busy. Nil when it is not served within `time`.

@@ -47,7 +47,7 @@ extension ClusterNode {
                 parts.metrics.noteFetchError("peer", error.reason)
             } catch {
                 parts.logger.warning(
-                    "a part of an image could not be taken from a peer",
+                    "cannot fetch image metadata from a peer",
                     metadata: ["peer": "\(name)", "part": "\(digest)", "error": "\(error)"])
             }
         }
@@ -120,9 +120,9 @@ extension ClusterNode {
         let time = now
         state.withLock { $0.selector.quarantine(peer, reason: "wrong_bytes", now: time) }
         parts.clusterMetrics.quarantined["wrong_bytes"].increment()
-        parts.metrics.events.note(.peerQuarantined, "\(peer)", "sent a wrong part of an image")
+        parts.metrics.events.note(.peerQuarantined, "\(peer)", "sent corrupt image metadata")
         parts.logger.warning(
-            "a peer sent a wrong part of an image",
+            "a peer sent corrupt image metadata",
             metadata: [
                 "peer": "\(peer)", "found": "\(found?.description ?? "any")",
                 "expected": "\(digest?.description ?? "any")", "bytes": "\(end) of \(size)",
@@ -155,7 +155,7 @@ extension ClusterNode {
                     let file = try await open()
                     return .found([ChunkBytes(file: file, range: 0..<(try file.size()))], residency: nil)
                 } catch {
-                    parts.logger.warning("a part of an image cannot be given", metadata: ["error": "\(error)"])
+                    parts.logger.warning("cannot serve image metadata", metadata: ["error": "\(error)"])
                     return .absent(nil)
                 }
             case .coming(let part):

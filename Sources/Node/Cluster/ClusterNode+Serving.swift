@@ -108,10 +108,11 @@ extension ClusterNode: ChunkSupplier, ComplaintHandler {
         let isDamaged = checked.bad.contains(complaint.at)
         parts.metrics.events.note(
             .complaint, "\(peer)",
-            "chunk \(complaint.at) of \(key.blob) is " + (isDamaged ? "damaged on this disk" : "good here"))
+            "chunk \(complaint.at) of \(key.blob) is " + (isDamaged ? "damaged on this disk" : "intact on this node"))
         parts.logger.warning(
             isDamaged
-                ? "a peer was right: a chunk on disk is damaged" : "a peer complained of a chunk that is good here",
+                ? "a peer's report is confirmed: a chunk on disk is damaged"
+                : "a peer reported a chunk that is intact on this node",
             metadata: ["peer": "\(peer)", "blob": "\(key.blob)", "chunk": "\(complaint.at)"])
         guard isDamaged else { return }
         state.withLock { $0.swarms[key]?.clear(complaint.at) }

@@ -172,7 +172,7 @@ extension ClusterNode {
             }
             defer { group.cancelAll() }
             guard let result = try await group.next().flatMap(\.self) else {
-                throw PeerError(.timeout, "\(endpoint.name): \(size) bytes did not come in time")
+                throw PeerError(.timeout, "\(endpoint.name): \(size) bytes did not arrive in time")
             }
             return result
         }
@@ -187,7 +187,7 @@ extension ClusterNode {
             state.wrongPieces.append((peer, image, time + Self.wrongPieceTime))
         }
         parts.metrics.noteFetchError("peer", "wrong_bytes")
-        parts.logger.warning("a peer sent a wrong piece of a layer", metadata: ["peer": "\(peer)"])
+        parts.logger.warning("a peer sent a corrupt segment of a layer", metadata: ["peer": "\(peer)"])
     }
 
     private func note(_ error: any Error, of peer: NodeName, _ digest: Digest) {

@@ -120,7 +120,7 @@ package final class ClusterNode: Sendable {
         self.parts = parts
         let settings = parts.settings
         guard let domain = TrustDomain(settings.trustDomain) else {
-            throw AgentError(.cluster, "cluster.trustDomain: \"\(settings.trustDomain)\" is no trust domain")
+            throw AgentError(.cluster, "cluster.trustDomain: \"\(settings.trustDomain)\" is not a trust domain")
         }
         let observer = Self.observer(parts)
         store = IdentityStore(
@@ -185,7 +185,7 @@ package final class ClusterNode: Sendable {
                 clusterMetrics.refusals[reason.rawValue].increment()
                 metrics.events.note(.peerRefused, peer?.text ?? "\(address)", reason.rawValue)
                 logger.warning(
-                    "peer refused",
+                    "peer rejected",
                     metadata: [
                         "reason": "\(reason.rawValue)", "peer": "\(peer?.text ?? "")", "address": "\(address)",
                         "detail": "\(detail)",
@@ -203,7 +203,7 @@ package final class ClusterNode: Sendable {
                 clusterMetrics.refusals[error.reason.rawValue].increment()
                 metrics.events.note(.certificateRejected, error.reason.rawValue, error.message)
                 logger.error(
-                    "the certificate is not valid now, so only the registry serves: check the clock, or renew it",
+                    "the certificate is not currently valid, so all data comes from the registry: check the clock, or renew it",
                     metadata: ["error": "\(error.message)"])
             case .displaced: metrics.serving.losses(at: .peers)(.displaced)
             case .connected, .disconnected: break
@@ -362,7 +362,7 @@ package final class ClusterNode: Sendable {
         for (table, count) in news { parts.clusterMetrics.refused[table].increment(by: UInt64(count)) }
         guard isLogged else { return }
         parts.logger.warning(
-            "a table of the cluster is full: some nodes or images are not known here, and more comes from the registry",
+            "a cluster table is full: some nodes or images are unknown to this node, so more data comes from the registry",
             metadata: ["tables": "\(news.keys.sorted().joined(separator: ", "))"])
     }
 }

@@ -16,7 +16,7 @@ package struct ControlCall: Sendable {
         guard let route = ControlRoute.all.first(where: { $0.method == method && $0.path == path }) else {
             throw ControlError(
                 .notFound, "no route \(method.prefix(16)) \(path.prefix(64))",
-                hint: "this chunkd speaks \(ControlJSON.version); is chunkctl of another version?")
+                hint: "this chunkd serves \(ControlJSON.version); is chunkctl a different version?")
         }
         name = route.name
         isStreamed = route.isStreamed

@@ -147,18 +147,18 @@ package final class ControlClient: Sendable {
         switch error.code {
         case .connect, .connectTimeout:
             if access(socketPath, F_OK) != 0, errno == EACCES || errno == EPERM {
-                return ControlError(.agentAway, "may not use \(socketPath)", hint: "run chunkctl as root")
+                return ControlError(.agentAway, "permission denied for \(socketPath)", hint: "run chunkctl as root")
             }
             if access(socketPath, F_OK) == 0, access(socketPath, W_OK) != 0 {
-                return ControlError(.agentAway, "may not use \(socketPath)", hint: "run chunkctl as root")
+                return ControlError(.agentAway, "permission denied for \(socketPath)", hint: "run chunkctl as root")
             }
-            let found = access(socketPath, F_OK) == 0 ? "nothing listens there" : "there is no such socket"
+            let found = access(socketPath, F_OK) == 0 ? "nothing is listening there" : "no such socket"
             return ControlError(
                 .agentAway, "cannot reach chunkd at \(socketPath): \(found)",
-                hint: "start chunkd, or name its socket with --socket or controlSocket")
+                hint: "start chunkd, or specify its socket with --socket or controlSocket")
         case .firstByteTimeout:
             return ControlError(
-                .agentAway, "chunkd at \(socketPath) does not answer",
+                .agentAway, "chunkd at \(socketPath) is not responding",
                 hint: "is it stopped (SIGSTOP), or its disk frozen? Restart chunkd: no image is lost")
         default:
             return ControlError(
@@ -171,12 +171,12 @@ package final class ControlClient: Sendable {
         return decoded?.error
             ?? ControlError(
                 .agentAway, "\(path): HTTP status \(result.head.status) without an explanation",
-                hint: "check that chunkd listens there, and no other program")
+                hint: "check that the program listening there is chunkd")
     }
 
     private static func reply<Reply: Decodable>(_ bytes: [UInt8], _ path: String) throws(ControlError) -> Reply {
-        do throws(ControlError) { return try ControlJSON.decode(from: bytes, what: "answer to \(path)") } catch {
-            throw ControlError(.agentAway, error.message, hint: "are chunkctl and chunkd of the same version?")
+        do throws(ControlError) { return try ControlJSON.decode(from: bytes, what: "response to \(path)") } catch {
+            throw ControlError(.agentAway, error.message, hint: "are chunkctl and chunkd the same version?")
         }
     }
 }
@@ -200,13 +200,14 @@ private final class LineCollector<Reply: Decodable & Sendable>: Sendable {
                 if byte != UInt8(ascii: "\n") {
                     state.buffer.append(byte)
                     guard state.buffer.count <= ControlClient.maxLineBytes else {
-                        state.outcome = .failure(ControlError(.agentAway, "a line of the answer is too long"))
+                        state.outcome = .failure(ControlError(.agentAway, "a line of the response is too long"))
                         return .stop
                     }
                     continue
                 }
                 do throws(ControlError) {
-                    let line: StreamLine<Reply> = try ControlJSON.decode(from: state.buffer, what: "line of the answer")
+                    let line: StreamLine<Reply> = try ControlJSON.decode(
+                        from: state.buffer, what: "line of the response")
                     if let report = line.progress { reports.append(report) }
                     if let reply = line.result { state.outcome = .success(reply) }
                     if let error = line.error { state.outcome = .failure(error) }
@@ -224,7 +225,7 @@ private final class LineCollector<Reply: Decodable & Sendable>: Sendable {
 
     func outcome(_ path: String) throws(ControlError) -> Reply {
         guard let outcome = state.withLock({ $0.outcome }) else {
-            throw ControlError(.agentAway, "\(path): chunkd ended the answer early", hint: "see chunkd's log")
+            throw ControlError(.agentAway, "\(path): chunkd ended the response early", hint: "see chunkd's log")
         }
         return try outcome.get()
     }

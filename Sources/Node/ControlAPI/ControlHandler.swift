@@ -199,7 +199,7 @@ final class ControlHandler: ChannelInboundHandler {
         guard case .running(let head, let task, false) = state else { return }
         task.cancel()
         refuse(
-            head, ControlError(.deadline, "not done within \(limits.callDeadline.nanoseconds / 1_000_000_000) s"),
+            head, ControlError(.deadline, "timed out after \(limits.callDeadline.nanoseconds / 1_000_000_000) s"),
             close: true)
     }
 

@@ -121,11 +121,11 @@ package enum SocketPath {
         var status = stat()
         guard lstat(path, &status) == 0 else { return }
         guard status.st_mode & S_IFMT == S_IFSOCK else {
-            throw ControlError(.conflict, "\(path) exists and is no socket", hint: "remove it or set controlSocket")
+            throw ControlError(.conflict, "\(path) exists and is not a socket", hint: "remove it or set controlSocket")
         }
         if let other = try? await ClientBootstrap(group: group).connect(unixDomainSocketPath: path).get() {
             try? await other.close()
-            throw ControlError(.conflict, "another chunkd listens on \(path)", hint: "stop it first")
+            throw ControlError(.conflict, "another chunkd is listening on \(path)", hint: "stop it first")
         }
         unlink(path)
     }
@@ -138,12 +138,12 @@ package enum SocketPath {
         }
         var status = stat()
         guard lstat(directory, &status) == 0, status.st_mode & S_IFMT == S_IFDIR else {
-            throw ControlError(.conflict, "\(directory) is no directory", hint: "set controlSocket to another place")
+            throw ControlError(.conflict, "\(directory) is not a directory", hint: "set controlSocket to another path")
         }
         guard status.st_uid == geteuid() || status.st_uid == 0 else {
             throw ControlError(
-                .forbidden, "\(directory) belongs to user \(status.st_uid), not to us (\(geteuid())) or root",
-                hint: "chown it, or set controlSocket to another place")
+                .forbidden, "\(directory) belongs to user \(status.st_uid), not to this user (\(geteuid())) or root",
+                hint: "chown it, or set controlSocket to another path")
         }
         // A shared directory is made by chunkgate: it belongs to root, is sticky, and only chunkd's group can write to
         // it.
@@ -151,7 +151,7 @@ package enum SocketPath {
         guard status.st_mode & 0o077 == 0 || isShared || status.st_uid == geteuid() && chmod(directory, 0o700) == 0
         else {
             throw ControlError(
-                .forbidden, "\(directory) is open to other users", hint: "chmod 0700 \(directory)")
+                .forbidden, "\(directory) is accessible to other users", hint: "chmod 0700 \(directory)")
         }
     }
 }

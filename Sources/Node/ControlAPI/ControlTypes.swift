@@ -91,10 +91,10 @@ package struct ContainerImageRequest: Codable, Equatable, Sendable {
     package var reference: String
     /// The image's first layer. It shows whether chunkd built the image when the manifest cannot be fetched.
     package var firstLayer: Digest?
-    /// The chain ID of a layer of an ordinary image (OCI image-spec `config.md`). Only this layer and those below it are
+    /// The chain ID of a layer of an OCI image (OCI image-spec `config.md`). Only this layer and those below it are
     /// mounted, as an image of their own.
     package var chain: Digest?
-    /// Whether the client repeats its request after `stillPulling`. Only then are layers without an index pulled whole.
+    /// Whether the client repeats its request after `stillPulling`. Only then are layers without an index pulled in full.
     package var repeats: Bool?
 }
 
@@ -114,7 +114,7 @@ package struct BlobSummary: Codable, Equatable, Sendable {
     package var residentBytes: UInt64
     package var chunks: UInt64
     package var residentChunks: UInt64
-    /// Whether the blob is complete, synced and unmarked, so that no process of ours is on its read path.
+    /// Whether the blob is complete, synced and unmarked, so that no chunkd process is on its read path.
     package var graduated: Bool
 
     package init(
@@ -140,7 +140,7 @@ package struct ImageSummary: Codable, Equatable, Sendable {
     package var tainted: Bool
     /// Whether the image is never evicted.
     package var pinned: Bool
-    /// Whether fetches for the image have stopped, because its registry sent wrong bytes.
+    /// Whether fetches for the image have stopped, because its registry sent corrupt data.
     package var quarantined: Bool
     /// The directory where the gate mounts the image.
     package var mountPath: String

@@ -17,7 +17,7 @@ package struct ExplainedHolder: Codable, Equatable, Sendable {
     package var state: String
     /// The probability that it has the chunk, 0...1.
     package var likelihood: Double
-    /// The reason why it is not asked; nil when it may be asked.
+    /// Why it is skipped; nil when it may be used.
     package var passedOver: String?
 
     package init(node: String, zone: String, state: String, likelihood: Double, passedOver: String? = nil) {
@@ -104,7 +104,7 @@ package struct DrainReply: Codable, Equatable, Sendable {
     package var images: UInt64
     package var filledChunks: UInt64
     package var missingChunks: UInt64
-    /// Whether the other nodes were told that this one leaves; false when there are none.
+    /// Whether the other nodes were told that this one is leaving; false when there are none.
     package var announced: Bool
     package var seconds: Double
 

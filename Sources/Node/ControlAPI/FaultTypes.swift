@@ -16,15 +16,15 @@ package struct BlockedReader: Codable, Equatable, Sendable {
     /// The state of the chunk: `describing`, `locating`, `queued`, `backingOff`, `waitingForPeers`, `copying`,
     /// `fetching`, `writing`, `makingRoom`.
     package var step: String
-    /// The source that is asked now, or next: `disk`, `peer/NAME`, `registry/HOST`.
+    /// The current or next source: `disk`, `peer/NAME`, `registry/HOST`.
     package var source: String?
     /// The duration of the present request so far.
     package var sourceSeconds: Double?
-    /// A second source that is asked too, because the first takes long.
+    /// A second source that is tried in parallel, because the first is slow.
     package var secondSource: String?
     /// Number of requests to `source` so far.
     package var attempts: UInt64 = 0
-    /// The sources that were asked so far, in order; at most eight.
+    /// The sources tried so far, in order; at most eight.
     package var asked: [String] = []
 
     package init(pid: UInt32, blockedSeconds: Double, chunk: UInt64, step: String) {

@@ -2,7 +2,7 @@ import ChunkModel
 
 /// The progress of a long operation, sent about once per second.
 package struct ProgressReport: Codable, Equatable, Sendable {
-    /// The present step, as a word for people: `resolve`, `fetch`, `verify`, `repair`.
+    /// The current step, for display: `resolve`, `fetch`, `verify`, `repair`.
     package var phase: String
     package var doneChunks: UInt64
     package var totalChunks: UInt64
@@ -108,7 +108,7 @@ package struct VerifyReply: Codable, Equatable, Sendable {
 
 /// `POST /v1/pins`: pins an image that is on the node, so that it is not removed, or unpins it.
 package struct PinRequest: Codable, Equatable, Sendable {
-    /// A reference, a manifest digest, or the beginning of a manifest digest.
+    /// A reference, a manifest digest, or a prefix of a manifest digest.
     package var reference: String
     package var pinned: Bool
 

@@ -21,13 +21,13 @@ package struct PeerSummary: Codable, Equatable, Sendable {
     /// Estimated bytes per second while it sends.
     package var throughputBytesPerSecond: Double?
     /// Its score as a source, from earlier requests: 1 when it is as fast as expected or faster, 0 when it is not
-    /// asked. Nil before the first request.
+    /// used. Nil before the first request.
     package var score: Double?
     /// Numbers of the blobs that it says it has.
     package var completeBlobs = 0
     package var partialBlobs = 0
     package var registeredBlobs = 0
-    /// The reason why the peer is not asked. The following fields are the times that are left.
+    /// Why the peer is not used. The following fields are the remaining times.
     package var quarantine: String?
     package var quarantineSeconds: Double?
     package var backOffSeconds: Double?
@@ -47,7 +47,7 @@ package struct PeersReply: Codable, Equatable, Sendable {
     package var enabled: Bool
     package var node: String
     package var trustDomain: String
-    /// The end of our certificate, in seconds since 1970.
+    /// When this node's certificate expires, in seconds since 1970.
     package var certificateExpiresUnixSeconds: Int64?
     package var peers: [PeerSummary]
 

@@ -2,7 +2,7 @@ import ChunkModel
 
 /// `POST /v1/images/remove`: removes one image, unless it is in use or pinned.
 package struct RemoveImageRequest: Codable, Equatable, Sendable {
-    /// A reference, a manifest digest, or the beginning of a manifest digest.
+    /// A reference, a manifest digest, or a prefix of a manifest digest.
     package var reference: String
 
     package init(reference: String) { self.reference = reference }

@@ -52,7 +52,7 @@ package struct ReasonCount: Codable, Equatable, Sendable {
 package struct ReadStat: Codable, Equatable, Sendable {
     /// How reads wait: `fanotify` or `fuse`. Empty without a gate.
     package var engine = ""
-    /// Bytes requested in events. Reads that the page cache answers, and reads of graduated blobs, raise no events.
+    /// Bytes requested in events. Reads that the page cache answers, and reads of complete blobs, raise no events.
     package var bytesRead: UInt64 = 0
     package var events: UInt64 = 0
     package var hits: UInt64 = 0
@@ -71,13 +71,13 @@ package struct ReadStat: Codable, Equatable, Sendable {
 
 /// Signs of damage. All must be zero, false or empty on a healthy node.
 package struct IntegrityStat: Codable, Equatable, Sendable {
-    /// Events that our own accesses raised, which is a defect (docs/internals/kernel.md, law 6).
+    /// Events raised by chunkgate's own accesses, which is a defect (docs/internals/kernel.md, law 6).
     package var selfEvents: UInt64 = 0
     /// Whether the fanotify group was lost while images were mounted. `chunkctl stat` exits 1 then.
     package var integrityGap = false
     /// Number of integrity gaps so far.
     package var integrityGaps: UInt64 = 0
-    /// Number of chunks that came with wrong bytes and were refused.
+    /// Number of chunks that were rejected as corrupt.
     package var mismatches: UInt64 = 0
     package var verifyFailures: UInt64 = 0
     package var quarantined: [QuarantineStat] = []
@@ -89,10 +89,10 @@ package struct IntegrityStat: Codable, Equatable, Sendable {
 package struct MirrorStat: Codable, Equatable, Sendable {
     package var bytesFromPeers: UInt64 = 0
     package var bytesFromRegistries: UInt64 = 0
-    /// Bytes given to containerd from this node's disk.
+    /// Bytes served to containerd from this node's disk.
     package var bytesFromCache: UInt64 = 0
     package var bytesToPeers: UInt64 = 0
-    /// Number of blobs that could not be fetched, so that containerd went on to the registry.
+    /// Number of blobs that could not be fetched, so that containerd fell back to the registry.
     package var failures: UInt64 = 0
     /// Bytes on this node's disk, and their limit.
     package var cacheBytes: UInt64 = 0
@@ -148,7 +148,7 @@ package struct StatReply: Codable, Equatable, Sendable {
     /// Bytes of resident chunks in the cache, and the high water mark of the quota (0: none).
     package var cacheBytes: UInt64 = 0
     package var quotaBytes: UInt64 = 0
-    /// Nil unless ordinary images are mirrored.
+    /// Nil unless OCI images are mirrored.
     package var mirror: MirrorStat?
     /// Nil when `scrub.enabled` is false.
     package var scrub: ScrubStat?

@@ -30,7 +30,7 @@ extension FetchEngine {
         {
             // One of the two manifests is wrong, and its repositories will be of no use.
             parts.logger.warning(
-                "two images describe a blob differently: each repository is asked as its own image says",
+                "two images describe a blob differently: each repository is read according to its own image",
                 metadata: [
                     "blob": "\(key.blob)", "manifest": "\(description.manifest)",
                     "repository": "\(description.reference.name)", "other": "\(other.manifest)",

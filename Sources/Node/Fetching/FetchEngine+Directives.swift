@@ -169,7 +169,7 @@ extension FetchEngine {
             parts.metrics.events.note(.sourceQuarantined, name, "chunk \(key.chunk) of \(entry.key.blob)")
         }
         parts.logger.critical(
-            "wrong bytes from a source: quarantined",
+            "corrupt data from a source: quarantined",
             metadata: [
                 "blob": "\(entry.key.blob)", "chunk": "\(key.chunk)", "source": "\(name)",
                 "peer": "\(source.peer?.text ?? "")", "repository": "\(reference(of: source, key.blob)?.name ?? "")",
@@ -223,7 +223,7 @@ extension FetchEngine {
             if let message = end.message, let word = end.word, end.isError {
                 parts.metrics.noteFetchError(end.source, word)
                 parts.logger.warning(
-                    "a range failed",
+                    "a range request failed",
                     metadata: [
                         "source": "\(end.source)", "blob": "\(request.stored.digest)",
                         "chunks": "\(request.plan.chunks)", "error": "\(message)",

@@ -95,7 +95,9 @@ package final class GateClient: Sendable {
                     if Monotonic.now.milliseconds(since: since) >= Self.takenPatienceMilliseconds {
                         refusal.withLock { $0 = true }
                         return onNotice(
-                            .refused(AgentError(.gateTaken, "chunkgate at \(path) refuses this agent: it has another")))
+                            .refused(
+                                AgentError(
+                                    .gateTaken, "chunkgate at \(path) refuses this agent: another one is connected")))
                     }
                     wait = Self.backoffMilliseconds.lowerBound
                 }
@@ -169,7 +171,7 @@ package final class GateClient: Sendable {
     }
 
     static func unexpected(_ events: [GateProtocol.Event]) -> AgentError {
-        AgentError(.gateProtocol, "chunkgate gave another kind of answer (\(events.count) frames)")
+        AgentError(.gateProtocol, "chunkgate sent an unexpected response (\(events.count) frames)")
     }
 
     /// An image as the gate has it, and the connection on which its handles are valid.

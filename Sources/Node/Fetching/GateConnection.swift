@@ -70,7 +70,7 @@ package final class GateConnection: Sendable {
             let opened: Result<UInt32, AgentError> = pending.withLock { pending in
                 guard !pending.isClosed else { return .failure(Self.away) }
                 guard pending.calls.count < Self.maxCalls else {
-                    return .failure(AgentError(.gateTimeout, "\(Self.maxCalls) requests wait for chunkgate"))
+                    return .failure(AgentError(.gateTimeout, "\(Self.maxCalls) requests are waiting for chunkgate"))
                 }
                 let number = pending.next
                 pending.next = number == .max ? 1 : number + 1
@@ -105,7 +105,7 @@ package final class GateConnection: Sendable {
         }
         for call in overdue {
             call.continuation.resume(
-                returning: .failure(AgentError(.gateTimeout, "chunkgate did not answer in \(call.timeout)")))
+                returning: .failure(AgentError(.gateTimeout, "chunkgate did not respond within \(call.timeout)")))
         }
     }
 
@@ -150,7 +150,7 @@ package final class GateConnection: Sendable {
             }
             guard let message else { throw SystemError(EPIPE, "recvmsg") }
             return try decode(message.bytes).0
-        } catch { throw AgentError(.gateAway, "chunkgate ended the connection: \(error)") }
+        } catch { throw AgentError(.gateAway, "chunkgate closed the connection: \(error)") }
     }
 
     /// Says hello. If the gate ends the connection at once, this is no error: the gate has sent its reason, which

@@ -59,7 +59,7 @@ package struct ImageManifest: Sendable {
     package init(
         digest: Digest, bytes: [UInt8], origins: [ImageOrigin], config: [UInt8] = []
     ) throws(AgentError) {
-        guard !origins.isEmpty else { throw AgentError(.image, "image \(digest): no repository names it") }
+        guard !origins.isEmpty else { throw AgentError(.image, "image \(digest): no repository is known for it") }
         do {
             let manifest = try OCIJSON.decode(Manifest.self, from: bytes)
             content =

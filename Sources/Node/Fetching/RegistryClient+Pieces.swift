@@ -37,7 +37,8 @@ extension RegistryClient {
                 }
                 return .failure(
                     RegistryError(
-                        .unreachable, "\(reference.registry) did not give \(range.count) bytes of a layer in \(limit)"))
+                        .unreachable,
+                        "\(reference.registry) did not deliver \(range.count) bytes of a layer within \(limit)"))
             }
             defer { group.cancelAll() }
             return await group.next() ?? .failure(RegistryError(.cancelled, "cancelled", transfer: .cancelled))

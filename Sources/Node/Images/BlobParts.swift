@@ -35,7 +35,7 @@ struct BlobParts: Sendable {
             } else {
                 layout = BlobLayout(raw: index)
             }
-            guard let layout else { throw AgentError(.image, "seek table of blob \(digest) does not fit its index") }
+            guard let layout else { throw AgentError(.image, "seek table of blob \(digest) does not match its index") }
             self.key = key
             indexBytes = bytes
             description = BlobDescription(
@@ -70,7 +70,7 @@ struct BlobParts: Sendable {
         let whole = BlobLayout.Group(chunks: 0..<count, stored: 0..<layer.descriptor.size)
         guard
             let layout = BlobLayout(known.index, archive: groups) ?? BlobLayout(known.index, archive: [whole])
-        else { throw AgentError(.image, "layer \(layer.archive) has no bytes, but file data") }
+        else { throw AgentError(.image, "layer \(layer.archive) is empty but has file data") }
         description = BlobDescription(
             layout: layout, origins: manifest.origins, stored: layer.descriptor,
             form: .archive(layer.compression), manifest: manifest.digest)
@@ -85,7 +85,7 @@ struct BlobParts: Sendable {
             throw AgentError(
                 .image,
                 "chunk index of blob \(blob.descriptor.digest) has \(blob.index.size) bytes, "
-                    + "which no index of a blob of \(blob.descriptor.size) bytes has")
+                    + "which is impossible for a blob of \(blob.descriptor.size) bytes")
         }
         return size
     }

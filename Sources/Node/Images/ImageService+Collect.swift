@@ -120,7 +120,7 @@ extension ImageService {
             }
         }
         parts.logger.info(
-            isPinned ? "image pinned" : "image no longer pinned", metadata: ["manifest": "\(digest)"])
+            isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
     }
 
     /// Frees the bytes over the quota, if there are any. A problem is logged once.
@@ -196,7 +196,7 @@ extension ImageService {
     /// error that says what keeps the image, if something does.
     package func removeOnRequest(_ digest: Digest, name: String) async throws -> UInt64 {
         guard held[digest] == nil else {
-            throw AgentError(.conflict, "\(name) is being fetched: end its prefetch first")
+            throw AgentError(.conflict, "\(name) is being fetched: stop its prefetch first")
         }
         guard await waitUntilIdle([digest], until: .now + Self.busyTimeout) else {
             throw AgentError(.conflict, "another operation on \(name) is still running: try again")

@@ -43,7 +43,7 @@ extension ImageService {
         }
         let pulled = await parts.loader.located(manifest)
         guard pulled.missingLayers.isEmpty else {
-            throw AgentError(.incomplete, "layers of image \(manifest.digest) are gone again: try again")
+            throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
         }
         parts.metrics.layers["pulled"].increment(by: UInt64(missing.count))
         parts.logger.info(
@@ -123,7 +123,7 @@ extension ImageService {
         _ manifest: ImageManifest, mount: Bool
     ) async throws -> (GateClient.Opened, [BlobParts]) {
         guard case .ordinary(_, let config, _) = manifest.content else {
-            throw AgentError(.image, "image \(manifest.digest) is no ordinary image")
+            throw AgentError(.image, "image \(manifest.digest) is not an OCI image")
         }
         try manifest.checkDeviceLimit()
         await parts.loader.findPlaces(for: manifest)

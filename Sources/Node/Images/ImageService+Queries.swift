@@ -36,7 +36,7 @@ extension ImageService {
         let more = found.count > names.count ? " and \(found.count - names.count) more" : ""
         throw AgentError(
             .conflict,
-            "\(text) could be several images: \(names.joined(separator: ", "))\(more). Give more of the digest")
+            "\(text) matches several images: \(names.joined(separator: ", "))\(more). Use a longer digest prefix")
     }
 
     /// Limit of images that an error names when a digest is ambiguous.
@@ -76,7 +76,7 @@ extension ImageService {
         if !blobs.isEmpty { return ("blob", blobs.map { Target(key: $0, chunk: nil, registry: registry(of: $0)) }) }
         let places = try await parts.catalogue.places(of: [digest]).first ?? []
         guard !places.isEmpty else {
-            throw AgentError(.notFound, "\(digest) is no image, blob or chunk of an image on this node")
+            throw AgentError(.notFound, "\(digest) is not an image, blob or chunk of an image on this node")
         }
         return ("chunk", places.map { Target(key: $0.blob, chunk: $0.chunk, registry: registry(of: $0.blob)) })
     }

@@ -38,7 +38,7 @@ extension ImageService {
         guard let missing = policy.reserve.missing(in: space) else { return setSpaceShort(nil) }
         do {
             if try await !collect(.free(missing), dryRun: false).isEmpty { return setSpaceShort(nil) }
-            setSpaceShort("all images here are in use, pinned, or were used in the last two minutes")
+            setSpaceShort("all cached images are in use, pinned, or were used in the last two minutes")
         } catch { setSpaceShort("\(error)") }
     }
 
@@ -73,7 +73,7 @@ extension ImageService {
         let isDropped = await dropLeftovers()
         do {
             if try await !collect(.bytes(Self.roomStep), dryRun: false).isEmpty || isDropped { return true }
-            setSpaceShort("a write did not fit, and all images here are in use or pinned")
+            setSpaceShort("a write did not fit, and all cached images are in use or pinned")
         } catch { setSpaceShort("a write did not fit: \(error)") }
         isWriteRefused = true
         await rationSpace()
@@ -91,7 +91,7 @@ extension ImageService {
         if !isShort { parts.pipeline.post(.holdHydration(except: nil)) }
         guard let reason else { return parts.logger.info("there is enough space on the disk again") }
         parts.logger.error(
-            "the disk is full or nearly so, and no image can be removed: chunks here can be read, and only images that fit are hydrated",
+            "the disk is full or nearly so, and no image can be removed: cached chunks can be read, and only images that fit are hydrated",
             metadata: [
                 "directory": "\(policy.reserve.directory)", "minFree": "\(policy.reserve.percent) %",
                 "reason": "\(reason)",

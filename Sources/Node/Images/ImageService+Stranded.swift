@@ -36,7 +36,7 @@ extension ImageService {
             switch lost[key] {
             case .refused:
                 return "its registry no longer has blob \(key.blob.short) or denies access, and no peer has it"
-            case .damaged: return "its registry sends wrong bytes for blob \(key.blob.short), and no peer has it"
+            case .damaged: return "its registry sends corrupt data for blob \(key.blob.short), and no peer has it"
             case .unavailable: return "no source has delivered blob \(key.blob.short) for ten minutes"
             case nil: continue
             }

@@ -36,11 +36,11 @@ extension ImageService {
             await tellLayerSources()
             isSynced = true
             parts.logger.info(
-                "in step with chunkgate",
+                "synchronized with chunkgate",
                 metadata: ["images": "\(images.count)", "mounted": "\(images.count { $0.mounted })"])
             Task { await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, records) }
         } catch {
-            parts.logger.error("cannot get in step with chunkgate", metadata: ["error": "\(error)"])
+            parts.logger.error("cannot synchronize with chunkgate", metadata: ["error": "\(error)"])
             if parts.gate.current?.number == connection { parts.gate.reconnect() }
         }
     }
@@ -99,7 +99,7 @@ extension ImageService {
             if parts.gate.current != nil || isSynced { gateSeen = .now }
             guard !parts.gate.isRefused, ContinuousClock.now < min(end, gateSeen + Self.syncPatience) else {
                 throw parts.gate.current == nil
-                    ? GateConnection.away : AgentError(.gateTimeout, "not yet in step with chunkgate: try again")
+                    ? GateConnection.away : AgentError(.gateTimeout, "not yet synchronized with chunkgate: try again")
             }
             try await Task.sleep(for: .milliseconds(10))
         }
@@ -246,7 +246,7 @@ extension ImageService {
             }
         } catch {
             parts.logger.warning(
-                "an image could not be put back into the catalogue",
+                "an image could not be restored to the catalogue",
                 metadata: ["manifest": "\(info.manifest)", "error": "\(error)"])
         }
     }
@@ -369,7 +369,7 @@ extension ImageService {
             }
         } catch {
             parts.logger.error(
-                "an image of containers cannot be looked after",
+                "an image used by containers cannot be served",
                 metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
             guard info.mounted, let gate = parts.gate.current, gate.number == connection else { return }
             await refuse(GateClient.Opened(info: info, connection: gate))

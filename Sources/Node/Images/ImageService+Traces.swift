@@ -57,7 +57,8 @@ extension ImageService {
             let outcome = await parts.pipeline.replay(trace.runs.map { .init(keys[$0.blob], $0.chunks) })
             if Task.isCancelled { return .stopped }
             parts.metrics.events.note(
-                .traceReplayed, image, "\(outcome.asked) of \(trace.chunkCount) chunks were not here and asked for")
+                .traceReplayed, image,
+                "\(outcome.asked) of \(trace.chunkCount) chunks were not cached and were requested")
             parts.logger.info(
                 "access trace replayed",
                 metadata: [
@@ -71,7 +72,7 @@ extension ImageService {
                 (error as? RegistryError)?.reason ?? (error is CancellationError ? "deadline" : "invalid_document")
             parts.metrics.traces.errors[reason].increment()
             parts.logger.info(
-                "no access trace is replayed",
+                "access trace not replayed",
                 metadata: ["image": "\(image)", "reason": "\(reason)", "error": "\(error)"])
             return .failed
         }

@@ -148,7 +148,7 @@ package actor ImageService {
             return (try await Self.within(Self.resolvePatience) { try await loader.fetchManifest(reference) }, name)
         } catch  where Self.isOutage(error) {
             parts.logger.warning(
-                "registry does not answer: taking the last known image of the reference",
+                "registry is not responding: using the last known image for the reference",
                 metadata: ["reference": "\(name)", "manifest": "\(known)", "error": "\(error)"])
             return (try await parts.loader.manifest(known, [origin]), name)
         }
@@ -395,7 +395,7 @@ package actor ImageService {
     ) async throws(AgentError) {
         let info = opened.info
         guard info.blobs.map(\.digest) == keys.map(\.blob) else {
-            throw AgentError(.gateProtocol, "chunkgate names other blobs of \(info.manifest) than expected: try again")
+            throw AgentError(.gateProtocol, "chunkgate reports unexpected blobs for \(info.manifest): try again")
         }
         var attachments: [BlobAttachment] = []
         for (blob, key) in zip(info.blobs, keys) {

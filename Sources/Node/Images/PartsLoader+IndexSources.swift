@@ -164,7 +164,7 @@ extension PartsLoader {
         guard let bytes else { throw AgentError(.notFound, "\(peer) does not serve the \(kind) of layer \(archive)") }
         guard SHA256.hash(bytes) == part.digest else {
             cluster.noteWrongMetadata(of: image, from: peer)
-            throw AgentError(.cluster, "\(peer) sent wrong bytes for the \(kind) of layer \(archive)")
+            throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(archive)")
         }
         metrics.imageParts["peer"].increment(by: part.size)
         return bytes

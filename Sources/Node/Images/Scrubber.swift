@@ -150,7 +150,7 @@ package actor Scrubber {
             if repaired.count < chunks.count { problem = "\(chunks.count - repaired.count) chunks are still absent" }
         } catch { problem = "\(error)" }
         parts.logger.error(
-            "the disk gave other bytes than were written: damaged chunks are fetched again",
+            "the disk returned corrupt data: damaged chunks are fetched again",
             metadata: [
                 "manifest": "\(target.manifest)", "blob": "\(target.blob.digest)", "chunks": "\(chunks)",
                 "problem": "\(problem)",
@@ -160,7 +160,7 @@ package actor Scrubber {
     private func endPass() async -> Duration {
         let now = WallClock.seconds
         parts.logger.info(
-            "everything on disk was hashed",
+            "scrub pass finished",
             metadata: [
                 "bytes": "\(progress.bytes)", "damagedChunks": "\(progress.damaged)",
                 "repairedChunks": "\(progress.repaired)", "seconds": "\(Int(now - (progress.begun ?? now)))",

@@ -185,7 +185,7 @@ package final class ClusterIndexer: Sendable {
         guard state.uploads[layer.digest] == nil, state.uploads.count < Self.maxUploads else { return false }
         let needed: UInt64 = state.uploads.values.reduce(layer.size) { $0 + $1.layer.size - $1.received }
         guard try FileSystemSpace(at: directory).free > needed + Self.reserve else {
-            throw SystemError(ENOSPC, "upload", "\(directory) has no room for a layer of \(layer.size) bytes")
+            throw SystemError(ENOSPC, "upload", "\(directory) has no space for a layer of \(layer.size) bytes")
         }
         let signer: IndexMaker.Signer = try parts.signer()
         let path: String = directory + "/upload"

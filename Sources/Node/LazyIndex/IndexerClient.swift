@@ -33,7 +33,9 @@ package struct IndexerClient: Sendable {
 
     /// Downloads a part of a layer's index and verifies it.
     package func part(_ part: Descriptor, of archive: Digest, in image: Digest, limit: Int) async throws -> [UInt8] {
-        guard part.size <= limit else { throw LazyIndexError.indexer("a part has \(part.size) bytes, limit \(limit)") }
+        guard part.size <= limit else {
+            throw LazyIndexError.indexer("a metadata blob has \(part.size) bytes, limit \(limit)")
+        }
         var bytes: [UInt8] = []
         while bytes.count < part.size {
             let query: IndexProtocol.PartQuery = IndexProtocol.PartQuery(

@@ -98,14 +98,14 @@ package enum LazyIndexError: Error, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .notOrdinary(let manifest): "image \(manifest) was built by chunkd: it needs no index"
+        case .notOrdinary(let manifest): "image \(manifest) is a native image: it needs no index"
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
-        case .noIndex(let image): "\(image) has no lazy index to reuse: make that first"
+        case .noIndex(let image): "\(image) has no lazy index to reuse: index it first"
         case .wrongLayer(let expected, let found): "layer \(expected) hashes to \(found)"
         case .exceedsCache(let size, let limit):
             "the index of a layer needs \(size) bytes, but indexer.cacheSize is \(limit)"
-        case .indexer(let answer): "unusable answer from the indexer: \(answer)"
+        case .indexer(let answer): "unusable response from the indexer: \(answer)"
         case .cannotSign:
             "signing needs the certificate of an indexer and its own key, in PEM: see chunkctl pki issue --indexer"
         }

@@ -112,7 +112,7 @@ extension MirrorService {
             parts.mirrorMetrics.failures[reason].increment()
             parts.metrics.events.note(.sourceFailed, "mirror", "\(reason): blob \(flight.digest.short)")
             parts.logger.warning(
-                "the mirror has not got a blob; containerd goes on at the registry",
+                "the mirror could not fetch a blob; containerd falls back to the registry",
                 metadata: [
                     "repository": "\(reference.name)", "blob": "\(flight.digest)", "reason": "\(reason)",
                     "error": "\(error)",
@@ -140,7 +140,7 @@ extension MirrorService {
             return (try await commit(other, flight), "peer")
         }
         parts.logger.info(
-            "the registry did not give a blob",
+            "the registry did not deliver a blob",
             metadata: ["repository": "\(reference.name)", "blob": "\(flight.digest)", "error": "\(refusal)"])
         if refusal.code == .unauthorized { book.withLock { $0.revoke(access, reference) } }
         throw refusal.code == .unauthorized ? MirrorFlight.Failure.denied : .registry
@@ -166,7 +166,7 @@ extension MirrorService {
         let (found, bytes) = sink.finish()
         guard found == flight.digest, bytes == flight.size else {
             parts.logger.error(
-                "the registry sent wrong bytes",
+                "the registry sent corrupt data",
                 metadata: [
                     "repository": "\(reference.name)", "expected": "\(flight.digest)", "found": "\(found)",
                     "bytes": "\(bytes) of \(flight.size)",

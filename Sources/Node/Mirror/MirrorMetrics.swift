@@ -43,18 +43,18 @@ package struct MirrorMetrics: Sendable {
                 MetricLabel("result", values: Array(Set(results)).sorted()),
             ])
         bytes = registry.counters(
-            "chunkd_mirror_bytes_total", "Bytes of whole blobs for ordinary images, by source.",
+            "chunkd_mirror_bytes_total", "Bytes of whole blobs for OCI images, by source.",
             labels: [MetricLabel("source", values: ["cache", "peer", "registry"])])
-        sentToPeers = registry.counter("chunkd_mirror_peer_sent_bytes_total", "Bytes of whole blobs given to peers.")
+        sentToPeers = registry.counter("chunkd_mirror_peer_sent_bytes_total", "Bytes of whole blobs served to peers.")
         failures = registry.counters(
-            "chunkd_mirror_failures_total", "Whole blobs not fetched; containerd goes on to the registry.",
+            "chunkd_mirror_failures_total", "Whole blobs not fetched; containerd falls back to the registry.",
             labels: [MetricLabel("reason", values: Self.failureReasons)])
         recordErrors = registry.counters(
-            "chunkd_mirror_record_errors_total", "Images that could not be remembered over restarts.",
+            "chunkd_mirror_record_errors_total", "Images that could not be persisted across restarts.",
             labels: [MetricLabel("operation", values: ["read", "write"])])
         cacheBytes = registry.gauge("chunkd_mirror_cache_bytes", "Bytes of whole blobs on this node's disk.")
         evicted = registry.counter(
-            "chunkd_mirror_evicted_blobs_total", "Whole blobs removed to make room, or because they were damaged.")
+            "chunkd_mirror_evicted_blobs_total", "Whole blobs removed to free space, or because they were damaged.")
     }
 
     /// The values for `chunkctl stat`.

@@ -308,7 +308,7 @@ final class MirrorService: MirrorResponder {
         case .cancelled: return refuse(kind, MirrorFlight.Failure.stopping.rawValue, status: 502)
         default:
             parts.logger.warning(
-                "the mirror could not ask the registry; containerd does",
+                "the mirror could not query the registry; containerd falls back to it",
                 metadata: ["repository": "\(reference.name)", "kind": "\(kind.rawValue)", "error": "\(error)"])
             return refuse(kind, MirrorFlight.Failure.registry.rawValue, status: 502)
         }
@@ -317,7 +317,7 @@ final class MirrorService: MirrorResponder {
     /// Asks containerd for the pull's credentials. If it has none, it goes on to its next host.
     private func challenge(_ kind: MirrorMetrics.Kind, _ reference: Reference) -> MirrorAnswer {
         count(kind, .challenged)
-        var answer: MirrorAnswer = Self.error(401, "UNAUTHORIZED", "\(reference.registry) wants credentials")
+        var answer: MirrorAnswer = Self.error(401, "UNAUTHORIZED", "\(reference.registry) requires credentials")
         // The registry's name was validated, so it holds no quotes.
         answer.headers.append(("WWW-Authenticate", "Basic realm=\"\(reference.registry)\""))
         return answer

@@ -64,41 +64,43 @@ package final class AgentMetrics: Sendable {
         fetchedChunks = registry.counters(
             "chunkd_fetched_chunks_total", "Chunks that became resident, by source.", labels: [source])
         fetchErrors = registry.counters(
-            "chunkd_fetch_errors_total", "Ranges and chunks a source did not give.", labels: [source, reasons])
+            "chunkd_fetch_errors_total", "Ranges and chunks that a source failed to deliver.",
+            labels: [source, reasons])
         failedReads = registry.counters(
-            "chunkd_failed_chunks_total", "Chunks readers got an error for.",
+            "chunkd_failed_chunks_total", "Chunks for which readers received an error.",
             labels: [MetricLabel("reason", values: FetchScheduler.FailureReason.allCases.map(\.rawValue))])
         mismatches = registry.counter(
-            "chunkd_mismatched_chunks_total", "Chunks a source sent with wrong bytes; none was let through.")
-        missSeconds = registry.histogram("chunkd_miss_seconds", "From a reader's miss to its chunk being resident.")
+            "chunkd_mismatched_chunks_total", "Corrupt chunks received from a source. All were rejected.")
+        missSeconds = registry.histogram(
+            "chunkd_miss_seconds", "Time from a reader's miss until its chunk is resident.")
         rangeSeconds = registry.histograms(
-            "chunkd_range_seconds", "Duration of registry ranges, by source.", labels: [source])
-        readAheadChunks = registry.counter("chunkd_read_ahead_chunks_total", "Chunks asked for ahead of readers.")
-        hydratedBytes = registry.counter("chunkd_hydrated_bytes_total", "Raw bytes hydration asked for.")
+            "chunkd_range_seconds", "Duration of registry range requests, by source.", labels: [source])
+        readAheadChunks = registry.counter("chunkd_read_ahead_chunks_total", "Chunks requested by read-ahead.")
+        hydratedBytes = registry.counter("chunkd_hydrated_bytes_total", "Uncompressed bytes requested by hydration.")
         registryRequests = registry.counters(
             "chunkd_registry_requests_total", "HTTP exchanges with registries.",
             labels: [host, MetricLabel("operation", upTo: 16), MetricLabel("result", upTo: 32)])
         registryRetries = registry.counters(
-            "chunkd_registry_retries_total", "Requests sent again.", labels: [host, reasons])
+            "chunkd_registry_retries_total", "Requests that were retried.", labels: [host, reasons])
         mountSeconds = registry.histogram("chunkd_mount_seconds", "Duration of mounts.")
         mountErrors = registry.counters("chunkd_mount_errors_total", "Mounts that failed.", labels: [reasons])
         umountErrors = registry.counters(
             "chunkd_umount_errors_total", "Unmounts that were refused or failed.", labels: [reasons])
-        quarantines = registry.gauge("chunkd_quarantined_blobs", "Blobs whose source sent wrong bytes.")
+        quarantines = registry.gauge("chunkd_quarantined_blobs", "Blobs whose source sent corrupt data.")
         gateConnected = registry.gauge("chunkd_gate_connected", "1 while connected to chunkgate.")
         pending = registry.gauges(
-            "chunkd_pending_chunks", "Chunks wanted and not settled.",
+            "chunkd_pending_chunks", "Requested chunks that are still pending.",
             labels: [MetricLabel("rank", values: ["demand", "speculative"])])
         evictedBytes = registry.counter("chunkd_evicted_bytes_total", "Bytes freed by removing unmounted images.")
         diskShort = registry.gauge(
-            "chunkd_disk_short", "1 while less of the disk is free than there should be and no image can be removed.")
+            "chunkd_disk_short", "1 while free disk space is below the minimum and no image can be evicted.")
         strandedImages = registry.gauge(
             "chunkd_stranded_images",
             "Mounted images that cannot be completed: their sources or the disk space are gone.")
         scrubbedBytes = registry.counter(
-            "chunkd_scrubbed_bytes_total", "Bytes on disk hashed in the background to find damage.")
+            "chunkd_scrubbed_bytes_total", "Cached bytes verified by the background scrub.")
         spansDropped = registry.counter(
-            "chunkd_spans_dropped_total", "Spans over the limit of their trace that were not kept.")
+            "chunkd_spans_dropped_total", "Spans dropped because their trace reached its limit.")
         catalogueErrors = registry.counters(
             "chunkd_catalogue_errors_total", "Catalogue operations that failed.", labels: [reasons])
         imageParts = registry.counters(
@@ -106,16 +108,16 @@ package final class AgentMetrics: Sendable {
             labels: [MetricLabel("source", values: ["peer", "registry", "indexer"])])
         containerImages = registry.counters(
             "chunkd_container_images_total",
-            "Images that containerd's snapshots asked for and that were not on the node.",
+            "Images requested by the snapshotter that were not on the node.",
             labels: [MetricLabel("result", values: ContainerImageResult.allCases.map(\.rawValue))])
         layers = registry.counters(
-            "chunkd_layers_total", "Layers of ordinary images that were not on the node.",
+            "chunkd_layers_total", "Layers of OCI images that were not on the node.",
             labels: [MetricLabel("result", values: LayerResult.allCases.map(\.rawValue))])
         indexes = registry.counters(
-            "chunkd_lazy_indexes_total", "Lazy indexes of ordinary images that this process asked for or made.",
+            "chunkd_lazy_indexes_total", "Lazy indexes of OCI images that this process requested or created.",
             labels: [MetricLabel("result", values: IndexResult.allCases.map(\.rawValue))])
         indexLookups = registry.counters(
-            "chunkd_lazy_index_lookups_total", "Lookups of the lazy index of an ordinary image with missing layers.",
+            "chunkd_lazy_index_lookups_total", "Lookups of the lazy index of an OCI image with missing layers.",
             labels: [MetricLabel("result", values: IndexLookupResult.allCases.map(\.rawValue))])
         indexerReceivedBytes = registry.counter(
             "chunkd_indexer_received_bytes_total", "Bytes of compressed layers that nodes uploaded to this indexer.")

@@ -97,7 +97,7 @@ package final class ServedPort: Sendable {
                 defer { state.isTold = false }
                 return state.isTold
             }
-            if wasAway { logger.notice("the port is served now", metadata: ["address": "\(address)"]) }
+            if wasAway { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
             return channel
         } catch {
             metrics.serving.listenErrors[name.rawValue].increment()
@@ -127,8 +127,9 @@ package final class ServedPort: Sendable {
             "address": "\(address)", "setting": "\(name.setting)", "error": "\(reason)",
         ]
         if name == .mirror {
-            metadata["risk"] = "containerd sends registry passwords to what listens there: see chunkctl mirror remove"
+            metadata["risk"] =
+                "containerd sends registry passwords to whatever listens there: see chunkctl mirror remove"
         }
-        logger.error("a port cannot be had; it is tried again", metadata: metadata)
+        logger.error("cannot listen on a port; retrying", metadata: metadata)
     }
 }

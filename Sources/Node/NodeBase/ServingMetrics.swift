@@ -12,12 +12,13 @@ package struct ServingMetrics: Sendable {
         let port = MetricLabel("port", values: ServedPort.Name.allCases.map(\.rawValue))
         listening = registry.gauges("chunkd_listening", "1 while the port is served, by port.", labels: [port])
         listenErrors = registry.counters(
-            "chunkd_listen_errors_total", "Attempts to listen at a port that failed.", labels: [port])
+            "chunkd_listen_errors_total", "Failed attempts to listen on a port.", labels: [port])
         lostConnections = registry.counters(
-            "chunkd_connections_lost_total", "Connections closed for newcomers (displaced) or not let in (refused).",
+            "chunkd_connections_lost_total", "Connections closed to admit new ones (displaced) or rejected (refused).",
             labels: [port, MetricLabel("reason", values: ServerConnections.Loss.allCases.map(\.rawValue))])
         shortages = registry.counter(
-            "chunkd_descriptor_shortages_total", "Attempts to accept a connection without a file descriptor left.")
+            "chunkd_descriptor_shortages_total",
+            "Attempts to accept a connection that failed for lack of file descriptors.")
     }
 
     /// A function for a server's `onLoss`.

@@ -24,9 +24,9 @@ package struct TraceMetrics: Sendable {
             "chunkd_trace_replays_total", "Mounts that looked for an access trace, by outcome.",
             labels: [MetricLabel("outcome", values: Outcome.allCases.map(\.rawValue))])
         errors = registry.counters(
-            "chunkd_trace_errors_total", "Access traces that could not be looked for or used.",
+            "chunkd_trace_errors_total", "Access traces that could not be looked up or used.",
             labels: [MetricLabel("reason", upTo: 48)])
-        chunks = registry.counter("chunkd_trace_chunks_total", "Chunks asked for because a trace names them.")
-        bytes = registry.counter("chunkd_trace_bytes_total", "Raw bytes of these chunks.")
+        chunks = registry.counter("chunkd_trace_chunks_total", "Chunks requested by trace replay.")
+        bytes = registry.counter("chunkd_trace_bytes_total", "Uncompressed bytes requested by trace replay.")
     }
 }

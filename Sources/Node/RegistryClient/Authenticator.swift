@@ -141,7 +141,7 @@ final class Authenticator: Sendable {
         }
         throw RegistryError(
             .unauthorized,
-            "\(key.endpoint.key) asks for a login, and none is configured for it: docs/use/registries.md",
+            "\(key.endpoint.key) requires credentials, but none are configured for it: docs/use/registries.md",
             status: 401)
     }
 
@@ -165,7 +165,7 @@ final class Authenticator: Sendable {
 
     private func refuse(_ login: Login, _ key: TokenKey) -> RegistryError {
         guard key.chosen != nil else { return logins.refuse(login, key.login) }
-        return RegistryError(.unauthorized, "\(key.endpoint.key) refuses the credentials", status: 401)
+        return RegistryError(.unauthorized, "\(key.endpoint.key) rejects the credentials", status: 401)
     }
 
     /// Forgets the endpoint's authentication scheme, so that the next call asks for it again.
@@ -301,7 +301,7 @@ struct TokenRequest: Sendable {
         guard credential == nil || isTrusted || isKnown || followsContainerd else {
             throw RegistryError(
                 .realmRefused,
-                "\(key.endpoint.key) sends us to the token server \(authority), which is not among its configured "
+                "\(key.endpoint.key) refers to the token server \(authority), which is not among its configured "
                     + "token servers: credentials are not sent there. To allow it, add it to "
                     + "registries.\(key.endpoint.key).tokenServers")
         }

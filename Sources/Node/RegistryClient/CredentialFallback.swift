@@ -99,7 +99,7 @@ struct CredentialFallback {
 
     private func error(pulled: [RegistryCredential], provided: [RegistryCredential]?) async -> RegistryError {
         var reasons: [String] = [
-            "\(call.endpoint.key) refuses all credentials for \(repository): \(pulled.count) from pulls, "
+            "\(call.endpoint.key) rejects all credentials for \(repository): \(pulled.count) from pulls, "
                 + "\(provided?.count ?? 0) from credential providers"
         ]
         if provided != nil { reasons += await client.configuration.providers?.problems() ?? [] }

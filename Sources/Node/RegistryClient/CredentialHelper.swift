@@ -37,7 +37,7 @@ enum CredentialHelper {
             throw RegistryError(.credentials, "\(program) failed for \(registry): \(OCISpecError.quote(text))")
         }
         guard let answer = try? JSONDecoder().decode(Answer.self, from: Data(output)) else {
-            throw RegistryError(.credentials, "\(program) did not answer with Username and Secret")
+            throw RegistryError(.credentials, "\(program) did not return Username and Secret")
         }
         if answer.secret.isEmpty { return nil }
         return answer.username == "<token>"

@@ -35,7 +35,7 @@ struct CredentialStore: Sendable {
         if let file = host?.passwordFile, let found = try Self.login(file, key) { return found }
         if let own = host?.credential {
             // chunkd read this password at the start as root. It now runs as an ordinary user.
-            let place = host?.passwordFile.map { "\($0.path), as it was at the start: this user may not read it" }
+            let place = host?.passwordFile.map { "\($0.path), as read at startup: this user may not read it" }
             return Login(credential: own, place: place ?? "the configuration of registries.\(key)")
         }
         if let directory = configuration.registriesDirectory,

@@ -99,7 +99,7 @@ extension RegistryConfiguration {
             while prefix.hasPrefix("/") { prefix = prefix.dropFirst() }
             while prefix.hasSuffix("/") { prefix = prefix.dropLast() }
             guard prefix.isEmpty || Reference.isRepository(String(prefix)) else {
-                throw OCISpecError(.invalidURL, "path \(OCISpecError.quote(prefix)) is no repository prefix")
+                throw OCISpecError(.invalidURL, "path \(OCISpecError.quote(prefix)) is not a repository prefix")
             }
             return Endpoint(key: url.origin.authority, origin: url.origin, prefix: String(prefix), isMirror: true)
         } catch {

@@ -346,7 +346,7 @@ extension RegistryClient {
         where error.message.contains("wrong version number") || error.message.contains("packet length too long"):
             ": the server does not speak TLS. If it is a plain-HTTP registry, set registries.\(registry).plainHTTP: true and "
                 + "reload chunkd"
-        case .tls: ": the server must speak TLS 1.2 or later. If it asks for a client certificate, set clientCert"
+        case .tls: ": the server must support TLS 1.2 or later. If it requires a client certificate, set clientCert"
         default: ""
         }
     }

@@ -84,7 +84,7 @@ extension RegistryClient {
             call,
             RegistryError(
                 .unauthorized,
-                "\(key) asks for a login but speaks no TLS, so none was sent. To send it unencrypted, set "
+                "\(key) requires credentials but does not use TLS, so none were sent. To send them unencrypted, set "
                     + "registries.\(key).plainHTTP: true in chunkd's configuration", status: 401))
     }
 }

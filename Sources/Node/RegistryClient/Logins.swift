@@ -176,7 +176,7 @@ final class Logins: Sendable {
         let what: String = login.isFromKubelet ? "credentials" : "\(login.credential)"
         var error = RegistryError(
             .unauthorized,
-            "\(registry) refuses the \(what) from \(login.place): correct it there. It is tried again "
+            "\(registry) rejects the \(what) from \(login.place): correct it there. It is retried "
                 + "when it changes, or after \(pause.components.seconds) s", status: 401)
         error.mayPass = pause < refusalTime
         return error

@@ -40,7 +40,7 @@ extension RegistryClient {
             (1...UInt64(Limits.maxManifestSize)).contains(size)
         else { return nil }
         if let expected = reference.digest, expected != digest {
-            throw RegistryError(.digestMismatch, "\(reference): the registry answers with \(digest)")
+            throw RegistryError(.digestMismatch, "\(reference): the registry returned \(digest)")
         }
         return Descriptor(mediaType: type, digest: digest, size: size)
     }
@@ -94,7 +94,7 @@ extension RegistryClient {
         if let said = result.head.first("Docker-Content-Digest"), Digest(said) != digest {
             throw RegistryError(
                 .digestMismatch,
-                "manifest of \(reference) hashes to \(digest), the registry says \(OCISpecError.quote(said))")
+                "manifest of \(reference) hashes to \(digest), the registry reports \(OCISpecError.quote(said))")
         }
         let type = result.head.first("Content-Type").flatMap { MediaTypes.essence(of: $0) }
         let known = type.flatMap { MediaTypes.acceptedManifests.contains($0) ? $0 : nil }
@@ -119,7 +119,7 @@ extension RegistryClient {
                 scopes: ["repository:\(repository):pull"], operation: .blob)
             let head = try await document(call, attempts: attempts, limit: 0).result.head
             guard let size = head.contentLength else {
-                throw RegistryError(.unexpectedStatus, "\(endpoint.origin) does not say how long blob \(digest) is")
+                throw RegistryError(.unexpectedStatus, "\(endpoint.origin) does not report the size of blob \(digest)")
             }
             return size
         }

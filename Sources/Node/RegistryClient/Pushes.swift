@@ -166,7 +166,7 @@ extension RegistryClient {
         if let said = result.result.head.first("Docker-Content-Digest"), Digest(said) != digest {
             throw RegistryError(
                 .digestMismatch,
-                "pushed manifest \(digest), the registry says it has \(OCISpecError.quote(said))")
+                "pushed manifest \(digest), the registry reports \(OCISpecError.quote(said))")
         }
         return (digest, result.result.head)
     }

@@ -41,7 +41,7 @@ struct RangeReader: Sendable {
         case 206:
             guard !type.hasPrefix("multipart/") else {
                 throw RegistryError(
-                    .malformedResponse, "one range asked for, multipart/byteranges received", status: 206)
+                    .malformedResponse, "one range requested, multipart/byteranges received", status: 206)
             }
             try acceptPart(head, asked: asked)
         case 200:
@@ -51,7 +51,7 @@ struct RangeReader: Sendable {
             throw RegistryError(
                 .sizeMismatch,
                 "bytes \(position)-\(wanted.upperBound - 1) are not satisfiable: expected a blob of "
-                    + "\(totalSize.map(String.init) ?? "unknown") bytes, the registry says "
+                    + "\(totalSize.map(String.init) ?? "unknown") bytes, the registry reports "
                     + "\(said.map(String.init) ?? "nothing")", status: 416)
         default:
             throw RegistryError(.unexpectedStatus, "status \(head.status) to a range request", status: head.status)
@@ -70,7 +70,7 @@ struct RangeReader: Sendable {
         guard let asked, part.lowerBound == asked.lowerBound, part.upperBound <= asked.upperBound else {
             throw RegistryError(
                 .malformedResponse,
-                "asked for bytes \(asked.map { "\($0.lowerBound)-\($0.upperBound - 1)" } ?? "without a range"), "
+                "requested bytes \(asked.map { "\($0.lowerBound)-\($0.upperBound - 1)" } ?? "without a range"), "
                     + "received Content-Range \(OCISpecError.quote(values[0]))", status: 206)
         }
         if let totalSize, let said = found.totalSize, said != totalSize {
@@ -90,7 +90,8 @@ struct RangeReader: Sendable {
         if asked != nil { isRangeIgnored = true }
         guard position <= Self.maxSkipped else {
             throw RegistryError(
-                .malformedResponse, "Range is ignored and the part wanted begins only at byte \(position)", status: 200)
+                .malformedResponse, "the server ignores Range, and the requested range starts at byte \(position)",
+                status: 200)
         }
         (responseOffset, responseEnd) = (0, .max)
     }

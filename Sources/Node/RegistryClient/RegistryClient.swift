@@ -112,7 +112,7 @@ package final class RegistryClient: Sendable {
                 let token = BearerToken(value: value, lifetimeSeconds: answer.expiresIn, now: sent)
             else {
                 throw RegistryError(
-                    .malformedResponse, "\(request.chain.current.redacted) answered without a usable token")
+                    .malformedResponse, "\(request.chain.current.redacted) responded without a usable token")
             }
             return .success(token)
         } catch {

@@ -112,7 +112,7 @@ extension RegistryClient {
         let advice =
             switch (code, call.operation) {
             case (.unauthorized, _):
-                ". Check that the login for \(call.endpoint.key) may do this, or whether one is missing"
+                ". Check that credentials for \(call.endpoint.key) are configured and permit this"
             case (.notFound, .manifest): ". \(call.endpoint.key) has no image of this name and tag"
             default: ""
             }

@@ -178,7 +178,7 @@ extension Setting {
         Setting(key: key, form: "number", defaultText: String(fallback), doc: doc, isSame: same(field)) {
             text, settings in
             guard let value = Int(text), range.contains(value) else {
-                return "a whole number from \(range.lowerBound) to \(range.upperBound)"
+                return "an integer from \(range.lowerBound) to \(range.upperBound)"
             }
             settings[keyPath: field] = value
             return nil
@@ -239,7 +239,7 @@ extension Setting {
     ) -> Setting {
         Setting(key: key, form: "host:port", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
             guard let value = AgentSettings.ListenAddress(text), IPAddress(value.host)?.scope == .loopback else {
-                return "a loopback address, 127.0.0.1:port or [::1]:port, since it answers every client"
+                return "a loopback address, 127.0.0.1:port or [::1]:port, since it serves any client"
             }
             settings[keyPath: field] = value
             return nil
@@ -254,7 +254,7 @@ extension Setting {
                 // The name of a registry, as in a reference: with a dot, a port, or localhost.
                 let parsed: String? = try? Reference(registry: String(part), repository: "a").registry
                 guard let name = part == MirrorRequest.everyRegistry ? String(part) : parsed else {
-                    return "registries as HOST[:PORT], with commas, such as docker.io,registry.example:5000, or *"
+                    return "registries as HOST[:PORT], comma-separated, such as docker.io,registry.example:5000, or *"
                 }
                 if !names.contains(name) { names.append(name) }
             }
@@ -284,7 +284,7 @@ extension Setting {
             for part in text.split(whereSeparator: { $0 == "," || $0 == " " }) {
                 guard let pattern = RepositoryPattern(part) else {
                     let instead = RepositoryPattern.correction(of: part).map { "; write \($0)" } ?? ""
-                    return "repositories as HOST[:PORT]/NAME or HOST[:PORT]/BEGINNING*, with commas "
+                    return "repositories as HOST[:PORT]/NAME or HOST[:PORT]/PREFIX*, comma-separated "
                         + "(no image has the name \(OCISpecError.quote(part))\(instead))"
                 }
                 patterns.append(pattern)

@@ -21,7 +21,7 @@ package enum SettingsAddition {
             guard present == [value] else {
                 throw SettingsError(
                     .contradiction, key: full, origin: before.origin(of: full),
-                    "is set already; remove it, or set it to \(quoted(value))")
+                    "is already set; remove it, or set it to \(quoted(value))")
             }
         }
         if missing.isEmpty { return bytes }

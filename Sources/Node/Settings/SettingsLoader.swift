@@ -75,7 +75,7 @@ package struct SettingsLoader: Sendable {
         if settings.mirror.enabled, settings.mirror.registries.isEmpty {
             throw SettingsError(
                 .contradiction, key: "mirror.registries", origin: origin,
-                "expected the registries to be mirrored, such as docker.io, since mirror.enabled is true; found none")
+                "expected the registries to be mirrored, such as docker.io, because mirror.enabled is true; found none")
         }
     }
 
@@ -130,6 +130,6 @@ package struct SettingsLoader: Sendable {
     /// Advice on how to let this process read a file that it has no right to read.
     private static func advice(_ path: String) -> String {
         let group = getgrgid(getegid()).map { String(cString: $0.pointee.gr_name) } ?? "\(getegid())"
-        return "chunkd reads it as a user without rights: chgrp \(group) \(path) && chmod g+r \(path)"
+        return "chunkd reads it as an unprivileged user: chgrp \(group) \(path) && chmod g+r \(path)"
     }
 }

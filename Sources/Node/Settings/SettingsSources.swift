@@ -64,7 +64,7 @@ struct Sources {
                 "expected username and passwordFile together")
         }
         if registry.plainHTTP, registry.insecure || !registry.caFile.isEmpty || !registry.clientCert.isEmpty {
-            throw wrong(host, "plainHTTP", "expected no TLS settings beside plainHTTP")
+            throw wrong(host, "plainHTTP", "expected no TLS settings together with plainHTTP")
         }
         return registry
     }

@@ -4,7 +4,8 @@ package enum SettingsTable {
     package static let all: [Setting] = [
         .path(
             "stateDir", \.stateDirectory, "/var/lib/chunkd",
-            "Directory of the cache and the catalogue. Must be on ext4, xfs or btrfs."),
+            "Directory of the cache and the catalogue. The `fanotify` engine requires ext4, xfs or btrfs; other file systems use FUSE."
+        ),
         .path("runDir", \.runDirectory, "/run/chunkd", "Directory of the sockets."),
         .path("gateSocket", \.gateSocket, "", "Socket of chunkgate. Empty: `gate.sock` in `runDir`."),
         .path("controlSocket", \.controlSocket, "", "Socket of the control API. Empty: `control.sock` in `runDir`."),
@@ -14,11 +15,11 @@ package enum SettingsTable {
         .choice("log.format", \.logFormat, .auto, "`auto`: text on a terminal, JSON lines otherwise."),
         .path(
             "dockerConfig", \.dockerConfig, "",
-            "A docker `config.json` with logins and credential helpers. Empty: none for chunkd, the user's own logins for chunkctl."
+            "A docker `config.json` with credentials and credential helpers. Empty: none for chunkd, the user's own credentials for chunkctl."
         ).reloaded(),
         .path(
             "registriesDir", \.registriesDirectory, "/etc/chunkd/registries",
-            "Directory with a directory per registry, `HOST[:PORT]`, that may have `auth.json`, `username`, `password`, `ca.crt`, `client.crt` and `client.key`."
+            "Directory with a subdirectory per registry, `HOST[:PORT]`, that may contain `auth.json`, `username`, `password`, `ca.crt`, `client.crt` and `client.key`."
         ).reloaded(),
         .path(
             "hostsDir", \.hostsDirectory, "",
@@ -42,10 +43,10 @@ package enum SettingsTable {
         ).asList().reloaded(),
         .number(
             "fetch.parallel", \.fetch.parallel, 16, 1...256,
-            "Maximum number of requests for readers at one registry. One repository has half of them."),
+            "Maximum number of concurrent requests to one registry for readers. One repository may use half of them."),
         .directories(
             "fetch.stores", \.fetch.stores,
-            "Web servers or buckets to ask before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout."),
+            "Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout."),
         .size(
             "fetch.rangeMax", \.fetch.rangeMaxBytes, "32MiB", mebibytes(4)...mebibytes(64),
             "Maximum size of one registry request. Adjacent chunks are fetched together up to this size."),
@@ -60,7 +61,7 @@ package enum SettingsTable {
         ),
         .rate(
             "limits.download", \.limits.downloadBytesPerSecond, "unlimited",
-            "Maximum rate of downloads from registries and peers together; at least 1MiB/s.",
+            "Maximum rate of downloads from registries and peers combined; at least 1MiB/s.",
             atLeast: AgentSettings.Limits.leastBytesPerSecond
         ).reloaded(),
         .rate(
@@ -78,7 +79,7 @@ package enum SettingsTable {
         .bool("hydrate.enabled", \.hydrate.enabled, true, "Fetch the rest of mounted images in the background.")
             .reloaded(),
         .rate(
-            "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s", "Maximum rate of hydration, over all images."
+            "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s", "Maximum rate of hydration, across all images."
         ).reloaded(),
         .automaticDuration(
             "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),
@@ -86,7 +87,7 @@ package enum SettingsTable {
         ).reloaded(),
         .repositories(
             "hydrate.whole", \.hydrate.wholeImages,
-            "Repositories whose images are fetched as a whole right after the mount, for work that reads everything. They need no `hydrate.enabled`."
+            "Repositories whose images are downloaded in full right after the mount, for workloads that read everything. Independent of `hydrate.enabled`."
         ).reloaded(),
         .bool(
             "trace.replay", \.trace.replay, true,
@@ -94,22 +95,22 @@ package enum SettingsTable {
         ).reloaded(),
         .size(
             "quota.highWater", \.quota.highWaterBytes, "0", 0...(1 << 50),
-            "Maximum size of the cache. Above it unmounted images are removed, least recently used first. 0: no maximum."
+            "Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit."
         ).reloaded(),
         .size(
             "quota.lowWater", \.quota.lowWaterBytes, "0", 0...(1 << 50),
-            "Size of the cache at which the removal stops. 0: nine tenths of `quota.highWater`."
+            "Cache size at which eviction stops. 0: 90% of `quota.highWater`."
         ).reloaded(),
         .percentage(
             "quota.minFree", \.quota.minFreePercent, 15, 0...90,
-            "Percent of the file system of `stateDir` to keep free. With less, unmounted images are removed, least recently used first. 0: none."
+            "Percentage of the file system of `stateDir` to keep free. Below it, unmounted images are evicted, least recently used first. 0: none."
         ).reloaded(),
         .bool(
             "scrub.enabled", \.scrub.enabled, true,
-            "Hash the images on disk in the background, and replace damaged chunks."),
+            "Verify cached images in the background, and replace damaged chunks."),
         .rate(
             "scrub.rate", \.scrub.rateBytesPerSecond, "8MiB/s",
-            "Maximum rate of hashing. It pauses while readers are blocked."),
+            "Maximum rate of scrubbing. It pauses while readers are blocked."),
         .duration(
             "scrub.interval", \.scrub.interval, "168h", .seconds(1)...(.seconds(31_536_000)),
             "Time between the starts of two passes over all images."),
@@ -119,7 +120,7 @@ package enum SettingsTable {
         .path("cluster.keyFile", \.cluster.keyFile, "", "PEM key of `cluster.certFile`."),
         .path(
             "cluster.caFile", \.cluster.caFile, "",
-            "PEM certificates of the authorities that sign the nodes' certificates."),
+            "PEM certificates of the CAs that sign the nodes' certificates."),
         .path("cluster.denyFile", \.cluster.denyFile, "", "File with the names of blocked nodes, one per line."),
         .trustDomain(
             "cluster.trustDomain", \.cluster.trustDomain, "chunkd.local", "Trust domain of the nodes' certificates."),
@@ -129,27 +130,27 @@ package enum SettingsTable {
         .text(
             "cluster.advertise", \.cluster.advertise,
             "Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses."),
-        .text("cluster.zone", \.cluster.zone, "Zone of this node. Peers in the same zone are asked first."),
+        .text("cluster.zone", \.cluster.zone, "Zone of this node. Peers in the same zone are preferred."),
         .text(
             "cluster.seeds", \.cluster.seeds,
             "Nodes or DNS names to join the cluster through, `host[:port]`."
         ).asList(),
         .path(
             "cluster.seedsFile", \.cluster.seedsFile, "",
-            "File with nodes or DNS names to join through, one per line. It is read again every ten seconds."),
+            "File with nodes or DNS names to join through, one per line. It is reloaded every ten seconds."),
         .sharedRepositories(
             "cluster.public", \.cluster.publicImages,
-            "Public repositories: share their data with every node. A final `*` matches any ending. Default: all registries without a login."
+            "Public repositories: share their data with every node. A final `*` matches any suffix. Default: all registries without credentials."
         ),
         .protectedRepositories(
             "cluster.keyed", \.cluster.keyedImages,
-            "Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with a login."
+            "Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with credentials."
         ),
         .protectedRepositories(
             "cluster.unshared", \.cluster.unsharedImages, "Repositories whose data is not shared with any node."),
         .rate(
             "cluster.uploadRate", \.cluster.uploadBytesPerSecond, "unlimited",
-            "Maximum rate of uploads to all peers together."
+            "Maximum rate of uploads to all peers combined."
         ).reloaded(),
         .rate(
             "cluster.uploadRatePerPeer", \.cluster.uploadBytesPerSecondPerPeer, "unlimited",
@@ -164,15 +165,15 @@ package enum SettingsTable {
             "Socket of the snapshots service. Empty: `snapshotter.sock` in `runDir`."),
         .repositories(
             "snapshotter.unpacked", \.snapshotter.unpackedImages,
-            "Repositories whose ordinary images containerd always unpacks, since their pods must start while chunkd is away.",
+            "Repositories whose OCI images containerd always unpacks, because their pods must start while chunkd is unavailable.",
             default: "registry.k8s.io/*"
         ).reloaded(),
         .address(
             "indexer.address", \.indexer.address, "off",
-            "Address of the cluster's indexer. This node tells it of ordinary images without a lazy index."),
+            "Address of the cluster's indexer. This node asks it to index OCI images that have no lazy index."),
         .repository(
             "indexer.repository", \.indexer.repository,
-            "Repository that the indexer stores lazy indexes in, and where nodes look first. Empty: each beside its image, which takes a login that may push there."
+            "Repository that the indexer stores lazy indexes in, and where nodes look first. Empty: the image's own repository, which requires push credentials for it."
         ),
         .path(
             "indexer.certFile", \.indexer.certFile, "",
@@ -208,7 +209,7 @@ package enum SettingsTable {
             "For the issuer itself: lifetime of a certificate. Clients renew it after two thirds."),
         .bool(
             "mirror.enabled", \.mirror.enabled, false,
-            "Serve the layers of ordinary images to containerd, from peers first."),
+            "Serve the layers of OCI images to containerd, from peers first."),
         .loopback("mirror.listen", \.mirror.listen, "127.0.0.1:4712", "Loopback address to serve the mirror on."),
         .registries(
             "mirror.registries", \.mirror.registries, "Registries to mirror, `HOST[:PORT]`, or `*` for all."),
@@ -217,23 +218,23 @@ package enum SettingsTable {
             "Maximum size of the layers on disk. The least recently used are removed first."),
         .bool(
             "mirror.useNodeCredentials", \.mirror.usesNodeCredentials, false,
-            "Use chunkd's own logins for pulls without a login. Any process on the node can then pull with them."),
+            "Use chunkd's own credentials for anonymous pulls. Any process on the node can then pull with them."),
         .name("gate.agentUser", \.gate.agentUser, "chunkd", "User that chunkd runs as.")
             .inEnvironment(as: "agentUser"),
         .choice(
             "gate.engine", \.gate.engine, .auto,
-            "How reads wait: by `fanotify` events (Linux 6.14), or by `fuse` files, on `loop` devices if need be. `tree`: without EROFS."
+            "How reads are intercepted: `fanotify` events (Linux 6.14), `fuse` files, or FUSE files on `loop` devices. `tree`: FUSE without EROFS."
         )
         .inEnvironment(as: "engine"),
         .number("gate.shards", \.gate.shards, 4, 1...32, "Number of fanotify groups that chunkgate opens.")
             .inEnvironment(as: "shards"),
         .automaticDuration(
             "gate.deadline", \.gate.deadline, \.gate.isDeadlineAutomatic, "30s", .seconds(1)...(.seconds(3600)),
-            "How long a read may wait for its bytes before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage."
+            "How long a read may wait for its data before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage."
         ).inEnvironment(as: "deadline"),
         .duration(
             "gate.agentAwayDeadline", \.gate.agentAwayDeadline, "120s", .seconds(1)...(.seconds(3600)),
-            "How long a read may wait while chunkd is not running. Outside an outage, no read waits longer than both deadlines together."
+            "How long a read may wait while chunkd is not running. Outside an outage, no read waits longer than both deadlines combined."
         ).inEnvironment(as: "agentAwayDeadline"),
         .size(
             "gate.readAhead", \.gate.readAheadBytes, "512KiB", (4 << 10)...(16 << 20),
@@ -245,21 +246,21 @@ package enum SettingsTable {
     package static let registryKeys: [(key: String, form: String, doc: String)] = [
         (
             "mirrors", "list of hosts",
-            "Registries to ask before the host itself, in order, as `HOST[:PORT][/PREFIX]`. Each may have its own entry. One that fails or is slow is left out for a while."
+            "Mirrors to try before the host itself, in order, as `HOST[:PORT][/PREFIX]`. Each may have its own entry. One that fails or is slow is skipped temporarily."
         ),
         ("plainHTTP", "true, false", "Use HTTP without TLS."),
-        ("insecure", "true, false", "Use TLS without checking the server's certificate."),
+        ("insecure", "true, false", "Use TLS without verifying the server's certificate."),
         ("caFile", "path", "PEM certificates to trust for this host instead of the system's."),
         ("clientCert", "path", "PEM client certificate; needs `clientKey`."),
         ("clientKey", "path", "PEM key of `clientCert`."),
         (
             "tokenServers", "list of hosts",
-            "Hosts of token servers that may be sent this registry's login, besides the registry's own host."
+            "Hosts of token servers that may be sent this registry's credentials, besides the registry's own host."
         ),
-        ("username", "text", "User name of the login; needs `passwordFile`."),
+        ("username", "text", "User name for the registry; needs `passwordFile`."),
         (
             "passwordFile", "path",
-            "File with the password. It is read again when it changes; a final newline is not part of the password."
+            "File with the password. It is reloaded when it changes; a trailing newline is not part of the password."
         ),
     ]
 

@@ -84,7 +84,7 @@ final class GateLink: Sendable {
         return try result.get()
     }
 
-    private static let away = SnapshotError(.unavailable, "no connection to chunkgate: see that it runs")
+    private static let away = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
 
     /// The images that the gate keeps mounted for this connection, so that it need not be asked again.
     var held: [Digest: Held] { state.withLock { $0.held } }
@@ -131,7 +131,7 @@ final class GateLink: Sendable {
             // The check is needed since chunkd may make sockets in that directory.
             let peer = try socket.peer()
             guard peer.uid == 0 else {
-                throw SystemError(EACCES, "connect", "\(path) is user \(peer.uid)'s, not root's")
+                throw SystemError(EACCES, "connect", "\(path) belongs to user \(peer.uid), not root")
             }
             try socket.setReceiveTimeout(seconds: Self.helloSeconds)
             let hello = GateProtocol.Request.snapshotterHello(revision: GateProtocol.snapshotterRevision)
@@ -146,8 +146,8 @@ final class GateLink: Sendable {
         }
         guard let message, let (event, _) = try? GateProtocol.decodeEvent(message.bytes),
             case .reply(let errno, _, let text) = event
-        else { throw SnapshotError(.unavailable, "chunkgate at \(path) ended the connection: upgrade it") }
-        guard errno == 0 else { throw SnapshotError(.unavailable, "chunkgate refuses: \(text)") }
+        else { throw SnapshotError(.unavailable, "chunkgate at \(path) closed the connection: upgrade it") }
+        guard errno == 0 else { throw SnapshotError(.unavailable, "chunkgate rejects the request: \(text)") }
         guard text == stateDirectory else {
             throw SnapshotError(
                 .unavailable,
@@ -183,7 +183,7 @@ final class GateLink: Sendable {
             return overdue.values
         }
         for call in overdue {
-            call.answer.resume(returning: .failure(SnapshotError(.unavailable, "chunkgate did not answer in time")))
+            call.answer.resume(returning: .failure(SnapshotError(.unavailable, "chunkgate did not respond in time")))
         }
     }
 }

@@ -54,7 +54,9 @@ struct ImageRequest: Sendable {
     func ask(
         _ image: SnapshotRecord.Image, firstLayer: Digest? = nil, isNeeded: () -> Bool = { true }
     ) -> Answer {
-        guard Self.isPlain(image.reference) else { return .undecided("\(image.reference.prefix(128)) is no reference") }
+        guard Self.isPlain(image.reference) else {
+            return .undecided("\(image.reference.prefix(128)) is not a valid reference")
+        }
         let end = Monotonic.now.adding(milliseconds: Int(pullLimit / .milliseconds(1)))
         var restarts = 0
         while true {
@@ -66,13 +68,13 @@ struct ImageRequest: Sendable {
             case .ended:
                 // It is being replaced, or this image makes it end.
                 restarts += 1
-                reason = "chunkd at \(socket) ends instead of answering: see its log"
+                reason = "chunkd at \(socket) closed the connection without responding: see its log"
                 if restarts > Self.maxRestarts { return .undecided(reason) }
             case .busy:
-                reason = "chunkd has too many requests at once: pull it again"
+                reason = "chunkd has too many concurrent requests: pull it again"
                 pause *= 4
             }
-            guard isNeeded() else { return .unavailable("the pull was given up") }
+            guard isNeeded() else { return .unavailable("the pull was cancelled") }
             guard Monotonic.now.adding(milliseconds: pause) < end else { return .unavailable(reason) }
             usleep(UInt32(pause * 1000))
         }
@@ -102,7 +104,7 @@ struct ImageRequest: Sendable {
         }
         let text = String(decoding: answer, as: UTF8.self)
         guard text.hasPrefix("HTTP/1."), let status = Int(text.suffix(3)), text.utf8.count == answerLength else {
-            return .answer(.undecided("chunkd's answer is not understood"))
+            return .answer(.undecided("invalid response from chunkd"))
         }
         return switch status {
         case 200: .answer(.mounted)
@@ -111,11 +113,11 @@ struct ImageRequest: Sendable {
         // parts could not be fetched.
         case 503, 504, 507: .answer(.unavailable("chunkd cannot mount it now (status \(status)): see its log"))
         case 429: .busy
-        case 520: cannotTell("answers with errors of its own (5xx)")
+        case 520: cannotTell("returns server errors (5xx)")
         case 522: .pulling
-        case 521: cannotTell("does not answer")
-        case 529: cannotTell("answers that it has too many requests (429)")
-        default: .answer(.undecided("chunkd answers with status \(status): see its log"))
+        case 521: cannotTell("is not responding")
+        case 529: cannotTell("is rate limiting requests (429)")
+        default: .answer(.undecided("chunkd returned status \(status): see its log"))
         }
     }
 
@@ -164,7 +166,7 @@ struct ImageRequest: Sendable {
         let left = end.milliseconds(since: .now)
         var state = pollfd(fd: file.descriptor, events: Int16(events), revents: 0)
         let count = try retrying("poll") { poll(&state, 1, Int32(clamping: max(0, left))) }
-        guard count > 0 else { throw SystemError(ETIMEDOUT, "poll", "no answer in time") }
+        guard count > 0 else { throw SystemError(ETIMEDOUT, "poll", "timed out") }
     }
 
     private static func send(_ bytes: [UInt8], to file: File, until end: Monotonic) throws(SystemError) {

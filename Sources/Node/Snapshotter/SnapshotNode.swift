@@ -34,7 +34,7 @@ struct SnapshotNode: SnapshotHost {
     }
 
     private static func unexpected(_ answer: GateProtocol.Event) -> SnapshotError {
-        SnapshotError(.unavailable, "chunkgate gave another kind of answer")
+        SnapshotError(.unavailable, "chunkgate sent an unexpected response")
     }
 
     // MARK: - Directories
@@ -80,13 +80,13 @@ struct SnapshotNode: SnapshotHost {
         do throws(SnapshotError) { return .mounted(try await takeHere(layer)) } catch {
             // The image is not here, or it is damaged. chunkd repairs a damaged one, since it fetches all parts again.
             logger.debug(
-                "an image is to be fetched", metadata: ["manifest": "\(layer.manifest)", "reason": "\(error)"])
+                "an image must be fetched", metadata: ["manifest": "\(layer.manifest)", "reason": "\(error)"])
         }
         switch await fetch(image, layer.layer) {
         case .mounted:
             do throws(SnapshotError) { image = try await takeHere(layer) } catch {
                 guard error.code == .notFound else { throw error }
-                return .undecided(reason: "chunkd says that it is mounted, and chunkgate has no such image")
+                return .undecided(reason: "chunkd reports that it is mounted, but chunkgate has no such image")
             }
             return .mounted(image)
         case .ordinary: return .left
@@ -114,15 +114,15 @@ struct SnapshotNode: SnapshotHost {
 
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage {
         do throws(SnapshotError) { return try await mountHere(image) } catch {
-            logger.debug("an image is to be fetched", metadata: ["image": "\(image.content)", "reason": "\(error)"])
+            logger.debug("an image must be fetched", metadata: ["image": "\(image.content)", "reason": "\(error)"])
         }
         let name = image.chain.map { "layers \($0) of image \(image.manifest)" } ?? "image \(image.manifest)"
         switch await fetch(image, nil) {
         case .mounted: return try await mountHere(image)
-        case .ordinary: throw SnapshotError(.unavailable, "chunkd does not give \(name) any more: see its log")
+        case .ordinary: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
         case .unavailable(let reason): throw SnapshotError(.unavailable, "\(name): \(reason)")
         case .undecided(let reason):
-            throw SnapshotError(.unavailable, "\(name) cannot be mounted without chunkd's help: \(reason)")
+            throw SnapshotError(.unavailable, "\(name) cannot be mounted without chunkd: \(reason)")
         }
     }
 
@@ -248,7 +248,7 @@ struct SnapshotNode: SnapshotHost {
             }
             do throws(SnapshotError) { try await close(image) } catch {
                 logger.warning(
-                    "an image without snapshots stays", metadata: ["image": "\(image)", "error": "\(error)"])
+                    "cannot release an image without snapshots", metadata: ["image": "\(image)", "error": "\(error)"])
             }
         }
         return isDone

@@ -47,10 +47,10 @@ package struct SnapshotService: Sendable {
         guard !parent.isEmpty || labels["containerd.io/snapshot/parent-chain-id"] == nil else {
             // containerd would set the layer's parent later (`rebase`), and files that this layer deletes would come
             // back.
-            throw SnapshotError(.invalid, "a layer before its parent: take `rebase` out of this plugin's capabilities")
+            throw SnapshotError(.invalid, "a layer before its parent: remove `rebase` from this plugin's capabilities")
         }
         if let target = LayerTarget(labels), try await takeLayer(target, parent: parent, labels) {
-            throw SnapshotError(.exists, "layer \(target.name) is there already, in image \(target.manifest)")
+            throw SnapshotError(.exists, "layer \(target.name) already exists, in image \(target.manifest)")
         }
         return try await add(.active, key, parent: parent, labels: labels)
     }
@@ -123,7 +123,7 @@ package struct SnapshotService: Sendable {
         case .undecided(let reason):
             counters.count { $0.undecidedLayers += 1 }
             logger.warning(
-                "cannot tell whether an image is one of chunkd's: containerd unpacks it",
+                "cannot tell whether an image is a native image: containerd unpacks it",
                 metadata: ["reference": "\(target.reference)", "reason": "\(reason)"])
             return nil
         }
@@ -163,7 +163,7 @@ package struct SnapshotService: Sendable {
             let made = try await host.makeDirectory(record.id, like: model, in: namespace)
             guard made.isNew || !isNew else {
                 throw SnapshotError(
-                    .unavailable, "\(host.directory(of: record.id)) is there already, and holds another snapshot")
+                    .unavailable, "\(host.directory(of: record.id)) already exists and contains another snapshot")
             }
             if made.isShifted { namespace = nil }
         }
@@ -218,7 +218,7 @@ package struct SnapshotService: Sendable {
         let lost = found.filter { $0 < ledger.firstID }
         if let last = lost.last {
             logger.warning(
-                "directories of snapshots from before the list of them was lost: remove them when no container uses them",
+                "snapshot directories remain from before the snapshot ledger was lost: remove them when no container uses them",
                 metadata: ["count": "\(lost.count)", "last": "\(host.directory(of: last))"])
         }
         let orphans = found.filter { $0 >= ledger.firstID && !known.contains($0) }
@@ -239,7 +239,7 @@ package struct SnapshotService: Sendable {
                 pause.end()
                 await releaseOrdinary()
             }
-        } catch { logger.warning("images without snapshots stay", metadata: ["error": "\(error)"]) }
+        } catch { logger.warning("cannot release images without snapshots", metadata: ["error": "\(error)"]) }
     }
 
     /// One pause at a time.
@@ -259,13 +259,13 @@ package struct SnapshotService: Sendable {
             for image in try await ledger.topImages() {
                 do throws(SnapshotError) { try await host.keepMounted(image) } catch {
                     logger.warning(
-                        "an image of containers is not mounted",
+                        "an image used by containers is not mounted",
                         metadata: ["manifest": "\(image.manifest)", "error": "\(error)"])
                 }
             }
             let count = try await cleanup()
-            if count > 0 { logger.info("left snapshot directories removed", metadata: ["count": "\(count)"]) }
-        } catch { logger.warning("the node may not match the ledger of snapshots", metadata: ["error": "\(error)"]) }
+            if count > 0 { logger.info("leftover snapshot directories removed", metadata: ["count": "\(count)"]) }
+        } catch { logger.warning("the node may not match the snapshot ledger", metadata: ["error": "\(error)"]) }
     }
 
     // MARK: - Queries

@@ -10,20 +10,20 @@ internal import Telemetry
 package struct SnapshotterCommand: ParsableCommand {
     package static let configuration = CommandConfiguration(
         commandName: "chunksnap",
-        abstract: "Keeps the snapshots of containerd's containers, with chunkd's images beneath them.",
+        abstract: "A containerd snapshotter for images that chunkd mounts.",
         usage: "chunksnap [options]",
         discussion: """
-            Opens no network socket. chunkgate gives it the socket that containerd calls, makes directories and mounts \
-            images; chunkd is asked to fetch images that are not on the node. `chunkctl snapshot-options` prints the \
-            options that fit the configuration. Exit status: 0 after SIGTERM or SIGINT, 1 when it cannot go on, 2 for \
-            wrong options.
+            Opens no network socket. chunkgate passes it the socket that containerd calls, creates directories and \
+            mounts images; chunkd fetches images that are not on the node. `chunkctl snapshot-options` prints the \
+            options that match the configuration. Exit status: 0 after SIGTERM or SIGINT, 1 on a fatal error, 2 for \
+            invalid options.
 
             EXAMPLES:
               exec chunksnap $(chunkctl snapshot-options)
             """,
         version: "chunksnap \(chunkdVersion)")
 
-    @Option(help: "State directory, as chunkgate has it.")
+    @Option(help: "State directory, the same as chunkgate's.")
     var stateDir = "/var/lib/chunkd"
 
     @Option(help: "Directory of the sockets.")
@@ -32,7 +32,7 @@ package struct SnapshotterCommand: ParsableCommand {
     @Option(help: "chunkd's control socket (default: control.sock in --run-dir).")
     var controlSocket: String?
 
-    @Option(help: "UID:GID to become when started as root: chunksnap's user, chunkd's group.")
+    @Option(help: "UID:GID to switch to when started as root: chunksnap's user, chunkd's group.")
     var user: String?
 
     @Flag(help: "For containerd 2.0 to 2.2 with remap-ids: refuse user namespaces on partly unpacked images.")
@@ -64,7 +64,7 @@ package struct SnapshotterCommand: ParsableCommand {
 
     package func validate() throws {
         guard geteuid() != 0 || Self.numbers(user) != nil else {
-            throw ValidationError("chunksnap started as root needs --user UID:GID, and not root's")
+            throw ValidationError("chunksnap started as root needs --user UID:GID of a user other than root")
         }
     }
 
@@ -93,7 +93,7 @@ package struct SnapshotterCommand: ParsableCommand {
             idMapsSkipSubmounts: idMapsSkipSubmounts,
             logger: logger)
         Task.detached {
-            do { try await program.run() } catch { logger.critical("cannot go on", metadata: ["error": "\(error)"]) }
+            do { try await program.run() } catch { logger.critical("fatal error", metadata: ["error": "\(error)"]) }
             log.flush()
             Glibc.exit(1)
         }

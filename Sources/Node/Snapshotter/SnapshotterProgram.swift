@@ -86,7 +86,7 @@ final class SnapshotterProgram: Sendable {
         former?.stop()
         logger.info("serving containerd")
         Task.detached { [self] in
-            var problem = "it ended"
+            var problem = "it stopped"
             do { try await server.run() } catch { problem = "\(error)" }
             let isExpected = state.update { state in
                 guard state.socket == socket else { return true }

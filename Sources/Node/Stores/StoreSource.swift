@@ -111,7 +111,7 @@ package final class StoreSource: ChunkSource {
             noteTrouble()
             return RangeEnd(
                 name, failure: .transient(retryAfter: nil), word: "unexpected_status", isError: true,
-                message: "\(url): expected status 206 and the range asked for, found status \(status)")
+                message: "\(url): expected status 206 and the requested range, found status \(status)")
         }
     }
 

@@ -110,7 +110,9 @@ package final class MetricsRegistry: Sendable {
         lines: @escaping @Sendable () -> [String]
     ) {
         precondition(name.hasPrefix("chunkd_") || name.hasPrefix("process_"), "\(name) must start with chunkd_")
-        for word in [name] + labels.map(\.name) { precondition(Exposition.isName(word), "\(word) is no metric name") }
+        for word in [name] + labels.map(\.name) {
+            precondition(Exposition.isName(word), "\(word) is not a metric name")
+        }
         state.withLock { state in
             precondition(state.families[name] == nil, "\(name) is declared twice")
             state.families[name] = Family(help: help, type: type, labels: labels, lines: lines)

@@ -14,7 +14,7 @@ enum Main {
         }
         execvp("chunkd", CommandLine.unsafeArgv)
         let reason = String(cString: strerror(errno))
-        let line = Array("chunkctl: chunkd is neither beside chunkctl nor in PATH: \(reason)\n".utf8)
+        let line = Array("chunkctl: chunkd is neither next to chunkctl nor in PATH: \(reason)\n".utf8)
         _ = write(STDERR_FILENO, line, line.count)
         exit(127)
     }

@@ -18,7 +18,7 @@ struct CurlSetup {
         if request.tls == nil { setup.security(request.security) } else { setup.ownTLS(exchange) }
         try setup.message(exchange)
         guard setup.failure == CURLE_OK else {
-            throw TransferError(.invalidRequest, "libcurl refuses the request: \(describe(setup.failure))")
+            throw TransferError(.invalidRequest, "libcurl rejects the request: \(describe(setup.failure))")
         }
     }
 
@@ -29,11 +29,12 @@ struct CurlSetup {
             guard !name.isEmpty, name.utf8.allSatisfy({ $0 > 32 && $0 < 127 && $0 != 58 }),
                 value.utf8.allSatisfy({ $0 >= 32 && $0 != 127 || $0 == 9 })
             else {
-                throw TransferError(.invalidRequest, "header \(name.prefix(40)) holds characters that are not allowed")
+                throw TransferError(
+                    .invalidRequest, "header \(name.prefix(40)) contains characters that are not allowed")
             }
         }
         guard request.url.utf8.allSatisfy({ $0 > 32 && $0 < 127 }) else {
-            throw TransferError(.invalidRequest, "URL holds characters that are not allowed")
+            throw TransferError(.invalidRequest, "URL contains characters that are not allowed")
         }
     }
 
@@ -139,7 +140,7 @@ struct CurlSetup {
         let request = exchange.request
         var lines = request.headers.map { $0.value.isEmpty ? $0.name + ";" : $0.name + ": " + $0.value }
         if let range = request.range {
-            precondition(!range.isEmpty, "an empty range cannot be asked for")
+            precondition(!range.isEmpty, "an empty range cannot be requested")
             lines.append("Range: bytes=\(range.lowerBound)-\(range.upperBound - 1)")
         }
         // Without this line libcurl waits up to a second for "100 Continue".

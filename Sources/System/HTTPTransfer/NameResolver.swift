@@ -94,7 +94,7 @@ package final class NameResolver: Sendable {
             at = entry.pointee.ai_next
         }
         return addresses.isEmpty
-            ? .failure(NameError("it has no address that can be used", isFinal: true)) : .success(addresses)
+            ? .failure(NameError("it has no usable address", isFinal: true)) : .success(addresses)
     }
 }
 

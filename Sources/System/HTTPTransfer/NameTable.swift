@@ -105,7 +105,7 @@ struct NameTable {
 /// The reason why a name has no address.
 package struct NameError: Error, Sendable, Equatable {
     /// The reason when no name server has answered in time.
-    static let silence = "the name server does not answer (see /etc/resolv.conf)"
+    static let silence = "the name server is not responding (see /etc/resolv.conf)"
 
     package let message: String
     /// Whether the name server says that there is no address. Otherwise it was silent or had an error.

@@ -82,7 +82,7 @@ final class TransferLoop {
             let exchange = Exchange(submission, limits: limits, hint: hint)
             guard budget.enqueue(exchange.id, exchange.lane) else {
                 submission.complete(
-                    .failure(TransferError(.tooManyRequests, "\(limits.maxQueued) exchanges wait already")))
+                    .failure(TransferError(.tooManyRequests, "\(limits.maxQueued) requests are already queued")))
                 return
             }
             exchanges[exchange.id] = exchange

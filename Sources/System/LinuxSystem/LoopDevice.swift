@@ -27,7 +27,7 @@ package struct LoopDevice {
                 return
             } catch  where error.errno == EBUSY {}
         }
-        throw SystemError(EBUSY, "LOOP_CONFIGURE", "no loop device stays free")
+        throw SystemError(EBUSY, "LOOP_CONFIGURE", "no free loop device")
     }
 
     /// Gives the device `number` another file of the same size. Reads that are under way end first.

@@ -19,7 +19,7 @@ package enum Program {
 
         /// `ended with status 1` or `was ended by signal 9`.
         package var how: String {
-            status & 0x7F == 0 ? "ended with status \(status >> 8 & 0xFF)" : "was ended by signal \(status & 0x7F)"
+            status & 0x7F == 0 ? "exited with status \(status >> 8 & 0xFF)" : "was killed by signal \(status & 0x7F)"
         }
     }
 

@@ -10,7 +10,7 @@ import LinuxSystem
 struct Chunkctl: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "chunkctl",
-        abstract: "Builds images that are read while they are fetched, and mounts them through chunkd.",
+        abstract: "Build lazily loaded images and mount them through chunkd.",
         discussion: """
             EXAMPLES:
               chunkctl image build ./tree registry.example/models/llama:1
@@ -18,7 +18,7 @@ struct Chunkctl: AsyncParsableCommand {
               chunkctl stat
               chunkctl doctor
 
-            Exit status: 0 done, 1 failed, 2 wrong usage or configuration.
+            Exit status: 0 success, 1 failure, 2 invalid usage or configuration.
             """,
         version: "chunkctl \(chunkdVersion)",
         groupedSubcommands: [

@@ -12,7 +12,7 @@ struct ExplainCommand: AsyncParsableCommand {
               chunkctl explain -o json registry.example/models/llama:1 | jq '.blobs[].sources'
 
             Takes an image by reference or manifest digest, a blob by digest, or a chunk by digest. For an image or
-            blob, it explains the first chunk that is not here. Nothing is fetched, and no peer is asked.
+            blob, it explains the first chunk that is not cached. Nothing is fetched, and no peer is contacted.
             """)
 
     @Argument(help: "Image, or digest of an image, blob or chunk.", completion: .images)
@@ -79,12 +79,11 @@ struct DrainCommand: AsyncParsableCommand {
               chunkctl drain
               chunkctl drain --no-hydrate
 
-            chunkd serves peers no more, fetches what the mounted images lack, and tells the others that it leaves.
-            Mounted images go on working. chunkd joins again when it is restarted. Exits 1 when chunks could not be
-            fetched.
+            chunkd stops serving peers, downloads the rest of the mounted images, and announces that it is leaving.
+            Mounted images keep working. chunkd rejoins when it is restarted. Exits 1 when chunks could not be fetched.
             """)
 
-    @Flag(inversion: .prefixedNo, help: "Fetch what mounted images lack before leaving.")
+    @Flag(inversion: .prefixedNo, help: "Download the rest of the mounted images before leaving.")
     var hydrate = true
 
     @OptionGroup var common: CommonOptions
@@ -96,7 +95,7 @@ struct DrainCommand: AsyncParsableCommand {
         progress.end()
         try Console.show(reply, as: common.output) {
             let fetched = "\(reply.images) mounted images, \(reply.filledChunks) chunks fetched"
-            let told = reply.announced ? "the cluster knows that this node leaves" : "this node has no peers"
+            let told = reply.announced ? "the cluster knows that this node is leaving" : "this node has no peers"
             return "\(fetched); \(told); \(Table.seconds(reply.seconds))"
         }
         if reply.missingChunks > 0 {

@@ -6,18 +6,18 @@ import LinuxSystem
 struct EventsCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "events",
-        abstract: "Show what happened on this node lately.",
+        abstract: "Show recent events on this node.",
         discussion: """
             EXAMPLES:
               chunkctl events
               chunkctl events --follow
               chunkctl events -o json | jq -r '.events[] | select(.kind == "peerQuarantined") | .subject'
 
-            chunkd keeps the last 1,024 events since it started. Equal events within ten seconds are one event (TIMES).
+            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged (TIMES).
             With --follow and -o json each event is one line.
             """)
 
-    @Flag(name: [.customShort("f"), .long], help: "Continue with new events until interrupted.")
+    @Flag(name: [.customShort("f"), .long], help: "Keep printing new events until interrupted.")
     var follow = false
 
     @OptionGroup var common: CommonOptions

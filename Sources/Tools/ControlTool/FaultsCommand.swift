@@ -7,7 +7,7 @@ import Glibc
 struct FaultsCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "faults",
-        abstract: "Show readers that are blocked now, and what is done for them.",
+        abstract: "Show blocked readers and what they are waiting for.",
         discussion: """
             EXAMPLES:
               chunkctl faults
@@ -15,12 +15,13 @@ struct FaultsCommand: AsyncParsableCommand {
               chunkctl faults -o json | jq '.blocked[] | select(.blockedSeconds > 5)'
 
             BLOCKED is how long the reader has waited, FOR how long the request to SOURCE has taken, ASKED the sources
-            that were asked for the chunk so far. STEP: locating (looking for holders), queued, fetching, backingOff
+            that have been tried for the chunk. STEP: locating (looking for holders), queued, fetching, backingOff
             (until the next attempt), waitingForPeers (they are busy), copying, writing, makingRoom (the disk is full),
-            describing (nothing is known of the blob yet). COMMAND and CONTAINER need chunkd to see the readers' /proc.
+            describing (the blob's metadata is not loaded yet). COMMAND and CONTAINER require that chunkd can see the
+            readers' /proc.
             """)
 
-    @Flag(help: "Show again every two seconds until interrupted.")
+    @Flag(help: "Refresh every two seconds until interrupted.")
     var watch = false
 
     @OptionGroup var common: CommonOptions
@@ -51,7 +52,7 @@ enum FaultsText {
         let table = Table.render(
             header: ["PID", "COMMAND", "CONTAINER", "IMAGE", "CHUNK", "BLOCKED", "STEP", "SOURCE", "FOR", "ASKED"],
             rows: rows, right: [0, 4, 5, 8])
-        return reply.isCut ? table + "\n\nand more: these have waited longest" : table
+        return reply.isCut ? table + "\n\nlist truncated: these readers have waited longest" : table
     }
 
     private static func source(_ reader: BlockedReader) -> String {

@@ -29,7 +29,7 @@ struct ImageCommand: AsyncParsableCommand {
 struct ImageBuildCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "build",
-        abstract: "Build an image from a directory, an OCI layout or an ordinary image.",
+        abstract: "Build an image from a directory, an OCI layout or an OCI image.",
         discussion: """
             EXAMPLES:
               chunkctl image build ./tree registry.example/data/set:1
@@ -40,10 +40,10 @@ struct ImageBuildCommand: AsyncParsableCommand {
               chunkctl image build ./model registry.example/model:2 --reuse 1
 
             SRC is a path (/PATH, ./PATH), oci:PATH[:TAG] or a registry reference; DEST is oci:PATH[:TAG] or a registry
-            reference. All platforms of an image are converted unless some are named. An ordinary image keeps its
+            reference. All platforms of an image are converted unless some are specified. An OCI image keeps its
             entrypoint, environment and labels, except for settings given here; --entrypoint without --cmd drops its
-            command. The same input gives the same digests. With --reuse only data is stored that the earlier image does
-            not have, and the digests depend on that image too. Any user can build; owners are those of the files.
+            command. The same input gives the same digests. With --reuse, only data that the earlier image lacks is
+            stored, and the digests also depend on that image. Any user can build; file ownership is preserved.
             """)
 
     enum Compression: String, ExpressibleByArgument, CaseIterable {
@@ -58,7 +58,7 @@ struct ImageBuildCommand: AsyncParsableCommand {
 
     @Option(
         help: ArgumentHelp(
-            "Platforms, with commas or repeated (default: all for Linux; for a directory, this machine's).",
+            "Platforms, comma-separated or repeated (default: all for Linux; for a directory, this machine's).",
             valueName: "os/arch[/variant]"))
     var platform: [String] = []
 
@@ -66,7 +66,7 @@ struct ImageBuildCommand: AsyncParsableCommand {
 
     @Option(
         help: ArgumentHelp(
-            "An earlier image at DEST: its stored data is used again, and only what is new is stored.", valueName: "tag"
+            "An earlier image at DEST whose data is reused, so that only new data is stored.", valueName: "tag"
         ))
     var reuse: String?
 
@@ -89,7 +89,7 @@ struct ImageBuildCommand: AsyncParsableCommand {
 
     func validate() throws {
         if let level {
-            guard compression == .zstd else { throw ValidationError("--level goes with --compression zstd") }
+            guard compression == .zstd else { throw ValidationError("--level requires --compression zstd") }
             guard (1...19).contains(level) else { throw ValidationError("--level: expected 1 to 19, found \(level)") }
         }
         _ = try config.changes()
@@ -165,7 +165,7 @@ struct ImageBuildCommand: AsyncParsableCommand {
             (
                 "data",
                 "\(Table.bytes(result.rawSize)), stored in \(Table.bytes(result.storedSize)); "
-                    + "\(Table.bytes(result.sentSize)) were not there yet"
+                    + "\(Table.bytes(result.sentSize)) new at the destination"
             ),
             ("chunks", "\(result.chunks), \(result.distinctChunks) of them distinct"),
         ])

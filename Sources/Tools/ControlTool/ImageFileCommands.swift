@@ -15,7 +15,7 @@ struct ImageCatCommand: AsyncParsableCommand {
               chunkctl image cat registry.example/app:1 /etc/os-release
               chunkctl image cat registry.example/data/set:1 /part-1 /part-2 >both
 
-            It needs no mount, no root and no chunkd. Only the chunks of these files are fetched, and each is checked
+            Does not require a mount, root or chunkd. Only the chunks of these files are fetched, and each is verified
             before its bytes are written. Links are followed within the image.
             """)
 
@@ -36,7 +36,7 @@ struct ImageCatCommand: AsyncParsableCommand {
                     let node = try files.tree.node(try files.node(at: path).number)
                     guard node.type == .regular else {
                         throw ToolError(
-                            "invalidArgument", "\(path) is no regular file, but a \(node.type)",
+                            "invalidArgument", "\(path) is a \(node.type), not a regular file",
                             hint: "chunkctl image extract writes whole directories")
                     }
                     return node
@@ -106,16 +106,16 @@ private final class FileOutput: @unchecked Sendable {
 
 struct ImageExtractCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "extract", abstract: "Write the files of an image into a directory.",
+        commandName: "extract", abstract: "Extract the files of an image into a directory.",
         usage: "chunkctl image extract <reference> [<path>] <directory> [<options>]",
         discussion: """
             EXAMPLES:
               chunkctl image extract registry.example/data/set:1 ./set
               chunkctl image extract registry.example/app:1 /usr/share/doc ./doc
 
-            It needs no mount, no root and no chunkd. Modes, times, links, holes and extended attributes are as in the
-            image. Only root can restore owners and device nodes; files of other users lose their set-user-ID bits.
-            No file is written outside the directory, and none has its name before it is complete.
+            Does not require a mount, root or chunkd. Modes, times, links, holes and extended attributes are preserved.
+            Only root can restore owners and device nodes; files of other users lose their set-user-ID bits. No file is
+            written outside the directory, and a file gets its final name only when complete.
             """)
 
     @Argument(help: "Image: a reference, oci:PATH[:TAG], or the digest of one on this node.", completion: .images)
@@ -123,11 +123,11 @@ struct ImageExtractCommand: AsyncParsableCommand {
 
     @Argument(
         help: ArgumentHelp(
-            "Directory to write to; made if it does not exist. A path in the image before it names a part.",
+            "Destination directory, created if missing. An optional path before it selects part of the image.",
             valueName: "directory"))
     var places: [String]
 
-    @Flag(help: "Write into a directory that has files; those with the same names are replaced.")
+    @Flag(help: "Allow a non-empty directory, and overwrite files with the same names.")
     var overwrite = false
 
     @Flag(inversion: .prefixedNo, help: "Restore owners (default: as root).")
@@ -138,7 +138,7 @@ struct ImageExtractCommand: AsyncParsableCommand {
 
     func validate() throws {
         guard (1...2).contains(places.count) else {
-            throw ValidationError("expected an image, perhaps a path in it, and one directory")
+            throw ValidationError("expected an image, an optional path in it, and one directory")
         }
     }
 
@@ -158,11 +158,11 @@ struct ImageExtractCommand: AsyncParsableCommand {
             return ExtractOutput(files, directory, counts)
         }
         if output.skippedNodes > 0 {
-            Console.note("chunkctl: \(output.skippedNodes) device nodes were left out, since only root can make them")
+            Console.note("chunkctl: \(output.skippedNodes) device nodes were skipped: only root can create them")
         }
         if output.skippedAttributes > 0 {
             Console.note(
-                "chunkctl: \(output.skippedAttributes) extended attributes were left out, which this user may not set")
+                "chunkctl: \(output.skippedAttributes) extended attributes were skipped: this user may not set them")
         }
         try Console.show(output, as: common.output) { output.text }
     }
@@ -178,9 +178,9 @@ struct ExtractOutput: Encodable, Sendable {
     let others: Int
     /// Bytes of regular files, holes included.
     let fileBytes: UInt64
-    /// Device nodes that the user may not make.
+    /// Device nodes that the user may not create.
     let skippedNodes: Int
-    /// Extended attributes that the user may not set, or that the file system does not take.
+    /// Extended attributes that the user may not set, or that the file system does not support.
     let skippedAttributes: Int
 
     init(_ image: ImageFiles, _ directory: String, _ counts: ExtractionCounts) {

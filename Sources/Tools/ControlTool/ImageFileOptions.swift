@@ -15,13 +15,13 @@ struct ImageFileOptions: ParsableArguments {
 
     @Option(
         help: ArgumentHelp(
-            "Authorities whose indexers may vouch for the layers of ordinary images, in PEM.", valueName: "path"),
+            "PEM certificates of the CAs whose indexers are trusted.", valueName: "path"),
         completion: .file())
     var indexers = "/etc/chunkd/indexers.pem"
 
     @Option(
         help: ArgumentHelp(
-            "Directory for ordinary images that have to come as a whole (default: TMPDIR, or /var/tmp).",
+            "Directory for OCI images that must be downloaded in full (default: TMPDIR, or /var/tmp).",
             valueName: "path"))
     var tempDir: String?
 
@@ -55,7 +55,7 @@ extension ImageFiles {
         case .missing:
             throw ToolError(
                 "notFound", "\(reference) has no file \(path)", hint: "chunkctl image ls lists the files of an image")
-        case .tooManyLinks: throw ToolError("notFound", "\(path): the links on this path lead in a circle")
+        case .tooManyLinks: throw ToolError("notFound", "\(path): too many levels of symbolic links")
         }
     }
 }

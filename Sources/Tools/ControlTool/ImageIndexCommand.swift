@@ -12,7 +12,7 @@ import Terminal
 
 struct ImageIndexCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "index", abstract: "Make an ordinary image start lazily, without changing it.",
+        commandName: "index", abstract: "Make an OCI image start lazily, without changing it.",
         discussion: """
             EXAMPLES:
               chunkctl image index registry.example/app:1 --cert pki/pipeline.crt --key pki/pipeline.key
@@ -20,17 +20,17 @@ struct ImageIndexCommand: AsyncParsableCommand {
               chunkctl image index inside.example/app:1 --from /media/app
               chunkctl image index registry.example/app:1 --in-index --cert pipeline.crt --key pipeline.key
 
-            The index is stored beside the image, which keeps its digest and signature. Nodes whose chunkgate trusts the
-            certificate's authority (/etc/chunkd/indexers.pem) start the image before its layers have come. The certificate
-            is that of an indexer, for example from: chunkctl pki issue ./pki pipeline --indexer
+            The index is stored alongside the image, which keeps its digest and signature. Nodes whose chunkgate trusts
+            the certificate's CA (/etc/chunkd/indexers.pem) start the image before its layers are downloaded. Use an
+            indexer certificate, for example from: chunkctl pki issue ./pki pipeline --indexer
 
             With --reuse, layers of a base image or an earlier version are taken from its index. It must be in the same
             registry, and signed with the same certificate.
 
-            With --to, the index is written to an OCI layout instead, which may have the image too. Carry it to a network
-            without a way out, copy the image there, and store the index beside the copy with --from.
+            With --to, the index is written to an OCI layout instead, which may also contain the image. Transfer it to
+            the air-gapped network, copy the image there, and store the index alongside the copy with --from.
 
-            With --in-index, one digest stands for image and index: pin it, and copy both with skopeo copy --all. All
+            With --in-index, one digest covers the image and its index: pin it, and copy both with skopeo copy --all. All
             Linux platforms of the image are indexed and the tag is written once, so it may be immutable. --platform then
             selects the platform that is reported.
             """)
@@ -50,7 +50,7 @@ struct ImageIndexCommand: AsyncParsableCommand {
     var to: String?
 
     @Option(
-        help: ArgumentHelp("Store the index that --to wrote there. Nothing is signed anew.", valueName: "directory"),
+        help: ArgumentHelp("Store the index that --to wrote there. It is not signed again.", valueName: "directory"),
         completion: .directory)
     var from: String?
 
@@ -76,13 +76,13 @@ struct ImageIndexCommand: AsyncParsableCommand {
         if from != nil {
             guard cert == nil, key == nil, to == nil, reuse.isEmpty else {
                 throw ValidationError(
-                    "--from stores an index that is signed already: leave out --cert, --key, --to and --reuse")
+                    "--from stores an already signed index: omit --cert, --key, --to and --reuse")
             }
         } else if cert == nil || key == nil {
-            throw ValidationError("--cert and --key are needed: nodes only take signed indexes")
+            throw ValidationError("--cert and --key are required: nodes only accept signed indexes")
         }
         if inIndex, to != nil {
-            throw ValidationError("--in-index stores an image index in a registry: leave out --to")
+            throw ValidationError("--in-index stores an image index in a registry: omit --to")
         }
     }
 
@@ -204,7 +204,7 @@ private struct IndexCarrier {
             }
         } catch { throw damaged(path, "\(error)") }
         if let archive = wanted.first(where: { !signed.contains($0) }) {
-            throw damaged(path, "layer \(archive) has no parts that an indexer has signed")
+            throw damaged(path, "layer \(archive) has no metadata signed by an indexer")
         }
         // Earlier releases made indexes without this check.
         let (check, reader) = (MountCheck(ordinary), IndexPartReader(index) { try await layout.content($0, limit: $1) })
@@ -220,7 +220,7 @@ private struct IndexCarrier {
     private func damaged(_ path: String, _ reason: String) -> ToolError {
         ToolError(
             "corrupt_source", "the lazy index in \(path) is damaged, and was not stored: \(reason)",
-            hint: "carry it again, or make it anew with --to")
+            hint: "transfer it again, or recreate it with --to")
     }
 }
 
@@ -242,7 +242,7 @@ private struct ImageLister {
         let images: [Descriptor] = try await images(in: found, of: reference)
         guard images.contains(where: { $0.digest == selected }) else {
             throw ToolError(
-                "conflict", "\(reference) was changed meanwhile: its index is that of \(selected)",
+                "conflict", "\(reference) changed during indexing: the index belongs to \(selected)",
                 hint: "run the command again")
         }
         var indexes: [(artifact: Descriptor, image: Digest)] = []

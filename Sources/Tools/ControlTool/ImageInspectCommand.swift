@@ -10,15 +10,15 @@ import Terminal
 
 struct ImageInspectCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "inspect", abstract: "Show what an image consists of, and check that its parts agree.",
+        commandName: "inspect", abstract: "Show an image's structure and check its consistency.",
         discussion: """
             EXAMPLES:
               chunkctl image inspect registry.example/data/set:1
               chunkctl image inspect oci:/srv/out:v1 -o json | jq .tree
               chunkctl image inspect registry.example/app:1 -o json | jq .lazyIndex
 
-            For an ordinary image, it shows whether there is a lazy index, who has signed it, and how much of the image can
-            be read before it has come.
+            For an OCI image, it shows whether there is a lazy index, who signed it, and how much of the image can be
+            read before it is downloaded.
             """)
 
     @Argument(help: "Image: a reference, oci:PATH[:TAG], or the digest of one on this node.", completion: .images)
@@ -28,7 +28,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
     var platform: String?
 
     @Option(
-        help: ArgumentHelp("Authorities whose indexers are trusted, as chunkgate has them.", valueName: "path"),
+        help: ArgumentHelp("PEM certificates of the CAs whose indexers chunkgate trusts.", valueName: "path"),
         completion: .file())
     var indexers = "/etc/chunkd/indexers.pem"
 
@@ -108,9 +108,9 @@ struct ImageInspectCommand: AsyncParsableCommand {
     }
 
     private func summary(ofOrdinary image: ImageInspection) -> [(String, String)] {
-        let data = [("data", "\(Table.bytes(image.storedSize)) in \(image.layers.count) layers of an ordinary image")]
+        let data = [("data", "\(Table.bytes(image.storedSize)) in \(image.layers.count) layers of an OCI image")]
         guard let index = image.lazyIndex else {
-            return data + [("lazy index", "none; chunkctl image index makes one")]
+            return data + [("lazy index", "none; chunkctl image index creates one")]
         }
         let trust =
             switch index.isTrusted {

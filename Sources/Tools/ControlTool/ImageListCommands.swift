@@ -16,9 +16,9 @@ struct ImageListCommand: AsyncParsableCommand {
               chunkctl image ls -R oci:/srv/out:v1 -o json | jq -r '.entries[].path'
               chunkctl image ls
 
-            With an image, its files are listed without a mount, without root and without chunkd: only metadata is
-            fetched. Links on the way to PATH are followed within the image. An ordinary image without a lazy index is
-            fetched as a whole first. Without an image, this is chunkctl images.
+            With an image, its files are listed without a mount, root or chunkd: only metadata is fetched. Symbolic
+            links in PATH are followed within the image. An OCI image without a lazy index is downloaded in full first.
+            Without an image, this is the same as chunkctl images.
             """, aliases: ["list"])
 
     @Argument(help: "Image: a reference, oci:PATH[:TAG], or the digest of one on this node.", completion: .images)
@@ -49,7 +49,7 @@ struct ImageListCommand: AsyncParsableCommand {
 /// Files of an image.
 struct FileListOutput: Encodable, Sendable {
     struct Entry: Encodable, Sendable {
-        /// Below the path that was asked for; its name if that is no directory.
+        /// Relative to the requested path; its name if that is not a directory.
         var path: String
         /// `regular`, `directory`, `symlink`, `characterDevice`, `blockDevice`, `fifo` or `socket`.
         let type: String
@@ -92,7 +92,7 @@ struct FileListOutput: Encodable, Sendable {
         while let (node, path) = pending.popLast() {
             size += path.utf8.count
             guard size <= Self.maxPaths else {
-                throw ToolError("limitExceeded", "the paths of this image take more than \(Self.maxPaths) bytes")
+                throw ToolError("limitExceeded", "the paths of this image exceed \(Self.maxPaths) bytes")
             }
             let entry = try Entry(tree, node, path)
             entries.append(entry)
@@ -163,11 +163,11 @@ struct ImageRemoveCommand: AsyncParsableCommand {
               chunkctl image rm 0c5f1e2d3a4b
 
             An image that is mounted, used by containers or pinned is not removed; the error says why. The registry
-            keeps its copy. chunkctl gc removes all images that nothing uses.
+            keeps its copy. chunkctl gc removes all unused images.
             """, aliases: ["remove"])
 
     @Argument(
-        help: ArgumentHelp("The image on this node: a reference, a digest or the start of a digest.", valueName: "REF"),
+        help: ArgumentHelp("The image on this node: a reference, a digest or a digest prefix.", valueName: "REF"),
         completion: .images)
     var reference: String
 

@@ -6,18 +6,18 @@ import Settings
 struct LimitsCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "limits",
-        abstract: "Show the bandwidth limits in force, or change them until chunkd restarts.",
+        abstract: "Show the current bandwidth limits, or change them until chunkd restarts.",
         discussion: """
             EXAMPLES:
               chunkctl limits
               chunkctl limits --registry 50MiB/s --prefetch 10MiB/s
               chunkctl limits --upload none
 
-            A rate is written as in the configuration (50MiB/s), or is none. Limits that are not named stay as they
-            are. After a restart those of the configuration hold again (limits.*, cluster.upload*).
+            A rate is written as in the configuration (50MiB/s), or is none. Limits that you omit are unchanged. A
+            restart restores the configured limits (limits.*, cluster.upload*).
             """)
 
-    @Option(help: ArgumentHelp("From registries and peers together.", valueName: "rate"))
+    @Option(help: ArgumentHelp("From registries and peers combined.", valueName: "rate"))
     var download: String?
 
     @Option(help: ArgumentHelp("From registries.", valueName: "rate"))
@@ -26,7 +26,7 @@ struct LimitsCommand: AsyncParsableCommand {
     @Option(help: ArgumentHelp("Background fetches: prefetch, hydration and repair.", valueName: "rate"))
     var prefetch: String?
 
-    @Option(help: ArgumentHelp("To all peers together.", valueName: "rate"))
+    @Option(help: ArgumentHelp("To all peers combined.", valueName: "rate"))
     var upload: String?
 
     @Option(help: ArgumentHelp("To one peer.", valueName: "rate"))

@@ -5,7 +5,7 @@ import ControlAPI
 
 struct PrefetchCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "prefetch", abstract: "Fetch all of an image, mounted or not.",
+        commandName: "prefetch", abstract: "Download a whole image, whether or not it is mounted.",
         discussion: """
             EXAMPLES:
               chunkctl prefetch registry.example/models/llama:1
@@ -31,7 +31,7 @@ struct PrefetchCommand: AsyncParsableCommand {
 
 struct VerifyCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "verify", abstract: "Hash what is on disk of an image against its chunk indexes.",
+        commandName: "verify", abstract: "Verify an image's cached data against its chunk indexes.",
         discussion: """
             EXAMPLES:
               chunkctl verify registry.example/models/llama:1
@@ -57,7 +57,7 @@ struct VerifyCommand: AsyncParsableCommand {
         progress.end()
         try Console.show(reply, as: common.output) {
             var lines = [
-                "\(reply.checkedChunks) chunks checked, \(reply.absentChunks) not here yet, \(reply.badChunks) bad, "
+                "\(reply.checkedChunks) chunks checked, \(reply.absentChunks) not cached, \(reply.badChunks) bad, "
                     + "\(reply.repairedChunks) repaired, \(Table.seconds(reply.seconds))"
             ]
             if !reply.bad.isEmpty {
@@ -78,16 +78,16 @@ struct VerifyCommand: AsyncParsableCommand {
 
 struct GarbageCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "gc", abstract: "Remove images that nothing uses.",
+        commandName: "gc", abstract: "Remove unused images.",
         discussion: """
             EXAMPLES:
               chunkctl gc --dry-run
               chunkctl gc
 
-            Mounted and pinned images stay.
+            Mounted and pinned images are kept.
             """)
 
-    @Flag(help: "Show what would be removed, remove nothing.")
+    @Flag(help: "Show what would be removed, without removing it.")
     var dryRun = false
 
     @OptionGroup var common: CommonOptions

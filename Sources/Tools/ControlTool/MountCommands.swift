@@ -12,7 +12,7 @@ import Settings
 struct MountCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "mount",
-        abstract: "Mount an image on a directory; its bytes are fetched as they are read.",
+        abstract: "Mount an image on a directory; data is fetched on demand.",
         discussion: """
             EXAMPLES:
               chunkctl mount registry.example/models/llama:1 /mnt/llama
@@ -20,10 +20,9 @@ struct MountCommand: AsyncParsableCommand {
               chunkctl mount --persist registry.example/models/llama:1 /mnt/llama
               chunkctl mount --rootfs registry.example/debian:12 /srv/root
 
-            With a digest, in --digest or in the reference, that image is mounted or none, whatever chunkd answers. The
-            mount is read-only and, unless --rootfs is given, without set-user-ID programs and devices. It lasts until
-            chunkctl umount, or the end of this system; with --persist it is mounted again at each start, by a line in
-            /etc/fstab.
+            With a digest, in --digest or in the reference, only that exact image is mounted, whatever chunkd returns.
+            The mount is read-only and, unless --rootfs is given, nosuid and nodev. It lasts until chunkctl umount, or a
+            reboot; --persist adds a line to /etc/fstab that mounts it at every boot.
             """)
 
     @Argument(
@@ -33,20 +32,21 @@ struct MountCommand: AsyncParsableCommand {
     @Argument(help: "Directory to mount on.", completion: .directory)
     var directory: String
 
-    @Option(help: "Mount the image that has this digest, whatever the tag stands for by now.")
+    @Option(help: "Mount the image with this digest, even if the tag has moved.")
     var digest: Digest?
 
-    @Flag(help: "Succeed without a change when this image is mounted on DIR already.")
+    @Flag(help: "Succeed without changes if this image is already mounted on DIR.")
     var ifNeeded = false
 
     @Flag(help: "Allow set-user-ID programs and devices, as a container's root needs. Keep other users out of DIR.")
     var rootfs = false
 
-    @Flag(help: "Mount it again whenever this system starts, until chunkctl umount.")
+    @Flag(help: "Mount it at every boot, until chunkctl umount.")
     var persist = false
 
     @Option(
-        help: ArgumentHelp("Wait this long for chunkd and the registry to answer, such as 60s.", valueName: "duration"))
+        help: ArgumentHelp("Wait this long for chunkd and the registry to respond, such as 60s.", valueName: "duration")
+    )
     var wait: String?
 
     @OptionGroup var common: CommonOptions
@@ -64,7 +64,7 @@ struct MountCommand: AsyncParsableCommand {
                 "--persist: expected HOST[:PORT]/NAME[:TAG][@DIGEST], found \"\(reference.prefix(80))\"")
         }
         if persist, persistentOptions().contains(where: { $0.contains(",") }) {
-            throw ValidationError("--persist: a path with a comma cannot stand in /etc/fstab")
+            throw ValidationError("--persist: a path with a comma cannot be used in /etc/fstab")
         }
     }
 
@@ -86,12 +86,12 @@ struct MountCommand: AsyncParsableCommand {
             guard Self.allowsSetUserID(target) == rootfs else {
                 throw ToolError(
                     "conflict",
-                    "\(reference) is mounted on \(target) already, but \(rootfs ? "without" : "with") --rootfs",
+                    "\(reference) is already mounted on \(target), but \(rootfs ? "without" : "with") --rootfs",
                     hint: "chunkctl umount \(target), then mount it again")
             }
             if persist { try await self.persist(reply, at: target) }
             return try Console.show(Versioned(reply, more: ["directory": target]), as: common.output) {
-                "\(reference) is mounted on \(target) already"
+                "\(reference) is already mounted on \(target)"
             }
         }
         // chunkgate uses the resolved path too.
@@ -100,8 +100,8 @@ struct MountCommand: AsyncParsableCommand {
         if persist { try await self.persist(reply, at: target) }
         try Console.show(Versioned(reply, more: ["directory": target]), as: common.output) {
             "mounted \(reference) on \(target): \(Table.bytes(reply.rawBytes)) in \(reply.chunks) chunks, "
-                + "\(Table.percent(reply.residentChunks, of: reply.chunks)) here, \(Table.seconds(reply.seconds))"
-                + (persist ? "; again at each start of this system" : "")
+                + "\(Table.percent(reply.residentChunks, of: reply.chunks)) cached, \(Table.seconds(reply.seconds))"
+                + (persist ? "; mounted again at every boot" : "")
         }
     }
 
@@ -163,7 +163,7 @@ struct MountCommand: AsyncParsableCommand {
             let named = digest ?? (try? Reference(reference))?.digest ?? Digest(reference)
             if named == nil, DigestPrefix(reference)?.matches(reply.manifestDigest) == false {
                 throw ToolError(
-                    "integrity", "asked for image \(reference), chunkd answers with \(reply.manifestDigest)")
+                    "integrity", "requested image \(reference), but chunkd returned \(reply.manifestDigest)")
             }
             var manifest = named ?? reply.manifestDigest
             if manifest != reply.manifestDigest, try await isIndex(manifest, naming: reply.manifestDigest) {
@@ -176,7 +176,7 @@ struct MountCommand: AsyncParsableCommand {
             }
             guard reply.mountPath == path else {
                 throw ToolError(
-                    "integrity", "chunkd answers with \(reply.mountPath), but image \(manifest) is mounted at \(path)",
+                    "integrity", "chunkd returned \(reply.mountPath), but image \(manifest) is mounted at \(path)",
                     hint: "nothing was bound; is stateDir the same for chunkctl and chunkgate?")
             }
             do throws(SystemError) { try Mount.bind(path, onto: target, isConfined: !rootfs) } catch {
@@ -233,8 +233,8 @@ struct UmountCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl umount /mnt/llama
 
-            Other directories and containers keep the image. What was fetched stays on the node, so that the next mount
-            needs no fetch; chunkctl gc removes it. A mount that was made with --persist is not made again.
+            Other directories and containers keep the image. Cached data stays on the node for the next mount; chunkctl
+            gc removes it. A --persist mount is also removed from /etc/fstab.
             """)
 
     @Argument(help: "Directory the image is mounted on.", completion: .mountedDirectories)
@@ -250,7 +250,9 @@ struct UmountCommand: AsyncParsableCommand {
             // No image is mounted, but one would be at the next start.
             guard let persistent else { throw MountPoints.nothing(at: directory) }
             try await PersistentMounts.remove(persistent)
-            return try show(UmountOutput(directory: persistent), "nothing was mounted at \(persistent), nor will be")
+            return try show(
+                UmountOutput(directory: persistent),
+                "nothing was mounted at \(persistent); it will no longer be mounted at boot")
         }
         let entry = try MountPoints.current().image(at: target)
         let image = try MountPoints.current().image(ofDeadOrAlive: entry)
@@ -281,8 +283,8 @@ struct UmountCommand: AsyncParsableCommand {
                 isKept = !output.released
             } catch {
                 Console.note(
-                    "chunkctl: chunkd could not be told (\(ToolError(error).message)): "
-                        + "chunkctl gc frees the image once it runs again")
+                    "chunkctl: chunkd could not be notified (\(ToolError(error).message)): "
+                        + "chunkctl gc frees the image once chunkd is running")
             }
         }
         try show(output, "unmounted \(target)" + (isKept ? "; the image stays mounted for others" : ""))

@@ -41,7 +41,7 @@ package struct MountPoints: Sendable {
     package func checkFree(_ directory: String) throws(ToolError) {
         guard let top = top(at: directory), top.isOfImage else { return }
         throw ToolError(
-            "conflict", "\(directory) has an image mounted already (\(top.source))",
+            "conflict", "\(directory) already has an image mounted (\(top.source))",
             hint: "chunkctl umount \(directory)")
     }
 
@@ -118,7 +118,7 @@ package struct MountPoints: Sendable {
         var status = stat()
         // ENOTCONN: an image is mounted there whose chunkgate was killed.
         guard stat(resolved, &status) == 0 ? status.st_mode & S_IFMT == S_IFDIR : errno == ENOTCONN else {
-            throw ToolError("conflict", "\(path) is not a directory", hint: "name a directory to mount on")
+            throw ToolError("conflict", "\(path) is not a directory", hint: "specify a directory to mount on")
         }
         return String(cString: resolved)
     }

@@ -6,7 +6,7 @@ import Glibc
 struct PeersCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "peers",
-        abstract: "List the nodes of the cluster as this one sees them.",
+        abstract: "List the nodes of the cluster as this node sees them.",
         discussion: """
             EXAMPLES:
               chunkctl peers
@@ -14,11 +14,11 @@ struct PeersCommand: AsyncParsableCommand {
               chunkctl peers -o json | jq -r '.peers[] | select(.state == "alive") | .name'
 
             RECEIVED and SENT are chunk bytes since chunkd started. HOLDS counts blobs: complete/partial/registered.
-            SCORE is 1 for a peer that answers as expected or better, 0 for one that is not asked. -o json has
-            the identity its certificate must have, throughput, requests and failures as well.
+            SCORE is 1 for a peer that performs as expected or better, 0 for one that is not used. -o json adds the
+            expected certificate identity, throughput, requests and failures.
             """)
 
-    @Flag(help: "Show again every two seconds until interrupted.")
+    @Flag(help: "Refresh every two seconds until interrupted.")
     var watch = false
 
     @OptionGroup var common: CommonOptions
@@ -57,7 +57,7 @@ enum PeersText {
             return "quarantined: \(reason), \(peer.quarantineSeconds.map(Table.seconds) ?? "-") left"
         }
         if let backOff = peer.backOffSeconds {
-            return "\(peer.failures) failures, not asked for \(Table.seconds(backOff))"
+            return "\(peer.failures) failures, backing off for \(Table.seconds(backOff))"
         }
         return ""
     }

@@ -14,7 +14,7 @@ enum PersistentMounts {
         // A table that cannot be read must not prevent an unmount.
         let table: Fstab
         do throws(SystemError) { table = Fstab(bytes: try EditedFile(path).read(limit: maxBytes) ?? []) } catch {
-            Console.note("chunkctl: \(path) was not checked, and may mount the image again at the next start: \(error)")
+            Console.note("chunkctl: \(path) was not checked, and may mount the image again at boot: \(error)")
             return nil
         }
         let resolved = try? MountPoints.resolve(directory: directory)
@@ -28,21 +28,21 @@ enum PersistentMounts {
             guard isAdded else {
                 throw ToolError(
                     "conflict", "mounted, but \(path) has another file system for \(directory)",
-                    hint: "the image is not mounted at the next start: use another directory, or change that line")
+                    hint: "the image will not be mounted at boot: use another directory, or change that line")
             }
         } catch let error as SystemError {
             throw ToolError(
-                "system", "mounted, but not for the next start: \(error)", hint: "add this line to \(path): \(line)")
+                "system", "mounted, but not persistently: \(error)", hint: "add this line to \(path): \(line)")
         }
         if isManaged, !Directory.exists("/etc/systemd/system/multi-user.target.wants/chunkd.service") {
-            Console.note("chunkctl: chunkd does not start with this system yet: systemctl enable chunkgate chunkd")
+            Console.note("chunkctl: chunkd is not enabled at boot: systemctl enable chunkgate chunkd")
         }
     }
 
     static func remove(_ directory: String) async throws {
         do { try await change { $0.remove(directory) } } catch let error as SystemError {
             throw ToolError(
-                "system", "\(directory) is unmounted, but mounted again at the next start: \(error)",
+                "system", "\(directory) is unmounted, but will be mounted again at boot: \(error)",
                 hint: "remove its line from \(path)")
         }
     }

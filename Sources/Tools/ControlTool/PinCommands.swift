@@ -12,11 +12,11 @@ struct PinCommand: AsyncParsableCommand {
               chunkctl pin 0c5f1e2d3a4b
 
             Nothing removes a pinned image: not `chunkctl gc`, the quota, a full disk or containerd. Pinning fetches
-            nothing (`chunkctl prefetch` does). The pin holds until `chunkctl unpin`, also over restarts.
+            nothing (`chunkctl prefetch` does). The pin survives restarts and lasts until `chunkctl unpin`.
             """)
 
     @Argument(
-        help: ArgumentHelp("The image on this node: a reference, a digest or the start of a digest.", valueName: "REF"),
+        help: ArgumentHelp("The image on this node: a reference, a digest or a digest prefix.", valueName: "REF"),
         completion: .images)
     var reference: String
 
@@ -27,14 +27,14 @@ struct PinCommand: AsyncParsableCommand {
 
 struct UnpinCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "unpin", abstract: "Let a pinned image be removed again when nothing uses it.",
+        commandName: "unpin", abstract: "Allow a pinned image to be removed when it is unused.",
         discussion: """
             EXAMPLES:
               chunkctl unpin registry.example/models/llama:1
             """)
 
     @Argument(
-        help: ArgumentHelp("The image on this node: a reference, a digest or the start of a digest.", valueName: "REF"),
+        help: ArgumentHelp("The image on this node: a reference, a digest or a digest prefix.", valueName: "REF"),
         completion: .images)
     var reference: String
 

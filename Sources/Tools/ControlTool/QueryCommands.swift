@@ -9,7 +9,7 @@ import Settings
 struct ImagesCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "images",
-        abstract: "List the images on this node and how much of each is here.",
+        abstract: "List the images on this node and how much of each is cached.",
         discussion: """
             EXAMPLES:
               chunkctl images
@@ -57,7 +57,7 @@ enum ImagesText {
 struct StatCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "stat",
-        abstract: "Show what readers asked for, what was fetched and from where.",
+        abstract: "Show statistics on reads, downloads and sources.",
         discussion: """
             EXAMPLES:
               chunkctl stat
@@ -67,7 +67,7 @@ struct StatCommand: AsyncParsableCommand {
             Exits 1 when readers may have seen wrong data (docs/operate/troubleshooting.md, "Tainted mounts").
             """)
 
-    @Flag(help: "Show again every two seconds until interrupted.")
+    @Flag(help: "Refresh every two seconds until interrupted.")
     var watch = false
 
     @OptionGroup var common: CommonOptions
@@ -79,7 +79,7 @@ struct StatCommand: AsyncParsableCommand {
             throw ToolError(
                 "integrity", "readers of the images marked TAINTED may have seen zeros or other wrong bytes",
                 hint:
-                    "stop their users, unmount them, and remove those that stay marked: docs/operate/troubleshooting.md, \"Tainted mounts\""
+                    "stop the workloads that use them, unmount them, and remove those that stay marked: docs/operate/troubleshooting.md, \"Tainted mounts\""
             )
         }
     }
@@ -121,8 +121,8 @@ enum StatText {
             Table.bytes(stat.bytesFromCache) + " from this disk",
         ]
         return [
-            ("mirror: layers given", from.joined(separator: ", ")),
-            ("mirror: given to peers", Table.bytes(stat.bytesToPeers)),
+            ("mirror: layers served", from.joined(separator: ", ")),
+            ("mirror: served to peers", Table.bytes(stat.bytesToPeers)),
             ("mirror: left to the registry", "\(stat.failures)"),
             ("mirror: on disk", "\(Table.bytes(stat.cacheBytes)) of \(Table.bytes(stat.quotaBytes))"),
         ]
@@ -132,7 +132,8 @@ enum StatText {
         let found =
             Table.bytes(stat.checkedBytes) + " hashed"
             + (stat.damagedChunks == 0 ? "" : ", \(stat.damagedChunks) chunks damaged, \(stat.repairedChunks) replaced")
-        let last = stat.lastPassSecondsAgo.map { "last pass ended \(Table.seconds($0)) ago" } ?? "no pass has ended"
+        let last =
+            stat.lastPassSecondsAgo.map { "last pass finished \(Table.seconds($0)) ago" } ?? "no pass has finished"
         return stat.isRunning ? "running, \(found); \(last)" : "\(last): \(found)"
     }
 
@@ -157,11 +158,11 @@ enum StatText {
             ("misses", "\(reads.misses)" + (latency ?? "")),
             ("blocked readers", blocked),
             ("failed reads", "\(reads.denied)"),
-            ("graduated blobs", "\(stat.graduatedBlobs)"),
+            ("complete blobs", "\(stat.graduatedBlobs)"),
             ("cache", Table.bytes(stat.cacheBytes) + quota),
             ("memory", Table.bytes(stat.agentMemoryBytes)),
             ("content index", "\(stat.indexBlobs) blobs, \(Table.bytes(stat.indexBytes))"),
-            ("wrong bytes refused", "\(harm.mismatches)"),
+            ("corrupt data rejected", "\(harm.mismatches)"),
             ("verify failures", "\(harm.verifyFailures)"),
             ("scrub", stat.scrub.map(scrub) ?? "off"),
             ("self events", "\(harm.selfEvents)"),
@@ -200,7 +201,7 @@ struct VersionCommand: AsyncParsableCommand {
             let suffix: (String?) -> String = { commit in commit.map { " (commit \($0))" } ?? "" }
             return Table.pairs([
                 ("chunkctl", output.chunkctl + suffix(output.chunkctlCommit)),
-                ("chunkd", (agent ?? "not reached") + suffix(output.chunkdCommit)),
+                ("chunkd", (agent ?? "unreachable") + suffix(output.chunkdCommit)),
             ])
         }
     }
@@ -214,7 +215,7 @@ private struct VersionOutput: Encodable {
     var chunkdCommit: String?
     var gateProtocol: Int?
     var gateConnected: Bool?
-    /// The reason why chunkd did not answer.
+    /// The reason why chunkd did not respond.
     var unreachable: String?
 }
 
@@ -227,7 +228,7 @@ struct GateOptionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "gate-options", abstract: "Print the options that start chunkgate with this configuration.",
         discussion: """
-            chunkgate reads no file. Its unit starts it with what this prints. A path with spaces or quotes is printed
+            chunkgate reads no configuration file. Its unit passes it this output. A path with spaces or quotes is printed
             as a file URL, such as file:///data%20disk, so that it stays one word.
 
             EXAMPLES:
@@ -248,8 +249,8 @@ struct SnapshotOptionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "snapshot-options", abstract: "Print the options that start chunksnap with this configuration.",
         discussion: """
-            chunksnap reads no file. Its unit starts it with what this prints, and not at all when this exits with 1:
-            snapshotter.enabled is false.
+            chunksnap reads no configuration file. Its unit passes it this output, and does not start it if this command
+            exits 1, which means that snapshotter.enabled is false.
 
             EXAMPLES:
               exec chunksnap $(chunkctl snapshot-options)
@@ -260,7 +261,7 @@ struct SnapshotOptionsCommand: ParsableCommand {
     func run() throws {
         guard let arguments = try common.settings().snapshotterArguments else {
             throw ToolError(
-                "disabled", "containerd is not served: snapshotter.enabled is false",
+                "disabled", "the snapshotter is disabled: snapshotter.enabled is false",
                 hint: "set it to true to start chunksnap")
         }
         try Console.show(OptionsOutput(arguments: arguments), as: common.output) {
@@ -271,7 +272,7 @@ struct SnapshotOptionsCommand: ParsableCommand {
 
 struct CompletionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "completions", abstract: "Print the completion script of a shell.",
+        commandName: "completions", abstract: "Print the completion script for a shell.",
         discussion: """
             EXAMPLES:
               chunkctl completions bash > /usr/share/bash-completion/completions/chunkctl

@@ -8,7 +8,7 @@ import LinuxSystem
 struct SpansCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "spans",
-        abstract: "Show what was done for the last misses, step by step and across nodes.",
+        abstract: "Show how recent cache misses were served, step by step and across nodes.",
         discussion: """
             EXAMPLES:
               chunkctl spans
@@ -17,21 +17,20 @@ struct SpansCommand: AsyncParsableCommand {
               chunkctl spans -o otlp --file $(hostname).json
               jq -s '{resourceSpans: map(.resourceSpans[])}' *.json >all.json
 
-            A trace is one miss. A node that asks a peer hands the trace on, so the same --trace on that peer shows what
-            it did. chunkd keeps the last 512, slow and failed ones in preference; the table shows 20. -o otlp is
-            OTLP/JSON: the body of a collector's POST /v1/traces. AFTER is counted from the trace's first span on this
-            node.
+            A trace is one miss. Requests to a peer propagate the trace, so the same --trace on that peer shows what it
+            did. chunkd keeps the last 512, preferring slow and failed ones; the table shows 20. -o otlp is OTLP/JSON:
+            the body of a collector's POST /v1/traces. AFTER is measured from the trace's first span on this node.
             """)
 
     enum Format: String, ExpressibleByArgument, CaseIterable { case table, json, otlp }
 
-    @Option(help: ArgumentHelp("Only this trace.", valueName: "id"))
+    @Option(help: ArgumentHelp("Show only this trace.", valueName: "id"))
     var trace: TraceID?
 
-    @Option(help: ArgumentHelp("Only this many traces, the slowest ones.", valueName: "n"))
+    @Option(help: ArgumentHelp("Show only the slowest traces, up to this number.", valueName: "n"))
     var slowest: Int?
 
-    @Option(name: [.customShort("o"), .long], help: "How the result is printed: table, json or otlp.")
+    @Option(name: [.customShort("o"), .long], help: "Output format: table, json or otlp.")
     var output = Format.table
 
     @Option(help: ArgumentHelp("Write to this new file instead.", valueName: "path"), completion: .file())
@@ -44,16 +43,16 @@ struct SpansCommand: AsyncParsableCommand {
 
     func validate() throws {
         if let slowest, slowest < 1 { throw ValidationError("--slowest: expected 1 or more, found \(slowest)") }
-        if trace != nil, slowest != nil { throw ValidationError("--trace is one trace: leave out --slowest") }
+        if trace != nil, slowest != nil { throw ValidationError("--trace selects one trace: omit --slowest") }
     }
 
     func run() async throws {
         let reply = try await connection.client().spans(SpansRequest(trace: trace, slowest: slowest))
         if let trace, reply.traces.isEmpty {
             throw ToolError(
-                "notFound", "\(reply.node) keeps no trace \(trace)",
+                "notFound", "\(reply.node) has no trace \(trace)",
                 hint:
-                    "newer traces may have replaced it, or other nodes have it: chunkctl spans lists the kept ones"
+                    "newer traces may have replaced it, or other nodes have it: chunkctl spans lists the retained ones"
             )
         }
         let text =
@@ -75,7 +74,7 @@ extension TraceID: ExpressibleByArgument {
 /// The output of `chunkctl spans` for people: one tree per trace.
 enum SpansText {
     static func text(_ reply: SpansReply, newest: Int? = nil) -> String {
-        guard !reply.traces.isEmpty else { return "nothing was missed since chunkd started" }
+        guard !reply.traces.isEmpty else { return "no cache misses since chunkd started" }
         let shown = newest.map { Array(reply.traces.suffix($0)) } ?? reply.traces
         // A trace's own line may have any length. It replaces an empty row of one table, so that all trees are aligned.
         var rows: [[String]] = []
@@ -83,7 +82,7 @@ enum SpansText {
         for trace in shown {
             lines[rows.count] =
                 "trace \(trace.traceId) at \(UTCTime.text(unixNanoseconds: origin(of: trace))) on \(reply.node)"
-                + (trace.dropped > 0 ? ", \(trace.dropped) spans not kept" : "")
+                + (trace.dropped > 0 ? ", \(trace.dropped) spans dropped" : "")
             rows.append([])
             rows += tree(trace) + [[]]
         }

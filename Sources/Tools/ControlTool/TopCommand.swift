@@ -6,7 +6,7 @@ import Glibc
 struct TopCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "top",
-        abstract: "Show what is read and fetched now, as rates.",
+        abstract: "Show current read and download rates.",
         discussion: """
             EXAMPLES:
               chunkctl top
@@ -14,10 +14,10 @@ struct TopCommand: AsyncParsableCommand {
               chunkctl top -o json | jq '.sources[] | select(.bytesPerSecond > 0)'
 
             Redraws every two seconds on a terminal until interrupted. With --once, with -o json, and where standard
-            output is no terminal, it measures for one second and shows the result once.
+            output is not a terminal, it measures for one second and shows the result once.
             """)
 
-    @Flag(help: "Show it once.")
+    @Flag(help: "Print one sample and exit.")
     var once = false
 
     @OptionGroup var common: CommonOptions

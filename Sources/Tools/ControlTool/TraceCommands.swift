@@ -13,7 +13,7 @@ struct TraceCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "trace",
         abstract:
-            "Record what a workload reads first, and have it fetched in that order wherever the image is mounted.",
+            "Record what a workload reads first, and prefetch it in that order wherever the image is mounted.",
         discussion: """
             EXAMPLES:
               chunkctl trace record registry.example/app:1 -- ./start-app-once
@@ -32,17 +32,17 @@ struct TraceRecordCommand: AsyncParsableCommand {
               chunkctl trace record registry.example/app:1 --for 2m
               chunkctl trace record registry.example/app:1 -f start.trace -- /mnt/app/bin/app --self-test
 
-            The image need not be mounted yet. While it is recorded nothing of it is read ahead, hydrated or replayed,
-            so that each first read is seen. Earlier reads cannot be recorded: best use a node that never had the image.
-            Ends when COMMAND has ended, after --for, or with Ctrl-C, whichever is first; COMMAND then gets SIGTERM.
-            Exits 1 when COMMAND fails; the trace is written nevertheless.
+            The image need not be mounted yet. Read-ahead, hydration and replay are off for it while recording, so that
+            each first read is seen. Earlier reads cannot be recorded: preferably use a node that never had the image.
+            Stops when COMMAND exits, after --for, or with Ctrl-C, whichever comes first; COMMAND then gets SIGTERM.
+            Exits 1 when COMMAND fails; the trace is still written.
             """)
 
     @Argument(help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST].", completion: .images)
     var reference: String
 
     @Option(
-        name: .customLong("for"), help: ArgumentHelp("End after this long, such as 30s or 5m.", valueName: "duration"))
+        name: .customLong("for"), help: ArgumentHelp("Stop after this long, such as 30s or 5m.", valueName: "duration"))
     var limit: String?
 
     @Option(
@@ -51,7 +51,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
     )
     var file: String?
 
-    @Argument(parsing: .postTerminator, help: "After --: what to run while recording.")
+    @Argument(parsing: .postTerminator, help: "After --: the command to run while recording.")
     var command: [String] = []
 
     @OptionGroup var common: CommonOptions
@@ -99,7 +99,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
         try Self.write(reply.trace, to: path)
         try show(reply, path, status)
         if let status, status != 0 {
-            throw ToolError("command", "\(command[0]) ended with status \(status); the trace is written")
+            throw ToolError("command", "\(command[0]) exited with status \(status); the trace was written")
         }
     }
 
@@ -157,19 +157,19 @@ struct TraceRecordCommand: AsyncParsableCommand {
 
 struct TraceAttachCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "attach", abstract: "Push a recorded trace beside its image.",
+        commandName: "attach", abstract: "Push a recorded trace alongside its image.",
         discussion: """
             EXAMPLES:
               chunkctl trace attach registry.example/app:1 app.trace
 
-            The image itself stays as it is, with its digest. A trace that was attached before is replaced. Where the
-            registry keeps no list of referrers, the tag sha256-HEX of the image is written.
+            The image and its digest do not change. A previously attached trace is replaced. If the registry has no
+            referrers API, the tag sha256-HEX of the image is written.
             """)
 
     @Argument(help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST].", completion: .images)
     var reference: String
 
-    @Argument(help: "Trace, as chunkctl trace record wrote it.", completion: .file())
+    @Argument(help: "Trace file written by chunkctl trace record.", completion: .file())
     var file: String
 
     @OptionGroup var registry: RegistryOptions
@@ -203,8 +203,8 @@ struct TraceAttachCommand: AsyncParsableCommand {
         }
         guard found.descriptor.digest == digest, case .manifest(let manifest) = found.document else {
             throw ToolError(
-                "conflict", "the trace is of image \(digest), \(reference) is \(found.descriptor.digest)",
-                hint: "record a trace of the image that the reference stands for now")
+                "conflict", "the trace is for image \(digest), \(reference) is \(found.descriptor.digest)",
+                hint: "record a trace of the image that the reference currently points to")
         }
         return (found.descriptor, manifest, found.bytes)
     }
@@ -218,8 +218,8 @@ struct TraceShowCommand: AsyncParsableCommand {
               chunkctl trace show registry.example/app:1
               chunkctl trace show ./app.trace -o json
 
-            An existing file is read as a trace. Anything else is an image. Each run of chunks is shown with the file that
-            has the most data in it. For a trace in a file, that needs an image that is on this node; for an ordinary
+            An existing file is read as a trace. Anything else is an image. Each run of chunks is shown with the file
+            that has the most data in it. For a trace in a file, that needs an image that is on this node; for an OCI
             image, a lazy index.
             """)
 
@@ -258,7 +258,7 @@ struct TraceShowCommand: AsyncParsableCommand {
             owners = try await TraceFiles(
                 client: try registry.client(common, for: image), repository: try common.settings().indexer.repository
             ).owners(of: trace, in: try Reference(image))
-        } catch { Console.note("chunkctl: files are not named: \(ToolError(error).message)") }
+        } catch { Console.note("chunkctl: file names are unavailable: \(ToolError(error).message)") }
         let output = TraceShowOutput(trace, artifact, owners)
         try Console.show(output, as: common.output) { TraceText.text(output) }
     }
@@ -272,7 +272,8 @@ enum TraceFile {
         let bytes = try file.bytes(at: 0, count: AccessTrace.maxBytes + 1)
         do throws(OCISpecError) { return try AccessTrace(file: bytes) } catch {
             throw ToolError(
-                "invalid_document", "\(path): \(error.message)", hint: "expected what chunkctl trace record wrote")
+                "invalid_document", "\(path): \(error.message)",
+                hint: "expected a file written by chunkctl trace record")
         }
     }
 }

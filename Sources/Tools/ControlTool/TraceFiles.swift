@@ -26,7 +26,7 @@ struct TraceFiles {
     func owners(of trace: AccessTrace, in reference: Reference) async throws -> [DataOwner?] {
         let found = try await client.manifest(reference.byDigest(trace.image))
         guard case .manifest(let manifest) = found.document else {
-            throw ToolError("invalid_document", "\(trace.image) is no image")
+            throw ToolError("invalid_document", "\(trace.image) is not an image")
         }
         let (bootstrap, indexes) =
             manifest.layers.first?.mediaType == MediaTypes.bootstrap

@@ -16,7 +16,7 @@ struct TraceRecordOutput: Encodable {
     var residentBefore: UInt64
     var isFull: Bool
     var seconds: Double
-    /// The exit status of COMMAND. Nil without a command, and when it did not end by itself.
+    /// The exit status of COMMAND. Nil without a command, and when it did not exit on its own.
     var commandStatus: Int32?
 
     init(_ reply: TraceReply, file: String, commandStatus: Int32?) {
@@ -104,16 +104,17 @@ enum TraceText {
         ]
         if output.residentBefore > 0 {
             lines.append(
-                "\(output.residentBefore) chunks were here before: those of them that had been read are not in it")
+                "\(output.residentBefore) chunks were already cached: any that had been read before are missing from the trace"
+            )
         }
-        if output.isFull { lines.append("more was read than a trace may hold: this is its beginning") }
+        if output.isFull { lines.append("the trace reached its size limit and is truncated") }
         return lines.joined(separator: "\n")
     }
 
     static func attached(_ output: TraceAttachOutput, _ trace: AccessTrace) -> String {
         "attached \(share(UInt64(trace.chunkCount), of: UInt64(trace.imageChunkCount))) to \(output.reference)"
             + (output.tag.map { ", listed under the tag \($0)" } ?? "")
-            + (output.replaced > 0 ? ", in place of \(output.replaced) before" : "")
+            + (output.replaced > 0 ? ", replacing \(output.replaced)" : "")
     }
 
     static func text(_ output: TraceShowOutput) -> String {

@@ -37,7 +37,7 @@ package struct DevelopmentAuthority: Sendable {
         self.directory = directory
         let path = directory + "/ca.crt"
         guard access(path, F_OK) == 0 else {
-            throw PKIError(.noAuthority, "no CA in \(directory): make one with chunkctl pki init")
+            throw PKIError(.noAuthority, "no CA in \(directory): create one with chunkctl pki init")
         }
         let report: CertificateReport
         do throws(IdentityError) { report = try CertificateReport.read(path)[0] } catch {

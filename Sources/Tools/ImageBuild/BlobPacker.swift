@@ -44,7 +44,7 @@ struct BlobPacker {
 
     private static func index(_ result: Result) throws(ImageBuildError) -> ChunkIndex {
         do throws(ChunkIndex.Invalid) { return try ChunkIndex(chunks: result.chunks) } catch {
-            throw ImageBuildError(.limitExceeded, "the data is more than one blob may have", cause: error)
+            throw ImageBuildError(.limitExceeded, "the data exceeds the maximum blob size", cause: error)
         }
     }
 

@@ -39,9 +39,9 @@ func asImageBuildError(_ error: any Error) -> ImageBuildError {
     case let error as SystemError:
         ImageBuildError(
             .inputOutput,
-            error.errno == ENOSPC ? "no space left; choose another place with --temp-dir" : "file access failed",
+            error.errno == ENOSPC ? "no space left; choose another directory with --temp-dir" : "file access failed",
             cause: error)
-    case let error as ErofsError: ImageBuildError(.invalidImage, "no image can hold this tree", cause: error)
+    case let error as ErofsError: ImageBuildError(.invalidImage, "this tree cannot be stored in an image", cause: error)
     case let error as ZstandardError: ImageBuildError(.inputOutput, "compression failed", cause: error)
     default: ImageBuildError(.inputOutput, "failed", cause: error)
     }

@@ -17,7 +17,7 @@ struct BuildDirectory: Sendable {
         }
         guard let made else {
             throw ImageBuildError(
-                .inputOutput, "cannot make a directory for temporary files; choose a place with --temp-dir",
+                .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
                 cause: SystemError(errno, "mkdtemp", parent))
         }
         path = made
@@ -41,7 +41,7 @@ struct BuildDirectory: Sendable {
         guard !Directory.resolved(self.path).hasPrefix(real == "/" ? "/" : real + "/") else {
             throw ImageBuildError(
                 .invalidArgument,
-                "temporary files would be part of the image; choose a place outside \(path) with --temp-dir")
+                "temporary files would be part of the image; choose a location outside \(path) with --temp-dir")
         }
         return real
     }

@@ -33,7 +33,7 @@ package struct ConfigChanges: Equatable, Sendable {
             let words = text.split(whereSeparator: \.isWhitespace).map { "\"\($0)\"" }.joined(separator: ",")
             throw ImageBuildError(
                 .invalidArgument,
-                "\(OCISpecError.quote(text)): several words must be a JSON array, perhaps '[\(words)]'")
+                "\(OCISpecError.quote(text)): several words must be a JSON array, such as '[\(words)]'")
         }
         return [text]
     }
@@ -51,7 +51,7 @@ package struct ConfigChanges: Equatable, Sendable {
         if let workingDirectory, !workingDirectory.hasPrefix("/") {
             throw ImageBuildError(
                 .invalidArgument,
-                "working directory \(OCISpecError.quote(workingDirectory)): expected a path from the root, /…")
+                "working directory \(OCISpecError.quote(workingDirectory)): expected an absolute path")
         }
         if let user {
             let parts = user.split(separator: ":", omittingEmptySubsequences: false)

@@ -72,8 +72,9 @@ struct DirectoryTree: Sendable {
     }
 
     static func failure(_ error: SystemError) -> ImageBuildError {
-        let advice = error.errno == EACCES ? "; run chunkctl as a user who may, or leave the file out" : ""
-        return ImageBuildError(.inputOutput, "cannot read all of the tree\(advice)", cause: error)
+        let advice =
+            error.errno == EACCES ? "; run chunkctl as a user with read access, or remove the file from the tree" : ""
+        return ImageBuildError(.inputOutput, "cannot read the whole tree\(advice)", cause: error)
     }
 
     // MARK: - Inodes

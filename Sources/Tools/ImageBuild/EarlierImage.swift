@@ -35,12 +35,15 @@ extension ImageSink {
         let config = try ImageConfig(try await reader.content(image.config, limit: OCILimits.maxConfigSize))
         guard let diffIDs = config.diffIDs, diffIDs.count == manifest.layers.count,
             image.blobs.reduce(0, { $0 + $1.index.size }) <= UInt64(Self.maxIndexes)
-        else { throw ImageBuildError(.badSource, "\(name): config and layers do not agree, or are too many to reuse") }
+        else {
+            throw ImageBuildError(
+                .badSource, "\(name): config and layers do not match, or there are too many layers to reuse")
+        }
         var found: [PackedBlob] = []
         for (number, blob) in image.blobs.enumerated() where try await has(blob.descriptor) {
             let indexFile = try await reader.content(blob.index, limit: Limits.maxChunkIndexSize)
             guard let index = try? ChunkIndex(caibx: indexFile), index.rawSize == blob.rawSize else {
-                throw ImageBuildError(.badSource, "\(name): chunk index \(blob.index.digest) is not that of its blob")
+                throw ImageBuildError(.badSource, "\(name): chunk index \(blob.index.digest) does not match its blob")
             }
             found.append(
                 PackedBlob(

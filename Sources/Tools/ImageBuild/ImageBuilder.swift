@@ -83,7 +83,7 @@ package struct ImageBuilder: Sendable {
         }
         guard let index = try await reader.index() else {
             guard wanted.count <= 1 else {
-                throw ImageBuildError(.badSource, "\(source) is one image: ask for its platform, or for none")
+                throw ImageBuildError(.badSource, "\(source) is a single-platform image: specify its platform, or none")
             }
             return ([Order(reader: reader, platforms: wanted, expected: wanted.first)], false)
         }

@@ -6,7 +6,7 @@ package struct ImageInspection: Equatable, Sendable, Codable {
         package let mediaType: String
         package let digest: Digest
         package let size: UInt64
-        /// SHA-256 of an ordinary layer's archive, not compressed. Nil for a layer that chunkd built.
+        /// SHA-256 of an OCI layer's uncompressed archive. Nil for a native layer.
         package var archiveDigest: Digest?
         /// Bytes of the layer's part of the lazy index. Nil without such a part.
         package var indexSize: UInt64?
@@ -15,14 +15,14 @@ package struct ImageInspection: Equatable, Sendable, Codable {
     /// The index that lets nodes mount an ordinary image before its layers have come.
     package struct LazyIndex: Equatable, Sendable, Codable {
         package let artifactDigest: Digest
-        /// The time when it was made, as its maker says.
+        /// Creation time, as stated by its creator.
         package let created: String?
         /// The indexers that have signed it.
         package let signedBy: [String]
-        /// Whether this machine's file of authorities lets all of them vouch. Nil without such a file.
+        /// Whether this machine's CA file trusts all of them. Nil without such a file.
         package let isTrusted: Bool?
         package let size: UInt64
-        /// Stored bytes of the layers that can be read before they have come.
+        /// Stored bytes of the layers that can be read before they are downloaded.
         package let lazySize: UInt64
 
         package init(
@@ -88,13 +88,13 @@ package struct ImageInspection: Equatable, Sendable, Codable {
     package let manifestDigest: Digest
     /// Version of docs/internals/formats/image.md; nil when the manifest names none.
     package let version: String?
-    /// Whether other tools built the image. Then its layers are archives, and `tree` is missing.
+    /// Whether this is an OCI image. Its layers are then tar archives, and `tree` is missing.
     package var isOrdinary = false
     package let config: Config
     package var layers: [Layer]
     package let blobs: [Blob]
     package let tree: Tree?
-    /// Nil when there is none, and for images that chunkd built.
+    /// Nil when there is none, and for native images.
     package var lazyIndex: LazyIndex?
 
     /// Bytes of all raw blobs.

@@ -30,6 +30,6 @@ struct ImageParts: Sendable {
         // Every reader checks this too. A failure here is a defect of the builder.
         do throws(OCISpecError) {
             _ = try ChunkdImage(manifest: document, bytes: manifest)
-        } catch { throw ImageBuildError(.invalidImage, "the manifest breaks its own rules", cause: error) }
+        } catch { throw ImageBuildError(.invalidImage, "the manifest is inconsistent", cause: error) }
     }
 }

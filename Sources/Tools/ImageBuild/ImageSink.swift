@@ -16,7 +16,8 @@ enum ImageSink: Sendable {
         case .registry(let reference):
             guard reference.digest == nil else {
                 throw ImageBuildError(
-                    .invalidArgument, "\(reference): a destination takes a tag; the digest follows from the content")
+                    .invalidArgument, "\(reference): a destination takes a tag; the digest is computed from the content"
+                )
             }
             self = .registry(try required(client), reference)
         }

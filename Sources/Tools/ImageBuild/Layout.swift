@@ -69,7 +69,7 @@ struct LayoutReader: ImageReader {
     /// The entries of `index.json` for the tag, or for the only tag. Never empty.
     private func entries() throws(ImageBuildError) -> [Descriptor] {
         guard let index = try LayoutNames.index(path) else {
-            throw ImageBuildError(.badSource, "\(path) is no OCI layout: it has no index.json")
+            throw ImageBuildError(.badSource, "\(path) is not an OCI layout: it has no index.json")
         }
         func name(_ entry: Descriptor) -> String? { entry.annotations[LayoutNames.reference] }
         let images = index.manifests.filter { !RegistryClient.isReferrersTag(name($0) ?? "") }
@@ -80,7 +80,7 @@ struct LayoutReader: ImageReader {
             throw ImageBuildError(.badSource, "oci:\(path) has no tag \(tag ?? ""); it has: \(tags)")
         }
         guard Set(found.map(name)).count == 1 else {
-            throw ImageBuildError(.badSource, "oci:\(path) has several images, name one: \(tags)")
+            throw ImageBuildError(.badSource, "oci:\(path) has several images, specify one: \(tags)")
         }
         return found
     }

@@ -36,7 +36,7 @@ struct SourceImage: Sendable {
         let (_, manifest, _) = try await reader.manifest(platform ?? .current)
         guard !manifest.layers.contains(where: { [MediaTypes.blobRaw, MediaTypes.blobZstd].contains($0.mediaType) })
         else {
-            throw ImageBuildError(.unsupported, "\(source) is an image of chunkd already: mount it as it is")
+            throw ImageBuildError(.unsupported, "\(source) is already a native image: mount it as it is")
         }
         guard MediaTypes.isConfig(manifest.config.mediaType) else {
             throw ImageBuildError(

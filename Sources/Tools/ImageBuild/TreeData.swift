@@ -200,7 +200,7 @@ struct TreeData: Sendable {
                 throw ImageBuildError(
                     .inputOutput,
                     "\(DirectoryStream.text(path)) changed while it was read: it had \(size) bytes. Build again when "
-                        + "no program writes to it")
+                        + "nothing is writing to it")
             }
         }
     }

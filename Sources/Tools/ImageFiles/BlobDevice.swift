@@ -71,7 +71,7 @@ private struct BlobChunks: ChunkReader {
                 let size = frames.map { Int($0.frames[number].storedSize) } ?? entry.size
                 defer { at += size }
                 guard at + size <= stored.count else {
-                    throw DamagedChunk(number: number, cause: "\(stored.count) bytes came, expected more")
+                    throw DamagedChunk(number: number, cause: "received \(stored.count) bytes, expected more")
                 }
                 guard frames != nil else { return try DamagedChunk.check(Array(stored[at..<at + size]), number, entry) }
                 var chunk = [UInt8](repeating: 0, count: entry.size)

@@ -24,7 +24,7 @@ package struct ExtractionCounts: Equatable, Sendable {
     package var bytes: UInt64 = 0
     /// Device nodes that this user may not make.
     package var skippedNodes = 0
-    /// Extended attributes that this user may not set, or that the file system does not take.
+    /// Extended attributes that this user may not set, or that the file system does not support.
     package var skippedAttributes = 0
 }
 
@@ -34,7 +34,7 @@ extension ImageFiles {
         guard !options.overwrites, Directory.exists(path) else { return }
         guard try Directory.names(path).isEmpty else {
             throw ImageBuildError(
-                .invalidArgument, "\(path) is not empty: name another directory, or add --overwrite")
+                .invalidArgument, "\(path) is not empty: choose another directory, or add --overwrite")
         }
     }
 

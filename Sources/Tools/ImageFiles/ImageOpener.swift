@@ -88,7 +88,7 @@ package struct ImageOpener: Sendable {
         _ location: ImageDestination, _ digest: Digest, because reason: String, _ work: WorkQueue,
         _ body: @Sendable (ImageFiles) async throws -> Value
     ) async throws -> Value {
-        note("\(location) is read as a whole first: \(reason)")
+        note("\(location) is downloaded in full first: \(reason)")
         let layout = try await work.run { try TemporaryLayout(in: temporaryDirectory) }
         let result: Result<Value, any Error>
         do {
@@ -133,7 +133,7 @@ private struct TemporaryLayout {
         }
         guard let made else {
             throw ImageBuildError(
-                .inputOutput, "cannot make a directory for temporary files; choose a place with --temp-dir",
+                .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
                 cause: SystemError(errno, "mkdtemp", parent))
         }
         path = made

@@ -47,7 +47,7 @@ struct IndexedImage {
             return .failure(Unusable(reason: "its lazy index cannot be read: \(error)"))
         }
         guard let found, image.layers.allSatisfy({ found.index.layers[$0.archive] != nil }) else {
-            return .failure(Unusable(reason: "it has no lazy index, which chunkctl image index makes"))
+            return .failure(Unusable(reason: "it has no lazy index; chunkctl image index creates one"))
         }
         let trusted = VoucherAuthorities(pem: pem)
         var layers: [Layer] = []
@@ -59,7 +59,7 @@ struct IndexedImage {
             guard let parts = found.index.layers[layer.archive],
                 let known = try await read(layer, parts, trusted, found.read)
             else {
-                return .failure(Unusable(reason: "no indexer of \(authorities) has signed its lazy index"))
+                return .failure(Unusable(reason: "its lazy index is not signed by an indexer of \(authorities)"))
             }
             layers.append(known)
         }

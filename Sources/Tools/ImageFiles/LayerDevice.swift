@@ -99,7 +99,7 @@ private actor LayerChunks: ChunkReader {
             return LayerCursor(decoder, .init(0..<index.rawSize, of: data, from: 0), stored: 0, chunk: 0)
         }
         guard place.chunk < index.count, place.window.upperBound <= placesFile.count else {
-            throw DamagedChunk(number: chunk, cause: "its place is not in the layer")
+            throw DamagedChunk(number: chunk, cause: "its checkpoint is outside the layer")
         }
         var window: [UInt8] = []
         if !place.window.isEmpty {

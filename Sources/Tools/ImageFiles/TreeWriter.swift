@@ -68,7 +68,8 @@ final class TreeWriter: @unchecked Sendable {
     private static func requireOwn(_ directory: File, _ path: String) throws {
         guard try !directory.isOpenToOthers() else {
             throw SystemError(
-                EACCES, "extract as root", "other users can write to \(path): choose a directory of root's")
+                EACCES, "extract as root",
+                "other users can write to \(path): choose a directory that only root can write to")
         }
     }
 

@@ -27,7 +27,7 @@ struct ClusterSetupOptions: ParsableArguments {
     @Option(help: ArgumentHelp("Configuration file (default: \(SettingsTable.defaultFile)).", valueName: "path"))
     var config: String?
 
-    @Option(name: [.customShort("o"), .long], help: "How the result is printed: table or json.")
+    @Option(name: [.customShort("o"), .long], help: "Output format: table or json.")
     var output: OutputFormat = .table
 }
 

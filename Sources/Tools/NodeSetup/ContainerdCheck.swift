@@ -45,13 +45,13 @@ package enum ContainerdCheck {
         guard let socket else {
             return isUsed
                 ? check(
-                    .fail, "uses the snapshotter chunkd, which is off",
+                    .fail, "uses the snapshotter chunkd, which is disabled",
                     "set snapshotter.enabled: true and start chunksnap, or change containerd's configuration") : nil
         }
         guard containerd.knowsChunkd else {
             return check(
-                .fail, "does not know the snapshotter chunkd",
-                "add it to containerd's configuration, in the form of the file's version, and restart containerd: "
+                .fail, "is not configured with the snapshotter chunkd",
+                "add it to containerd's configuration, in the syntax of that file's version, and restart containerd: "
                     + "docs/install/kubernetes.md")
         }
         if containerd.address != socket {
@@ -61,25 +61,25 @@ package enum ContainerdCheck {
         }
         if containerd.rebases {
             return check(
-                .fail, "unpacks layers without their parents: deleted files come back",
-                "take \"rebase\" out of the capabilities of [proxy_plugins.chunkd]")
+                .fail, "unpacks layers without their parents: deleted files reappear",
+                "remove \"rebase\" from the capabilities of [proxy_plugins.chunkd]")
         }
         if containerd.mapsOwnersInVain {
             return check(
                 .fail, "is older than 2.0 and fails on pods in user namespaces",
-                "take \"remap-ids\" out of the capabilities of [proxy_plugins.chunkd]")
+                "remove \"remap-ids\" from the capabilities of [proxy_plugins.chunkd]")
         }
         if containerd.isDefault, startsWithNode == false {
             return check(
                 .fail,
-                "puts every container on chunkd's snapshots, and chunksnap does not start with this node: after a "
+                "puts every container on chunkd's snapshots, and chunksnap is not enabled at boot: after a "
                     + "reboot no container would start",
                 "systemctl enable chunksnap chunkgate, or give chunkd a runtime class of its own: docs/install/kubernetes.md"
             )
         }
         guard isUsed else {
             return check(
-                .warn, "knows the snapshotter chunkd, and nothing uses it",
+                .warn, "is configured with the snapshotter chunkd, but nothing uses it",
                 "add a runtime class, or make it the default: docs/install/kubernetes.md")
         }
         if !containerd.isDefault, let handler = containerd.handlersWithoutImages.first {
@@ -91,7 +91,7 @@ package enum ContainerdCheck {
         }
         guard containerd.annotates else {
             return check(
-                .fail, "does not tell snapshotters of which image a layer is: chunkd's images fail",
+                .fail, "does not tell snapshotters which image a layer belongs to: native images fail",
                 "set disable_snapshot_annotations = false: docs/install/kubernetes.md")
         }
         let use =
@@ -99,7 +99,7 @@ package enum ContainerdCheck {
             ? "for all containers" : "for runtime class " + containerd.handlers.joined(separator: ", ")
         guard containerd.hasRoot else {
             return check(
-                .warn, "uses chunkd \(use), and cannot tell the kubelet where images lie",
+                .warn, "uses chunkd \(use), but cannot tell the kubelet where images are stored",
                 "set root in [proxy_plugins.chunkd.exports]: docs/install/kubernetes.md")
         }
         return check(.ok, "uses chunkd \(use)")

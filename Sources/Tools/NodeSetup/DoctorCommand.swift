@@ -7,14 +7,14 @@ package struct DoctorCommand: AsyncParsableCommand {
     package init() {}
 
     package static let configuration = CommandConfiguration(
-        commandName: "doctor", abstract: "Check this node, and say how to solve its problems.",
+        commandName: "doctor", abstract: "Check this node, and suggest a fix for each problem.",
         discussion: """
             EXAMPLES:
               chunkctl doctor
               chunkctl doctor -o json | jq '.checks[] | select(.status != "ok")'
 
-            Run it as root: some checks need it. Each registry that is configured, or has images here, is asked with
-            chunkd's login for it. Exits 1 when a check fails.
+            Run it as root: some checks need it. Each registry that is configured, or has images on this node, is tested
+            with chunkd's credentials. Exits 1 when a check fails.
             """)
 
     /// For the chart's privileged container: the directory at which it has the node's root.

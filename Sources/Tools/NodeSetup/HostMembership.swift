@@ -37,7 +37,7 @@ struct HostMembership: Sendable {
             domain == existing?.trustDomain ?? domain
         else {
             throw ToolError(
-                "conflict", "the CA in \(authorityDirectory) has another trust domain", hint: "leave out --trust-domain"
+                "conflict", "the CA in \(authorityDirectory) has another trust domain", hint: "omit --trust-domain"
             )
         }
         if existing == nil, Directory.exists(caFile) {

@@ -9,15 +9,15 @@ package struct MirrorCommand: AsyncParsableCommand {
     package init() {}
 
     package static let configuration = CommandConfiguration(
-        commandName: "mirror", abstract: "Have containerd pull ordinary images through chunkd, from peers first.",
+        commandName: "mirror", abstract: "Make containerd pull OCI images through chunkd, from peers first.",
         discussion: """
             EXAMPLES:
               chunkctl mirror install
               chunkctl mirror status
               chunkctl mirror remove
 
-            containerd must be told where its directory of registries is: config_path = "/etc/containerd/certs.d" in the \
-            registry section of its CRI plugin. It reads changes by itself.
+            containerd needs the path of its registry hosts directory: config_path = "/etc/containerd/certs.d" in the \
+            registry section of its CRI plugin. It picks up changes automatically.
             """,
         subcommands: [
             InstallMirrorCommand.self, RemoveMirrorCommand.self, MirrorStatusCommand.self, DeriveMirrorCommand.self,
@@ -28,10 +28,10 @@ package struct MirrorCommand: AsyncParsableCommand {
 struct MirrorOptions: ParsableArguments {
     @Option(
         help: ArgumentHelp(
-            "Registry, HOST[:PORT]; may be given several times (default: mirror.registries).", valueName: "host"))
+            "Registry, HOST[:PORT]; may be repeated (default: mirror.registries).", valueName: "host"))
     var registry: [String] = []
 
-    @Option(help: ArgumentHelp("containerd's directory of registries.", valueName: "path"))
+    @Option(help: ArgumentHelp("containerd's registry hosts directory.", valueName: "path"))
     var certsDir = "/etc/containerd/certs.d"
 
     func validate() throws {
@@ -115,7 +115,7 @@ struct InstallMirrorCommand: AsyncParsableCommand {
               chunkctl mirror install --registry docker.io --registry registry.example:5000
 
             A file that chunkctl did not write is never changed: the lines to add to it are printed, and the exit \
-            status is 1. The registry itself resolves tags, and gives all that chunkd does not have.
+            status is 1. The registry itself resolves tags, and serves everything that chunkd does not have.
             """)
 
     @OptionGroup var mirror: MirrorOptions
@@ -131,13 +131,13 @@ struct InstallMirrorCommand: AsyncParsableCommand {
         let names = try mirror.names()
         guard settings.mirror.enabled || !names.isEmpty else {
             throw ToolError(
-                "configuration", "mirror.enabled is false: chunkd would not answer",
+                "configuration", "mirror.enabled is false: chunkd would not respond",
                 hint: "set mirror.enabled and mirror.registries, and restart chunkd", exit: .usage)
         }
         let unknown = names.first { !MirrorOptions.isMirrored($0, settings) }
         if let unknown {
             throw ToolError(
-                "configuration", "mirror.registries does not name \(unknown): chunkd would not answer for it",
+                "configuration", "mirror.registries does not list \(unknown): chunkd would not serve it",
                 hint: "add it there, and restart chunkd", exit: .usage)
         }
         var hosts: [MirrorHost] = []
@@ -159,13 +159,14 @@ struct InstallMirrorCommand: AsyncParsableCommand {
         case .foreign(let path):
             host.state = .foreign
             Console.note(
-                "chunkctl: \(path) is not ours and stays as it is; before its other hosts, add:\n\(file.lines)")
+                "chunkctl: \(path) was not written by chunkctl and is left unchanged; before its other hosts, add:\n\(file.lines)"
+            )
         case .hidden(let path):
             host.state = .hidden
             Console.note(
                 """
                 chunkctl: containerd would ignore \(path) if \(host.file) existed; write that file yourself, \
-                with the present settings and:
+                with the current settings and:
                 \(file.lines)
                 """)
         }
@@ -175,13 +176,13 @@ struct InstallMirrorCommand: AsyncParsableCommand {
 
 struct RemoveMirrorCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "remove", abstract: "Take away the hosts.toml files that install wrote.",
+        commandName: "remove", abstract: "Remove the hosts.toml files that install wrote.",
         discussion: """
             EXAMPLES:
               chunkctl mirror remove
               chunkctl mirror remove --registry docker.io
 
-            Without --registry, all of them are removed. A file that was changed after install stays.
+            Without --registry, all of them are removed. A file that was changed after install is kept.
             """)
 
     @OptionGroup var mirror: MirrorOptions
@@ -204,7 +205,7 @@ struct RemoveMirrorCommand: AsyncParsableCommand {
 
 struct MirrorStatusCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "status", abstract: "Show for which registries containerd asks chunkd first.",
+        commandName: "status", abstract: "Show which registries containerd pulls through chunkd.",
         discussion: """
             EXAMPLES:
               chunkctl mirror status

@@ -27,7 +27,7 @@ package enum NodeChecks {
         guard parts.count == 2 else {
             return DoctorCheck(
                 name: "kernel", status: .warn, found: "unknown version \(release)",
-                advice: "Linux 5.12 or later is needed")
+                advice: "Linux 5.12 or later is required")
         }
         let version = (parts[0], parts[1])
         guard version < (6, 14) else { return DoctorCheck(name: "kernel", status: .ok, found: "Linux \(release)") }
@@ -36,7 +36,7 @@ package enum NodeChecks {
             name: "kernel", status: works ? .warn : .fail, found: "Linux \(release)",
             advice: works
                 ? "reads go through FUSE, which is slower; Linux 6.14 has fanotify events for them"
-                : "install Linux 5.12 or later, best 6.14")
+                : "install Linux 5.12 or later, preferably 6.14")
     }
 
     /// Opens a pre-content group and closes it again. Linux before 6.14 makes such a group too, and does not know its
@@ -78,14 +78,15 @@ package enum NodeChecks {
         guard known || isModule else {
             return DoctorCheck(
                 name: "erofs", status: .warn, found: "not in this kernel",
-                advice: "images are served through FUSE, which is slower; a kernel with CONFIG_EROFS_FS helps")
+                advice: "images are served through FUSE, which is slower; a kernel with CONFIG_EROFS_FS avoids this")
         }
         let lines = config.split(separator: "\n")
         if lines.contains("# CONFIG_EROFS_FS_BACKED_BY_FILE is not set") {
             return DoctorCheck(
                 name: "erofs", status: .warn, found: "without file-backed mounts",
                 advice:
-                    "images go through FUSE and loop devices, which is slower; CONFIG_EROFS_FS_BACKED_BY_FILE=y helps")
+                    "images go through FUSE and loop devices, which is slower; CONFIG_EROFS_FS_BACKED_BY_FILE=y avoids this"
+            )
         }
         let sure = lines.contains("CONFIG_EROFS_FS_BACKED_BY_FILE=y")
         return DoctorCheck(
@@ -116,7 +117,7 @@ package enum NodeChecks {
         guard kind != .overlayfs else {
             return DoctorCheck(
                 name: "state directory", status: .fail, found: found,
-                advice: "chunkgate does not start there: put stateDir on a volume, best with ext4, xfs or btrfs")
+                advice: "chunkgate does not start there: put stateDir on a volume, preferably with ext4, xfs or btrfs")
         }
         guard kind.carriesPreContentMarks else {
             return DoctorCheck(
@@ -126,7 +127,7 @@ package enum NodeChecks {
         let scarce = freeBytes < 1 << 30
         return DoctorCheck(
             name: "state directory", status: scarce ? .warn : .ok, found: found,
-            advice: scarce ? "less than 1 GiB is free: make room, or set quota.highWater" : "")
+            advice: scarce ? "less than 1 GiB is free: free up space, or set quota.highWater" : "")
     }
 
     /// Names the indexers whose indexes chunkgate refuses (docs/internals/formats/store.md). Nil when there are none.
@@ -141,8 +142,9 @@ package enum NodeChecks {
         guard !marks.isEmpty else { return nil }
         let names = marks.map { text("\(path)/\($0)").split(separator: " ").first.map(String.init) ?? $0 }
         return DoctorCheck(
-            name: "indexers", status: .warn, found: "signed a false index: " + names.sorted().joined(separator: ", "),
-            advice: "their images are pulled as a whole; to trust one again, remove the file that names it in \(path)")
+            name: "indexers", status: .warn,
+            found: "signed an invalid index: " + names.sorted().joined(separator: ", "),
+            advice: "their images are pulled in full; to trust one again, remove the file that names it in \(path)")
     }
 
     /// An event needs a descriptor while it is answered. EMFILE would deny it (docs/internals/kernel.md, law 11).

@@ -9,14 +9,15 @@ package struct PKICommand: AsyncParsableCommand {
     package init() {}
 
     package static let configuration = CommandConfiguration(
-        commandName: "pki", abstract: "Make and show the certificates by which nodes identify each other.",
+        commandName: "pki", abstract: "Create and inspect the certificates by which nodes identify each other.",
         discussion: """
             EXAMPLES:
               chunkctl pki init ./pki --trust-domain cluster.local
               chunkctl pki issue ./pki node-1 --out /etc/chunkd/pki
               chunkctl pki inspect /etc/chunkd/pki/node-1.crt --ca ./pki/ca.crt
 
-            For development: the CA's key lies in a file. Production has SPIRE or cert-manager. Needs openssl.
+            For development: the CA's key is stored in a file. In production, use SPIRE or cert-manager.
+            Requires openssl.
             """,
         subcommands: [PKIInitCommand.self, PKIIssueCommand.self, PKIInspectCommand.self])
 }
@@ -24,29 +25,29 @@ package struct PKICommand: AsyncParsableCommand {
 /// The common options of the PKI commands. These commands ask no daemon, so they have no options for a socket or
 /// configuration.
 struct PKIOptions: ParsableArguments {
-    @Option(name: [.customShort("o"), .long], help: "How the result is printed: table or json.")
+    @Option(name: [.customShort("o"), .long], help: "Output format: table or json.")
     var output = OutputFormat.table
 }
 
 struct PKIInitCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "init", abstract: "Make a development CA: DIR/ca.crt and DIR/ca.key.",
+        commandName: "init", abstract: "Create a development CA: DIR/ca.crt and DIR/ca.key.",
         discussion: """
             EXAMPLES:
               chunkctl pki init ./pki --trust-domain cluster.local
               chunkctl pki init ./pki --trust-domain cluster.local --days 30 --force
             """)
 
-    @Argument(help: "Directory for the CA; made when it is not there.")
+    @Argument(help: "Directory for the CA; created if missing.")
     var directory: String
 
     @Option(help: "Trust domain of the cluster: spiffe://TRUST-DOMAIN/chunkd/node/NAME.")
     var trustDomain: String
 
-    @Option(help: "Days the CA is valid.")
+    @Option(help: "Validity of the CA, in days.")
     var days = 3650
 
-    @Flag(help: "Replace an existing CA. The certificates that it issued are not valid any more.")
+    @Flag(help: "Replace an existing CA. The certificates that it issued become invalid.")
     var force = false
 
     @OptionGroup var options: PKIOptions
@@ -91,16 +92,16 @@ struct PKIIssueCommand: AsyncParsableCommand {
     @Argument(help: "Name of the node: 1 to 63 of a-z 0-9 . -")
     var name: String
 
-    @Option(help: ArgumentHelp("Directory for the files, made if need be (default: the CA's).", valueName: "path"))
+    @Option(help: ArgumentHelp("Directory for the files, created if missing (default: the CA's).", valueName: "path"))
     var out: String?
 
-    @Flag(help: "Issue for an indexer, whose lazy indexes of images nodes believe, instead of a node.")
+    @Flag(help: "Issue an indexer certificate, which signs lazy indexes, instead of a node certificate.")
     var indexer = false
 
-    @Option(help: "Days the certificate is valid.")
+    @Option(help: "Validity of the certificate, in days.")
     var days = 365
 
-    @Flag(help: "Replace files that are there already.")
+    @Flag(help: "Overwrite existing files.")
     var force = false
 
     @OptionGroup var options: PKIOptions
@@ -134,7 +135,7 @@ struct PKIIssueCommand: AsyncParsableCommand {
 
 struct PKIInspectCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "inspect", abstract: "Show certificates, and the reasons for which a peer would refuse them.",
+        commandName: "inspect", abstract: "Show certificates, and why a peer would reject them.",
         discussion: """
             EXAMPLES:
               chunkctl pki inspect /etc/chunkd/pki/node-1.crt
@@ -143,10 +144,10 @@ struct PKIInspectCommand: AsyncParsableCommand {
             Exit status 1 when a certificate has problems.
             """)
 
-    @Argument(help: "Files with certificates in PEM; in each the node's own comes first.")
+    @Argument(help: "PEM certificate files, each with the node's own certificate first.")
     var files: [String]
 
-    @Option(help: ArgumentHelp("Bundle of the cluster's authorities, to verify against.", valueName: "path"))
+    @Option(help: ArgumentHelp("The cluster's CA bundle, to verify against.", valueName: "path"))
     var ca: String?
 
     @OptionGroup var options: PKIOptions
@@ -168,7 +169,7 @@ struct PKIInspectCommand: AsyncParsableCommand {
 /// A certificate and its file.
 private struct PKIResult: Sendable, Encodable {
     let certificate: String
-    /// The key's file, if the command has just made it.
+    /// The key's file, if the command has just created it.
     let key: String?
     let report: CertificateReport
 

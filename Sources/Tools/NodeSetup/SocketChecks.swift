@@ -11,12 +11,12 @@ package enum SocketChecks {
             _ = try StreamListener.connect(path: path, isBlocking: false)
         } catch {
             if error.errno == EPROTOTYPE {
-                return DoctorCheck(name: "chunkgate", status: .ok, found: "listens on \(path)")
+                return DoctorCheck(name: "chunkgate", status: .ok, found: "listening on \(path)")
             }
             return unreachable("chunkgate", path, error, advice: "start chunkgate, or set runDir or gateSocket")
         }
         return DoctorCheck(
-            name: "chunkgate", status: .fail, found: "another program listens on \(path)",
+            name: "chunkgate", status: .fail, found: "another program is listening on \(path)",
             advice: "set runDir or gateSocket")
     }
 
@@ -30,7 +30,7 @@ package enum SocketChecks {
                     name: "chunksnap", status: .fail, found: "no response on \(path) within \(timeoutSeconds) s",
                     advice: advice)
             }
-            return DoctorCheck(name: "chunksnap", status: .ok, found: "responds on \(path)")
+            return DoctorCheck(name: "chunksnap", status: .ok, found: "responding on \(path)")
         } catch { return unreachable("chunksnap", path, error, advice: advice) }
     }
 
@@ -42,7 +42,7 @@ package enum SocketChecks {
                 name: program, status: .warn, found: "not checked: no permission for \(path)",
                 advice: "run chunkctl doctor as root")
         }
-        return DoctorCheck(name: program, status: .fail, found: "nothing listens on \(path)", advice: advice)
+        return DoctorCheck(name: program, status: .fail, found: "nothing is listening on \(path)", advice: advice)
     }
 
     // MARK: - One gRPC call (RFC 9113; RFC 7541, 6.2.2)

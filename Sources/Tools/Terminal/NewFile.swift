@@ -9,7 +9,7 @@ package enum NewFile {
             return try File(path: path, flags: O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
         } catch {
             throw error.errno == EEXIST
-                ? ToolError("conflict", "\(path) is there already", hint: "name another file, or remove it")
+                ? ToolError("conflict", "\(path) already exists", hint: "choose another file, or remove it")
                 : ToolError(error)
         }
     }

@@ -9,7 +9,7 @@ import Settings
 package struct CommonOptions: ParsableArguments {
     @OptionGroup package var connection: ConnectionOptions
 
-    @Option(name: [.customShort("o"), .long], help: "How the result is printed: table or json.")
+    @Option(name: [.customShort("o"), .long], help: "Output format: table or json.")
     package var output = OutputFormat.table
 
     package init() {}
@@ -52,7 +52,7 @@ package struct ConnectionOptions: ParsableArguments {
             throw ToolError(
                 found.count > 1 ? "conflict" : "notFound",
                 found.count > 1
-                    ? "\(text) could be several images: \(names.joined(separator: ", "))"
+                    ? "\(text) matches several images: \(names.joined(separator: ", "))"
                     : "no image on this node has the digest \(text)",
                 hint: "chunkctl images lists them")
         }

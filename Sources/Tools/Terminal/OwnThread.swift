@@ -32,7 +32,7 @@ package enum Bounded {
             }
             Task {
                 try await Task.sleep(for: limit)
-                end(.failure(ToolError("deadline", "not done after \(limit)")))
+                end(.failure(ToolError("deadline", "timed out after \(limit)")))
                 work.cancel()
             }
         }

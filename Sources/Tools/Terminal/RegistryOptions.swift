@@ -10,21 +10,22 @@ import Settings
 package struct RegistryOptions: ParsableArguments {
     package init() {}
 
-    @Flag(name: .customLong("plain-http"), help: "Use HTTP without TLS for the registries named here.")
+    @Flag(name: .customLong("plain-http"), help: "Use HTTP without TLS for the registries in this command.")
     var plainHTTP = false
 
-    @Flag(help: "Do not check the certificates of the registries named here.")
+    @Flag(help: "Do not verify the certificates of the registries in this command.")
     var insecure = false
 
     @Option(
         help: ArgumentHelp(
-            "File with logins, as docker, podman and skopeo write it; no others are used.", valueName: "path"),
+            "Credentials file in the format of docker, podman and skopeo; no other credentials are used.",
+            valueName: "path"),
         completion: .file())
     var authfile: String?
 
     package func validate() throws {
         if plainHTTP, insecure {
-            throw ValidationError("--plain-http has no certificates to check: leave out --insecure")
+            throw ValidationError("--plain-http has no certificates to verify: omit --insecure")
         }
         if let authfile, access(authfile, R_OK) != 0 {
             throw ValidationError("--authfile \(authfile): \(String(cString: strerror(errno)))")

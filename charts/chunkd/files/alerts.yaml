@@ -9,13 +9,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Readers on {{ $labels.instance }} may have seen zeros
-          description: chunkgate and its keeper were lost while partly fetched images were mounted. These images are tainted.
+          description: chunkgate and its supervisor were lost while partly fetched images were mounted. These images are tainted.
       - alert: ChunkdFalseIndex
         expr: increase(chunkd_gate_false_vouchers_total[1h]) > 0 or (chunkd_gate_false_vouchers_total > 0 unless chunkd_gate_false_vouchers_total offset 1h)
         labels: {severity: critical}
         annotations:
           summary: A lazy index on {{ $labels.instance }} does not match its layer
-          description: An indexer has signed other content than the image has. Images with that layer are tainted, and other nodes may use the same index.
+          description: An indexer signed content that does not match the image. Images with that layer are tainted, and other nodes may use the same index.
       - alert: ChunkdSelfEvents
         expr: increase(chunkd_gate_self_events_total[1h]) > 0
         labels: {severity: critical}
@@ -30,27 +30,27 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: chunkgate on {{ $labels.instance }} refused a mount that raised no events
-          description: Absent data would have been read as zeros. No reader saw any.
+          description: Missing data would have been read as zeros. No reader was affected.
       - alert: ChunkdDiskCorrupt
         expr: increase(chunkd_gate_verify_failures_total[1h]) > 0 or increase(chunkd_peer_complaints_total[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: The cache disk of {{ $labels.instance }} gives other bytes than were written
-          description: A check of the chunks on disk failed, or peers got wrong bytes from this node.
+          summary: The cache disk of {{ $labels.instance }} returns corrupt data
+          description: A check of the chunks on disk failed, or peers received corrupt data from this node.
       - alert: ChunkdWrongBytesReceived
         expr: >-
           increase(chunkd_mismatched_chunks_total[1h]) > 0 or increase(chunkd_gate_fill_mismatches_total[1h]) > 0
           or increase(chunkd_peer_quarantines_total[1h]) > 0
         labels: {severity: warning}
         annotations:
-          summary: A source sent {{ $labels.instance }} wrong bytes
-          description: They were refused; no reader saw them. The log names the source.
+          summary: A source sent corrupt data to {{ $labels.instance }}
+          description: The data was rejected and no reader saw it. The log names the source.
       - alert: ChunkdBlobQuarantined
         expr: chunkd_quarantined_blobs > 0
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} blobs are quarantined on {{ $labels.instance }}'
-          description: The registry itself gave bytes that are not what the manifest names.
+          description: The registry itself served data that does not match the manifest.
   - name: chunkd-reads
     rules:
       - alert: ChunkdGateAway
@@ -66,7 +66,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: chunkd on {{ $labels.instance }} does not answer
+          summary: chunkd on {{ $labels.instance }} is not responding
           description: Resident data can be read; misses wait, and fail after gate.agentAwayDeadline.
       - alert: ChunkdReadersBlocked
         expr: chunkd_gate_oldest_blocked_seconds > 15
@@ -74,13 +74,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: A read on {{ $labels.instance }} has waited {{ $value | humanizeDuration }}
-          description: Reads wait for chunks that no source gives.
+          description: Reads are waiting for chunks that no source delivers.
       - alert: ChunkdReadsFailed
         expr: increase(chunkd_gate_denied_total[10m]) > 0 or increase(chunkd_gate_stale_denied_total[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: Reads on {{ $labels.instance }} ended with EIO
-          description: '{{ $value | humanize }} reads in ten minutes got an error.'
+          summary: Reads on {{ $labels.instance }} failed with EIO
+          description: '{{ $value | humanize }} reads failed in the last ten minutes.'
       - alert: ChunkdImageStranded
         expr: chunkd_stranded_images > 0
         for: 1m
@@ -93,14 +93,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: One in a hundred misses on {{ $labels.instance }} takes {{ $value | humanizeDuration }} or more
+          summary: The p99 miss latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}
           description: Containers start and read slowly.
       - alert: ChunkdMountsFail
         expr: sum by (instance) (increase(chunkd_mount_errors_total[15m])) > 3
         labels: {severity: warning}
         annotations:
           summary: '{{ $value | humanize }} mounts failed on {{ $labels.instance }} in 15 minutes'
-          description: New containers fall back to the ordinary pull, or do not start.
+          description: New containers fall back to containerd's own pull, or do not start.
   - name: chunkd-node
     rules:
       - alert: ChunkdDiskErrors
@@ -109,7 +109,7 @@ groups:
           or increase(chunkd_gate_map_fallbacks_total[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: The cache disk of {{ $labels.instance }} refuses writes or damages files
+          summary: The cache disk of {{ $labels.instance }} rejects writes or corrupts files
           description: The disk is full, failing or read-only. Data that was not safely written is fetched again.
       - alert: ChunkdDiskShort
         expr: chunkd_disk_short == 1
@@ -117,19 +117,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} is nearly full and no image can be removed
-          description: Reads go on until chunkgate stops at the last two percent. Then reads of new data fail.
+          description: Reads continue until only 2% of the disk is free. Then chunkgate stops writing, and reads of new data fail.
       - alert: ChunkdGateRestarts
         expr: increase(chunkd_gate_restarts_total[1h]) > 3
         labels: {severity: warning}
         annotations:
-          summary: chunkgate's working process on {{ $labels.instance }} was started again {{ $value | humanize }} times
-          description: Its keeper took over each time, and no read failed because of it.
+          summary: chunkgate's worker process on {{ $labels.instance }} was restarted {{ $value | humanize }} times
+          description: Its supervisor took over each time, and no read failed because of it.
       - alert: ChunkdCatalogueErrors
         expr: sum by (instance) (increase(chunkd_catalogue_errors_total[15m])) > 0
         labels: {severity: warning}
         annotations:
           summary: The catalogue of {{ $labels.instance }} has errors
-          description: Sharing of chunks between images and eviction suffer; reads do not.
+          description: Eviction and chunk sharing between images are degraded; reads are not affected.
   - name: chunkd-cluster
     rules:
       - alert: ChunkdCertificateExpired
@@ -137,8 +137,8 @@ groups:
         expr: chunkd_certificate_expiry_seconds > 0 and chunkd_certificate_expiry_seconds - time() < 600
         labels: {severity: critical}
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends, and has not been renewed
-          description: Without one the node has no peers and fetches everything from the registry.
+          summary: The certificate of {{ $labels.instance }} is expiring and has not been renewed
+          description: Without a certificate, the node has no peers and fetches everything from the registry.
       - alert: ChunkdCertificateNotRenewed
         # Certificates that live for hours change every day: ChunkdCertificateExpired covers them.
         expr: >-
@@ -147,7 +147,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.instance }} ends in less than a week
+          summary: The certificate of {{ $labels.instance }} expires in less than a week
           description: It should have been renewed by now.
       - alert: ChunkdPeersLost
         expr: >-
@@ -155,22 +155,22 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} sees {{ $value }} peers, less than half of what it saw today'
-          description: A partition, or certificates that the others refuse.
+          summary: '{{ $labels.instance }} sees {{ $value }} peers, less than half of its six-hour maximum'
+          description: The network is partitioned, or the other nodes reject the certificates.
       - alert: ChunkdPeersRefused
         expr: sum by (instance, reason) (increase(chunkd_peer_refusals_total[15m])) > 20
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} refuses connections: {{ $labels.reason }}'
-          description: Certificates do not fit, or a program that is no node connects.
+          summary: '{{ $labels.instance }} rejects connections: {{ $labels.reason }}'
+          description: Certificates do not match, or a program that is not a node is connecting.
       - alert: ChunkdPortTaken
         expr: sum by (instance, port) (increase(chunkd_listen_errors_total[10m])) > 3
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} cannot listen for {{ $labels.port }}'
-          description: Another process has the port. If it is the mirror's, containerd sends it registry passwords.
+          description: Another process is using the port. If it is the mirror's, containerd sends it registry passwords.
       - alert: ChunkdRegistryFailing
         expr: >-
           sum by (instance, source) (rate(chunkd_fetch_errors_total{source=~"registry.*"}[10m]))
@@ -178,13 +178,13 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.source }} fails requests of {{ $labels.instance }}'
-          description: More than one error on ten chunks. Peers and retries may hide it from readers.
+          summary: '{{ $labels.source }} is failing requests from {{ $labels.instance }}'
+          description: More than one error per ten chunks. Peers and retries may hide it from readers.
       - alert: ChunkdMirrorFailing
         # A node that stops, or an image larger than the quota, is no reason for an alert.
         expr: sum by (instance, reason) (increase(chunkd_mirror_failures_total{reason!~"stopping|quota"}[15m])) > 5
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'Layers of ordinary images come past the mirror of {{ $labels.instance }}: {{ $labels.reason }}'
-          description: Pulls go on from the registry, which serves each node by itself.
+          summary: 'Layers of OCI images bypass the mirror on {{ $labels.instance }}: {{ $labels.reason }}'
+          description: Pulls fall back to the registry, which then serves each node separately.

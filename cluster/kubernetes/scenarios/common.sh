@@ -53,7 +53,7 @@ settled() {
     cluster_forms
     kubectl -n chunkd rollout status deployment/chunkd-indexer --timeout=180s >/dev/null
 }
-is_indexed() { kubectl -n chunkd logs deployment/chunkd-indexer -c indexer | grep '"index made"' | grep -qF "$1@"; }
+is_indexed() { kubectl -n chunkd logs deployment/chunkd-indexer -c indexer | grep '"index created"' | grep -qF "$1@"; }
 indexed() { within 120 is_indexed "$1" || fail "$1 is not indexed"; }
 # is_partial NODE IMAGE: mounted, and not all of it is on the node.
 is_partial() {

@@ -63,7 +63,7 @@ extension AgentService {
         if await images.isSpaceShort {
             return ControlError(
                 .noSpace, "\(name) does not fit on the disk of \(doctorParts.stateDirectory): \(missing)",
-                hint: "make room there, or run chunkctl gc, then run it again: fetched chunks are kept")
+                hint: "free up space there, or run chunkctl gc, then run it again: fetched chunks are kept")
         }
         // An event that repeats soon keeps the time of its first occurrence.
         let began = WallClock.seconds - Self.seconds(since: start) - Double(EventLog.sameForMilliseconds) / 1000
@@ -76,7 +76,7 @@ extension AgentService {
                 try await registry.ping(registry: manifest.reference.registry)
             }
         } catch let error as RegistryError { reason = error.message } catch {
-            reason = "\(manifest.reference.registry) does not answer"
+            reason = "\(manifest.reference.registry) is not responding"
         }
         return AgentError(.incomplete, "could not fetch all of \(name): \(reason ?? "see chunkd's log") (\(missing))")
     }
@@ -131,7 +131,7 @@ extension AgentService {
             let count = min(GateProtocol.maxVerifyChunks, Int(blob.chunkCount) - first)
             let result = try await gate.verify(blob.handle, first: first, count: count)
             guard result.checked + result.absent > 0 else {
-                throw AgentError(.gateProtocol, "chunkgate checked nothing from chunk \(first) on")
+                throw AgentError(.gateProtocol, "chunkgate verified no chunks starting at \(first)")
             }
             run.checked += UInt64(result.checked)
             run.absent += UInt64(result.absent)

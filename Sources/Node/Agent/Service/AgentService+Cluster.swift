@@ -25,8 +25,8 @@ extension AgentService {
                     chunk: UInt64(target.chunk ?? 0))
                 let registry = ExplainedSource(
                     "registry/\(target.registry)",
-                    why: cluster == nil ? "this node has no peers" : "when peers gave nothing, or their time is over")
-                let stores = stores.map { ExplainedSource($0, why: "asked before the registry") }
+                    why: cluster == nil ? "this node has no peers" : "when peers fail or time out")
+                let stores = stores.map { ExplainedSource($0, why: "tried before the registry") }
                 cluster?.explain(target.key, chunk: target.chunk, others: stores + [registry], &blob)
                 if blob.sources.isEmpty {
                     let why = cluster == nil ? registry.why : "its images are not shared with peers"

@@ -117,7 +117,7 @@ extension AgentService {
             }
         } else if let code = postponement(error, reference) {
             result = .postponed
-            answer = ControlError(code, answer.message, hint: "the pull is to be tried again")
+            answer = ControlError(code, answer.message, hint: "the pull must be retried")
         }
         report(error, request, result)
         return answer
@@ -151,9 +151,9 @@ extension AgentService {
             "cure": "\(failure.cure)", "error": "\(error)",
         ]
         if result == .undecided {
-            metadata["effect"] = "containerd pulls it, and reports 'no processor for media-type' for a chunkd image"
+            metadata["effect"] = "containerd pulls it, and reports 'no processor for media-type' for a native image"
         }
-        logger.error("an image for containers is not mounted", metadata: metadata)
+        logger.error("cannot mount an image for containers", metadata: metadata)
         metrics.events.note(.mountFailed, request.reference, "\(failure.cause): \(failure.cure)")
     }
 

@@ -29,11 +29,11 @@ extension AgentService {
         let snapshot = await pipeline.snapshot()
         checks.append(
             snapshot.quarantined.isEmpty
-                ? DoctorCheck(name: "sources", status: .ok, found: "no source sent wrong bytes")
+                ? DoctorCheck(name: "sources", status: .ok, found: "no source sent corrupt data")
                 : DoctorCheck(
                     name: "sources", status: .fail,
-                    found: "wrong bytes for \(snapshot.quarantined.map(\.blob.description).joined(separator: ", "))",
-                    advice: "check the registry's storage and every cache before it; see docs/operate/alerts.md"
+                    found: "corrupt data for \(snapshot.quarantined.map(\.blob.description).joined(separator: ", "))",
+                    advice: "check the registry's storage and every cache in front of it; see docs/operate/alerts.md"
                 ))
         let counters = try? await gate.counters()
         checks.append(integrityCheck(counters))
@@ -49,7 +49,7 @@ extension AgentService {
             ? DoctorCheck(name: "gate", status: .ok, found: "connected to \(doctorParts.gateSocket)")
             : DoctorCheck(
                 name: "gate", status: .fail, found: "no connection to \(doctorParts.gateSocket)",
-                advice: "start chunkgate; it must run with --agent-user naming chunkd's user")
+                advice: "start chunkgate; it must run with --agent-user set to chunkd's user")
     }
 
     private func certificateCheck(_ cluster: ClusterNode) -> DoctorCheck {
@@ -70,10 +70,10 @@ extension AgentService {
                 advice: advice)
         }
         guard let error = identity.timeError else {
-            return DoctorCheck(name: "certificate", status: .ok, found: "valid, of \(identity.name)")
+            return DoctorCheck(name: "certificate", status: .ok, found: "valid, for \(identity.name)")
         }
         return DoctorCheck(
-            name: "certificate", status: .fail, found: "peers refuse this node: \(error.message)",
+            name: "certificate", status: .fail, found: "peers reject this node: \(error.message)",
             advice: "check the clock, or renew the certificate; chunkctl pki inspect shows its dates")
     }
 
@@ -83,10 +83,10 @@ extension AgentService {
         case .withoutSpace(let reason):
             DoctorCheck(
                 name: "catalogue", status: .fail, found: "the disk was full when chunkd started (\(reason))",
-                advice: "make room beneath stateDir, then restart chunkd")
+                advice: "free up space in stateDir, then restart chunkd")
         case .damaged(let aside, let reason):
             DoctorCheck(
-                name: "catalogue", status: .warn, found: "was damaged (\(reason)) and made again",
+                name: "catalogue", status: .warn, found: "was damaged (\(reason)) and has been rebuilt",
                 advice: "check the disk; \(aside) can be removed")
         }
     }
@@ -95,7 +95,7 @@ extension AgentService {
         let path = doctorParts.stateDirectory
         do {
             let space = try await doctorParts.disk.run { () throws(SystemError) in try FileSystemSpace(at: path) }
-            let found = "\(space.free >> 20) MiB of \(space.total >> 20) MiB free beneath \(path)"
+            let found = "\(space.free >> 20) MiB of \(space.total >> 20) MiB free in \(path)"
             return space.free >= Self.lowSpace
                 ? DoctorCheck(name: "space", status: .ok, found: found)
                 : DoctorCheck(
@@ -103,7 +103,8 @@ extension AgentService {
                     advice: "run chunkctl gc, set quota.highWater, or give the cache a larger disk")
         } catch {
             return DoctorCheck(
-                name: "space", status: .fail, found: "\(error)", advice: "see that stateDir exists and is chunkd's")
+                name: "space", status: .fail, found: "\(error)",
+                advice: "check that stateDir exists and chunkd can access it")
         }
     }
 
@@ -112,7 +113,7 @@ extension AgentService {
         switch GateProtocol.ReadWay(rawValue: counters[.deviceFiles] ?? 0) {
         case .events: "fanotify"
         case .deviceFiles, nil: "fuse"
-        case .loopDevices: "fuse, below loop devices"
+        case .loopDevices: "fuse, with loop devices"
         case .trees: "fuse, without EROFS"
         }
     }
@@ -122,7 +123,7 @@ extension AgentService {
         if let lost = counters[.lostMounts], lost > 0 {
             return DoctorCheck(
                 name: "engine", status: .warn, found: found + "mounts of \(lost) images died when chunkgate was killed",
-                advice: "restart their containers, and unmount and mount their directories; chunkgate's log names them")
+                advice: "restart their containers, and unmount and mount their directories; chunkgate's log lists them")
         }
         let reason =
             counters[.deviceFiles] ?? 0 == 0
@@ -142,9 +143,9 @@ extension AgentService {
             return DoctorCheck(name: "integrity", status: .ok, found: "no tainted image")
         }
         return DoctorCheck(
-            name: "integrity", status: .fail, found: "\(tainted) tainted images, \(selfEvents) events of our own",
+            name: "integrity", status: .fail, found: "\(tainted) tainted images, \(selfEvents) self events",
             advice:
-                "restart the containers of tainted images and unmount them (chunkctl images names them); see docs/operate/troubleshooting.md, Tainted mounts"
+                "restart the containers of tainted images and unmount them (chunkctl images lists them); see docs/operate/troubleshooting.md, Tainted mounts"
         )
     }
 }

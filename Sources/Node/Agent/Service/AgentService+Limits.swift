@@ -37,7 +37,7 @@ extension AgentService {
         }
         // The settings have already passed the checks that a request has to pass.
         do { _ = try await limits(request) } catch {
-            logger.error("bandwidth limits not taken over", metadata: ["error": "\(error)"])
+            logger.error("bandwidth limits not applied", metadata: ["error": "\(error)"])
         }
     }
 
@@ -73,7 +73,7 @@ extension AgentService {
             if let rate, rate != 0, rate < least {
                 throw ControlError(
                     .invalidRequest, "\(name): expected 0 (none) or at least \(least), found \(rate)",
-                    hint: "below that readers would meet their deadlines")
+                    hint: "at a lower rate, reads would time out")
             }
         }
         let namesUploads = request.uploadBytesPerSecond != nil || request.uploadPerPeerBytesPerSecond != nil

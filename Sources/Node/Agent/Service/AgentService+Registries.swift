@@ -39,7 +39,7 @@ extension AgentService {
         if all.count > Self.maxRegistries {
             let rest = all.dropFirst(Self.maxRegistries).joined(separator: ", ")
             checks.append(
-                DoctorCheck(name: "registries", status: .ok, found: "not asked, since there are many: \(rest)"))
+                DoctorCheck(name: "registries", status: .ok, found: "not checked, because there are too many: \(rest)"))
         }
         let withoutRanges: [String] = all.filter { registry.ignoresRanges($0) }
         if !withoutRanges.isEmpty {
@@ -55,7 +55,9 @@ extension AgentService {
             checks.append(
                 DoctorCheck(
                     name: "registry settings", status: .warn, found: problems.joined(separator: "; "),
-                    advice: "correct the file or plugin; chunkd notices the change by itself (docs/use/registries.md)"))
+                    advice:
+                        "correct the file or plugin; chunkd picks up the change automatically (docs/use/registries.md)")
+            )
         }
         return checks
     }
@@ -63,8 +65,8 @@ extension AgentService {
     private static func silent(_ name: String) -> DoctorCheck {
         DoctorCheck(
             name: "registry \(name)", status: .fail,
-            found: "no answer within \(registryPatience.components.seconds) s",
-            advice: "check that it runs, and network, firewall and proxy between this node and it")
+            found: "no response within \(registryPatience.components.seconds) s",
+            advice: "check that it is running, and the network, firewall and proxy between it and this node")
     }
 
     /// `isConfigured` is false for a registry that only images on this node name. Such a registry may be gone for good.
@@ -75,9 +77,9 @@ extension AgentService {
             let transport = answer.isTLS ? "TLS" + (answer.isVerified ? "" : ", unchecked") : "plain HTTP"
             let login =
                 switch answer.login {
-                case .notAsked: "asks for no login"
-                case .anonymous: "allows anonymous access; no login is configured"
-                case .fromKubelet: "asks for credentials, which come from pulls or credential providers"
+                case .notAsked: "requires no credentials"
+                case .anonymous: "allows anonymous access; no credentials are configured"
+                case .fromKubelet: "requires credentials, which come from pulls or credential providers"
                 case .accepted(let login): "accepts the \(login)"
                 }
             return DoctorCheck(name: name, status: .ok, found: "answers (\(transport)), \(login)")
@@ -91,15 +93,15 @@ extension AgentService {
     private static func advice(on error: RegistryError, _ host: String) -> String {
         switch (error.code, error.transfer) {
         case (.unauthorized, _), (.credentials, _), (.realmRefused, _):
-            "mend the login where it stands; chunkd notices by itself (docs/use/registries.md)"
+            "correct the credentials at their source; chunkd picks up the change automatically (docs/use/registries.md)"
         case (_, .nameResolution): "check the name \(host), and this node's name server"
         case (_, .connect): "start the registry, or check its port and the firewall"
-        case (_, .tls): "if it speaks plain HTTP, set registries.\(host).plainHTTP: true, then reload chunkd"
+        case (_, .tls): "if it uses plain HTTP, set registries.\(host).plainHTTP: true, then reload chunkd"
         case (_, .certificate):
-            "set registries.\(host).caFile to the authority that signed its certificate, then reload chunkd"
+            "set registries.\(host).caFile to the CA that signed its certificate, then reload chunkd"
         case (_, .proxy): "check proxy.https, proxy.http and proxy.noProxy"
         case (.serverError, _), (.rateLimited, _): "see the registry's own log"
-        default: "check network, firewall and proxy between this node and \(host)"
+        default: "check the network, firewall and proxy between this node and \(host)"
         }
     }
 }

@@ -53,7 +53,8 @@ extension AgentService {
         let refusal: ControlError? = recordings.withLock { recordings in
             if recordings[digest] != nil {
                 return ControlError(
-                    .conflict, "a trace of \(digest) is being recorded", hint: "wait for it, or end that chunkctl")
+                    .conflict, "a trace of \(digest) is already being recorded",
+                    hint: "wait for it, or stop that chunkctl")
             }
             guard recordings.count < Self.maxRecordings else {
                 return ControlError(.busy, "\(recordings.count) traces are being recorded", hint: "try again later")
@@ -77,11 +78,11 @@ extension AgentService {
                 .conflict,
                 chunks == 0
                     ? "\(request.reference) has no data"
-                    : "all \(chunks) chunks of \(request.reference) are here already",
+                    : "all \(chunks) chunks of \(request.reference) are already cached",
                 hint: chunks == 0
-                    ? "there is nothing to fetch in any order"
+                    ? "there is nothing left to prefetch"
                     : "no first read can be seen: unmount it, run chunkctl gc, and record again; or record on another node. "
-                        + "An ordinary image needs chunkctl image index first"
+                        + "An OCI image needs chunkctl image index first"
             )
         }
         let total = info.blobs.reduce(UInt64(0)) { $0 + $1.rawSize }
@@ -100,8 +101,8 @@ extension AgentService {
         recorded = await pipeline.recorded(id)
         guard !recorded.runs.isEmpty else {
             throw ControlError(
-                .conflict, "nothing of \(request.reference) was read for the first time while it was recorded",
-                hint: "start the workload while recording; \(resident) of \(chunks) chunks were here before")
+                .conflict, "no part of \(request.reference) was read for the first time during the recording",
+                hint: "start the workload while recording; \(resident) of \(chunks) chunks were already cached")
         }
         let trace = try AccessTrace(
             image: manifest.digest, blobs: manifest.traceBlobs(), runs: recorded.runs, bytes: recorded.bytes)

@@ -198,7 +198,7 @@ package final class AgentService: ControlService {
         reply.integrity.mismatches = metrics.mismatches.value
         reply.integrity.integrityGap = integrityGap.withLock { $0 }
         reply.integrity.quarantined = snapshot.quarantined.map { key in
-            QuarantineStat(kind: "image", name: key.blob.description, reason: "wrong bytes from its registry")
+            QuarantineStat(kind: "image", name: key.blob.description, reason: "corrupt data from its registry")
         }
         reply.reads.missP50Seconds = metrics.missSeconds.quantile(0.5)
         reply.reads.missP99Seconds = metrics.missSeconds.quantile(0.99)

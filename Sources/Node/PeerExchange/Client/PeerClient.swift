@@ -112,7 +112,7 @@ package final class PeerClient: Sendable {
                 let found = head.contentLength.map(String.init) ?? "no"
                 throw PeerError(
                     .unexpected,
-                    "\(peer.name): \(call.kind.rawValue) of \(limit) bytes at most, answer of \(found) bytes")
+                    "\(peer.name): \(call.kind.rawValue) of \(limit) bytes at most, response of \(found) bytes")
             }
             return .delivered(bytes: result.bytesReceived, residency: Self.residency(head))
         case 404: return .absent(residency: Self.residency(head))
@@ -217,6 +217,6 @@ package final class PeerClient: Sendable {
 
     private static func unexpected(_ peer: PeerEndpoint, _ call: PeerCall, _ head: ResponseHead) -> PeerError {
         let reason = head.first(PeerProtocol.reasonField).map { " (\($0.prefix(40)))" } ?? ""
-        return PeerError(.unexpected, "\(peer.name): \(call.kind.rawValue) answered with \(head.status)\(reason)")
+        return PeerError(.unexpected, "\(peer.name): \(call.kind.rawValue) returned \(head.status)\(reason)")
     }
 }

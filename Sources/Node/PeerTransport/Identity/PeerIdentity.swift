@@ -65,7 +65,7 @@ package final class PeerIdentity: Sendable {
             configuration.shutdownTimeout = .seconds(1)
             return try NIOSSLContext(configuration: configuration)
         } catch {
-            throw IdentityError(.malformedFile, "the TLS server refuses the certificate or key: \(error)")
+            throw IdentityError(.malformedFile, "the TLS server rejects the certificate or key: \(error)")
         }
     }
 }

@@ -94,7 +94,7 @@ package final class PeerVerifier: Sendable {
     func peer(_ chain: [Certificate]) throws(IdentityError) -> VerifiedPeer {
         let leaf = chain[0]
         let times = try store.verify(chain)
-        guard !leaf.isAuthority else { throw IdentityError(.notALeaf, "the certificate is an authority's") }
+        guard !leaf.isAuthority else { throw IdentityError(.notALeaf, "the certificate is a CA certificate") }
         guard leaf.isForBothSides else {
             throw IdentityError(
                 .wrongUsage, "extended key usage: expected server and client authentication, found another")
@@ -110,14 +110,14 @@ final class TrustStore: @unchecked Sendable {
     private let store: OpaquePointer
 
     init(_ bundle: [Certificate]) throws(IdentityError) {
-        guard let store = X509_STORE_new() else { throw IdentityError(.malformedFile, "libcrypto has no memory") }
+        guard let store = X509_STORE_new() else { throw IdentityError(.malformedFile, "libcrypto is out of memory") }
         self.store = store
         for certificate in bundle {
             guard certificate.isAuthority else {
-                throw IdentityError(.malformedFile, "the bundle holds a certificate that is no authority's")
+                throw IdentityError(.malformedFile, "the bundle contains a certificate that is not a CA certificate")
             }
             guard X509_STORE_add_cert(store, certificate.pointer) == 1 else {
-                throw IdentityError(.malformedFile, "libcrypto refuses a certificate of the bundle")
+                throw IdentityError(.malformedFile, "libcrypto rejects a certificate of the bundle")
             }
         }
     }

@@ -16,7 +16,7 @@ package struct RecordSigner: Sendable {
         let identity = try store.require()
         guard let signature = identity.key.sign(recordLabel + bytes),
             let proof = RecordProof(chain: identity.chain.map(\.der), signature: signature).bytes
-        else { throw IdentityError(.keyMismatch, "libcrypto does not sign with the key of \(identity.name)") }
+        else { throw IdentityError(.keyMismatch, "libcrypto cannot sign with the key of \(identity.name)") }
         return proof
     }
 }

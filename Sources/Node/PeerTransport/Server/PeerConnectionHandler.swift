@@ -131,7 +131,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
         case .receiving: refuse(IdentityError(.bodyTooLarge, "request body over its limit"))
         case .idle: refuse(IdentityError(.headersTooLarge, "request head over \(limits.headBytes) bytes"))
         case .answering, .sending, .ending:
-            refuse(IdentityError(.pipelined, "a request before the answer to the last"))
+            refuse(IdentityError(.pipelined, "a request before the response to the previous one"))
         }
     }
 
@@ -149,7 +149,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
             state = .receiving(head, body: body, limit: limit)
         case (.end, .receiving(let head, let body, _)): answer(head, body)
         case (.head, .answering), (.head, .sending), (.head, .ending):
-            refuse(IdentityError(.pipelined, "a request before the answer to the last"))
+            refuse(IdentityError(.pipelined, "a request before the response to the previous one"))
         default: break
         }
     }
@@ -333,7 +333,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
         case .receiving: refuse(IdentityError(.requestTimeout, "request over \(limits.requestTimeout)"))
         case .idle where (meter?.bytes ?? 0) > 0:
             refuse(IdentityError(.requestTimeout, "request head over \(limits.requestTimeout)"))
-        case .sending, .ending: refuse(IdentityError(.slowReader, "took nothing for \(limits.writeTimeout)"))
+        case .sending, .ending: refuse(IdentityError(.slowReader, "read nothing for \(limits.writeTimeout)"))
         // An idle connection is no fault, and a late answer is this node's fault, so neither is reported as a refusal.
         case .idle, .answering, .closing: close()
         }

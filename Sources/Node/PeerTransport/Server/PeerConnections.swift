@@ -76,8 +76,8 @@ final class PeerConnections: Sendable {
             reason = .tooManyConnections
         }
         if let reason {
-            refuse(reason, peer: nil, address, "not let in")
-            throw IdentityError(reason, "\(address) is not let in")
+            refuse(reason, peer: nil, address, "not admitted")
+            throw IdentityError(reason, "\(address) is not admitted")
         }
         state.withLock { $0.open += 1 }
         channel.closeFuture.whenComplete { _ in self.closed() }

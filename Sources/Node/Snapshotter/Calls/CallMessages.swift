@@ -18,7 +18,7 @@ package enum CallMessages {
             guard let isCompressed = rest.readInteger(as: UInt8.self), let length = rest.readInteger(as: UInt32.self),
                 let bytes = rest.readBytes(length: Int(length))
             else { throw RPCError(.invalidArgument, "the call ends within a message") }
-            guard isCompressed == 0 else { throw RPCError(.unimplemented, "compressed messages are not understood") }
+            guard isCompressed == 0 else { throw RPCError(.unimplemented, "compressed messages are not supported") }
             do { items.append(try Item(serializedBytes: bytes)) } catch {
                 throw RPCError(.invalidArgument, "not a \(Item.protoMessageName): \(error)")
             }

@@ -122,7 +122,7 @@ private struct FilterScanner {
             case "\\": out.append("\\")
             case "n": out.append("\n")
             case "t": out.append("\t")
-            default: throw unexpected("an escape that is known")
+            default: throw unexpected("a known escape sequence")
             }
             place += 1
         }

@@ -17,19 +17,20 @@ package struct SupportBundleCommand: AsyncParsableCommand {
               chunkctl support-bundle /tmp/node-7.tar.gz --journal-lines 20000
 
             Works while chunkd is down. manifest.json in the bundle lists the files, and the reason for each missing
-            one. Passwords, tokens, keys and authentication files are never read. Logins in URLs and values named like
-            secrets are removed; names of images, nodes and registries stay. Run it as root, since some files need it.
-            Read the bundle before you pass it on.
+            one. Passwords, tokens, keys and authentication files are never read. Credentials in URLs and values named
+            like secrets are removed; names of images, nodes and registries are kept. Run it as root, since some files
+            need it. Review the bundle before you share it.
             """)
 
     @Argument(
-        help: "File to write (default: chunkd-support-NODE-TIME.tar.gz here).", completion: .file(extensions: ["gz"]))
+        help: "File to write (default: chunkd-support-NODE-TIME.tar.gz in the current directory).",
+        completion: .file(extensions: ["gz"]))
     var file: String?
 
-    @Option(help: ArgumentHelp("Last lines of the journal; 0 for none.", valueName: "n"))
+    @Option(help: ArgumentHelp("Number of journal lines to include; 0 for none.", valueName: "n"))
     var journalLines = 5000
 
-    @Flag(help: "Replace a file of that name.")
+    @Flag(help: "Overwrite an existing file.")
     var force = false
 
     @OptionGroup var common: CommonOptions
@@ -63,7 +64,9 @@ package struct SupportBundleCommand: AsyncParsableCommand {
             try Self.pack(stem, in: folder.path, time: time, into: target, force: force)
         }
         let missing = collector.items.filter { $0.error != nil }
-        if !isReached { Console.note("chunkctl: chunkd does not answer: the bundle has what is known without it") }
+        if !isReached {
+            Console.note("chunkctl: chunkd is not responding: the bundle contains only what is available without it")
+        }
         let output = SupportOutput(
             file: target, bytes: bytes, files: UInt64(collector.items.count - missing.count) + 1, missing: missing,
             seconds: (ContinuousClock.now - now) / .seconds(1))
@@ -106,7 +109,7 @@ package struct SupportBundleCommand: AsyncParsableCommand {
     }
 
     private static func isThere(_ target: String) -> ToolError {
-        ToolError("conflict", "\(target) is there already", hint: "name another file, or --force to replace it")
+        ToolError("conflict", "\(target) already exists", hint: "choose another file, or use --force to replace it")
     }
 
     /// The host's name, with all characters replaced that a file name should not have.

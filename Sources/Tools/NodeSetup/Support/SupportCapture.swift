@@ -52,11 +52,11 @@ package enum SupportCapture {
         let status = String(decoding: try text("status"), as: UTF8.self).split(separator: "\n").first ?? ""
         var piece = SupportCollector.Piece(bytes: bytes, isCut: isCut)
         if status == "124" || status == "137" {
-            piece.error = "\(name) was ended after \(seconds) s"
+            piece.error = "\(name) timed out after \(seconds) s"
         } else if status != "0", !isCut {
             let errors = String(decoding: try text("errors").prefix(500), as: UTF8.self)
             let reason = errors.split(separator: "\n").joined(separator: "; ")
-            piece.error = "\(name) ended with status \(status): \(reason)"
+            piece.error = "\(name) exited with status \(status): \(reason)"
         }
         return piece
     }

@@ -51,7 +51,7 @@ package final class SupportCollector {
         var item = Item(name: name)
         do {
             guard start - begun < Self.wholeTime else {
-                throw ToolError("deadline", "left out: all files together took \(Self.wholeTime)")
+                throw ToolError("deadline", "skipped: collection reached its time limit of \(Self.wholeTime)")
             }
             var piece = try await Bounded.run(time, body)
             if piece.bytes.count > Self.maxBytes {

@@ -31,7 +31,7 @@ struct SupportSources: Sendable {
         await system(collector)
         await disk(collector)
         await collector.add("journal.txt", time: .seconds(30)) { [journalLines] in
-            guard journalLines > 0 else { throw ToolError("skipped", "left out: --journal-lines 0") }
+            guard journalLines > 0 else { throw ToolError("skipped", "skipped: --journal-lines 0") }
             return try SupportCapture.program(
                 "journalctl",
                 [
@@ -79,7 +79,7 @@ struct SupportSources: Sendable {
                 sink: .collecting(limit: SupportCollector.maxBytes))
             await client.shutDown()
             guard result.head.status == 200 else {
-                throw ToolError("failed", "\(reached) answered with \(result.head.status)")
+                throw ToolError("failed", "\(reached) returned \(result.head.status)")
             }
             return result.body
         }
@@ -90,7 +90,7 @@ struct SupportSources: Sendable {
     private func processes(_ name: String, _ collector: SupportCollector) async {
         let pids = (try? await OwnThread.run { try Self.pids(named: name) }) ?? []
         if pids.isEmpty {
-            await collector.add("processes/\(name)") { throw ToolError("notFound", "no process \(name) is seen here") }
+            await collector.add("processes/\(name)") { throw ToolError("notFound", "no process \(name) is visible") }
         }
         for pid in pids.prefix(Self.maxProcesses) {
             for file in ["status", "limits", "wchan", "io", "cgroup"] {
