@@ -260,7 +260,7 @@ class Bench:
         self.row("upcalls on a graduated blob (512 MiB sequential, 20,000 random reads)", events, "", "0", events == 0)
 
     def engines(self):
-        """Each way in which reads wait (docs/internals/architecture.md, "Two engines") ÷ fanotify, whose complete files have no mark."""
+        """Each way in which reads wait (docs/internals/architecture.md, "Engines") ÷ fanotify, whose complete files have no mark."""
         speeds = {kind: {engine: [] for engine in ENGINES} for kind in ("cold", "cached", "from disk")}
         # All is measured in turns, since the speed of a shared machine changes from minute to minute.
         for _ in range(MANY_ROUNDS):

@@ -7,7 +7,7 @@ enum Citations {
         var path: String
         /// As in a link: `docs/internals/kernel.md#law-1-mark-before-mount`.
         var anchor: String?
-        /// As in a sentence: `docs/operations.md, "Metrics"`.
+        /// As in a sentence: `docs/operate/monitoring.md, "Logs"`.
         var section: String?
     }
 

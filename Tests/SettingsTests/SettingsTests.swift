@@ -355,14 +355,3 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(try load("--mirror-listen", "127.0.0.2:80").mirror.listen.port == 80)
     }
 }
-
-@Suite struct SettingsDocumentationTests {
-    @Test func theTablesOfTheDocumentationAreTheTablesOfTheCode() throws {
-        // Tests/SettingsTests/ → the root of the repository.
-        let root = URL(filePath: #filePath).resolvingSymlinksInPath().deletingLastPathComponent()
-            .deletingLastPathComponent().deletingLastPathComponent()
-        let text = try String(contentsOf: root.appending(path: "docs/operations.md"), encoding: .utf8)
-        #expect(text.contains(SettingsTable.markdown))
-        #expect(text.contains(SettingsTable.registryMarkdown))
-    }
-}

@@ -1,4 +1,4 @@
-/// A signed statement that headers and a chunk index belong to a layer's archive (docs/internals/formats/lazy.md, "Vouchers").
+/// A signed statement that headers and a chunk index belong to a layer's archive (docs/internals/formats/lazy.md, "Attestations").
 ///
 /// With it, chunkgate mounts a layer before its archive has come as a whole. Value type.
 package struct LayerVoucher: Equatable, Sendable {

@@ -1,6 +1,6 @@
 internal import ChunkModel
 
-/// The places where a compressed layer can be entered (docs/internals/formats/lazy.md, "Places"). Value type.
+/// The places where a compressed layer can be entered (docs/internals/formats/lazy.md, "Checkpoints"). Value type.
 package struct LayerPlaces: Equatable, Sendable {
     package static let mediaType = "application/vnd.chunkd.layer.places.v1"
     /// Least number of bytes of an archive between two places of a layer that a node has as a whole. It reads that again

@@ -4,7 +4,7 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-// False layers and their indexers: docs/internals/formats/lazy.md, "A false index". Each is marked by a file. The mark of a layer
+// False layers and their indexers: docs/internals/formats/lazy.md, "Invalid indexes". Each is marked by a file. The mark of a layer
 // goes with the layer, and that of an indexer stays until the operator removes it.
 extension Store {
     func falseMark(_ layer: Digest) -> String { "\(root)/layers/\(layer.hex)/false" }

@@ -5,7 +5,7 @@ import PreContent
 /// The parent process: it holds descriptors for its child, the worker, and starts the worker again when it dies.
 ///
 /// As long as it lives the fanotify groups live, so no reader is let through unanswered (docs/internals/kernel.md, laws 3 and 4).
-/// So it ends only when a worker has said that no mount needs them. docs/internals/architecture.md, "Keeper".
+/// So it ends only when a worker has said that no mount needs them. docs/internals/architecture.md, "Supervisor".
 package struct Keeper: ~Copyable {
     private var kept: KeptFiles
     private var starter: WorkerStarter

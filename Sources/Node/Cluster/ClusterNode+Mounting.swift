@@ -10,8 +10,7 @@ import PeerTransport
 import PeerWire
 import Synchronization
 
-/// Finds the nodes that are interested in a blob: the first step of a mount. See docs/internals/formats/content.md, "Telling and
-/// asking".
+/// Finds the nodes that are interested in a blob: the first step of a mount. See docs/internals/formats/content.md, "Announcements and lookups".
 extension ClusterNode: MountHandler {
     /// Limits of a mount's wait for trackers: for all of them together, and for one. They are short, since the registry
     /// can serve the mount as well: peers only save its traffic.

@@ -3,7 +3,7 @@ import Integrity
 import OCISpec
 
 /// The compressed layers of an ordinary image in pieces, which nodes that pull the image divide among themselves:
-/// docs/internals/formats/lazy.md, "Whole layers among peers". A value.
+/// docs/internals/formats/lazy.md, "Full pulls among peers". A value.
 package struct LayerPieces: Sendable {
     /// Bytes per piece. A layer ends with a shorter one.
     package static let size: UInt64 = 4 << 20

@@ -5,7 +5,7 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 
-/// Small verified files of the agent, by digest: docs/internals/formats/catalogue.md, "Files beside it". Thread-safe. Every call
+/// Small verified files of the agent, by digest: docs/internals/formats/catalogue.md, "Metadata files". Thread-safe. Every call
 /// blocks on the disk, so run them on a `WorkQueue`.
 package struct ContentStore: Sendable {
     package enum Kind: String, Sendable, CaseIterable {

@@ -12,7 +12,7 @@ import Synchronization
 import Telemetry
 
 /// The images whose layers this node pulls whole, and those that it pulled a while ago, for its peers:
-/// docs/internals/formats/lazy.md, "Whole layers among peers". Thread-safe.
+/// docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
 package final class LayerExchange: PieceSupplier {
     /// Limit of bytes on the disk, for all images.
     private static let maxBytes: UInt64 = 16 << 30

@@ -9,8 +9,7 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-/// An image whose layers are pulled whole, on this node and on its peers: docs/internals/formats/lazy.md, "Whole layers among
-/// peers". Each piece comes here once, for this node and for all peers that ask for it. Thread-safe.
+/// An image whose layers are pulled whole, on this node and on its peers: docs/internals/formats/lazy.md, "Full pulls among peers". Each piece comes here once, for this node and for all peers that ask for it. Thread-safe.
 final class SharedPull: Sendable {
     struct Dependencies: Sendable {
         let cluster: ClusterNode

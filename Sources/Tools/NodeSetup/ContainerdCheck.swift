@@ -52,7 +52,7 @@ package enum ContainerdCheck {
             return check(
                 .fail, "is not configured with the snapshotter chunkd",
                 "add it to containerd's configuration, in the syntax of that file's version, and restart containerd: "
-                    + "docs/install/kubernetes.md")
+                    + "docs/install/containerd.md")
         }
         if containerd.address != socket {
             return check(
@@ -74,25 +74,25 @@ package enum ContainerdCheck {
                 .fail,
                 "puts every container on chunkd's snapshots, and chunksnap is not enabled at boot: after a "
                     + "reboot no container would start",
-                "systemctl enable chunksnap chunkgate, or give chunkd a runtime class of its own: docs/install/kubernetes.md"
+                "systemctl enable chunksnap chunkgate, or give chunkd a runtime class of its own: docs/install/containerd.md"
             )
         }
         guard isUsed else {
             return check(
                 .warn, "is configured with the snapshotter chunkd, but nothing uses it",
-                "add a runtime class, or make it the default: docs/install/kubernetes.md")
+                "add a runtime class, or make it the default: docs/install/containerd.md")
         }
         if !containerd.isDefault, let handler = containerd.handlersWithoutImages.first {
             return check(
                 .fail, "pulls images of runtime class \(handler) for another snapshotter",
                 "set snapshotter = \"chunkd\" in "
-                    + "[plugins.'io.containerd.cri.v1.images'.runtime_platforms.\(handler)]: docs/install/kubernetes.md"
+                    + "[plugins.'io.containerd.cri.v1.images'.runtime_platforms.\(handler)]: docs/install/containerd.md"
             )
         }
         guard containerd.annotates else {
             return check(
                 .fail, "does not tell snapshotters which image a layer belongs to: native images fail",
-                "set disable_snapshot_annotations = false: docs/install/kubernetes.md")
+                "set disable_snapshot_annotations = false: docs/install/containerd.md")
         }
         let use =
             containerd.isDefault
@@ -100,7 +100,7 @@ package enum ContainerdCheck {
         guard containerd.hasRoot else {
             return check(
                 .warn, "uses chunkd \(use), but cannot tell the kubelet where images are stored",
-                "set root in [proxy_plugins.chunkd.exports]: docs/install/kubernetes.md")
+                "set root in [proxy_plugins.chunkd.exports]: docs/install/containerd.md")
         }
         return check(.ok, "uses chunkd \(use)")
     }
