@@ -50,8 +50,8 @@ package struct ReasonCount: Codable, Equatable, Sendable {
 
 /// The reads as the gate saw them since it started.
 package struct ReadStat: Codable, Equatable, Sendable {
-    /// How reads wait: `fanotify` or `fuse`. Empty without a gate.
-    package var engine = ""
+    /// The engine: `fanotify`, `fuse`, `loop` or `tree`. Empty without chunkgate; nil in 0.1.0 without chunksnap.
+    package var engine: String? = ""
     /// Bytes requested in events. Reads that the page cache answers, and reads of complete blobs, raise no events.
     package var bytesRead: UInt64 = 0
     package var events: UInt64 = 0

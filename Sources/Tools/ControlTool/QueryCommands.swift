@@ -145,7 +145,7 @@ enum StatText {
         let blocked =
             reads.blockedReaders == 0
             ? "none" : "\(reads.blockedReaders), oldest \(Table.seconds(reads.oldestBlockedSeconds))"
-        let gate = stat.gateConnected ? "connected, reads by \(reads.engine)" : "AWAY"
+        let gate = stat.gateConnected ? "connected, reads by \(reads.engine ?? "fanotify")" : "AWAY"
         let harm = stat.integrity
         let quota = stat.quotaBytes == 0 ? "" : " of \(Table.bytes(stat.quotaBytes))"
         return [
