@@ -65,6 +65,28 @@ extension EndToEnd {
             }
         }
 
+        @Test("the digest that a build of several platforms prints names the image on a node")
+        func indexDigest() throws {
+            let images = try Images()
+            let node = try Node([images.registry])
+            let tree = try images.plainTree("tree", [("a", 100_000)])
+            struct Built: Decodable { let manifestDigest: String }
+            let index = try node.control(
+                Built.self, "image", "build", tree, images.reference("app"), "--platform", "linux/amd64,linux/arm64"
+            ).manifestDigest
+            try node.unmount(try node.mount(images.reference("app")))
+            try node.stopAgent()
+            try node.startAgent()
+            let manifest = try #require(try node.stat().images.first).manifestDigest
+            try #require("\(manifest)" != index)
+            for name in [index, String(index.dropFirst(7).prefix(12)), images.reference("app") + "@" + index] {
+                #expect(try node.control(PinReply.self, "pin", name).manifestDigest == manifest)
+                #expect(try node.stat().images.map(\.pinned) == [true])
+                #expect(try node.control(PinReply.self, "unpin", name).pinned == false)
+            }
+            try images.compare(tree, try node.mount(index))
+        }
+
         @Test("renamed JSON fields are printed under both names")
         func fieldNames() throws {
             let scratch = try ScratchDirectory("names")

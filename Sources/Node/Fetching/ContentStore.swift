@@ -12,6 +12,8 @@ package struct ContentStore: Sendable {
         case manifest, config, index, seek, places, image
         /// The lazy index that peers get, named by the image's manifest.
         case lazy
+        /// The digests of the image indexes that led to an image, named by its manifest.
+        case parents
     }
 
     let directory: String
@@ -106,6 +108,7 @@ package struct ContentStore: Sendable {
             remove(.config, config)
         }
         remove(.lazy, manifest)
+        remove(.parents, manifest)
         remove(.manifest, manifest)
     }
 
@@ -116,6 +119,23 @@ package struct ContentStore: Sendable {
         try Directory.names(directory).compactMap { name in
             name.hasSuffix(".\(kind.rawValue)") ? Digest(hex: name.dropLast(kind.rawValue.count + 1)) : nil
         }
+    }
+
+    // MARK: - Image indexes
+
+    /// Limit of the image indexes that are remembered for one image. The oldest is forgotten first.
+    private static let maxParents: Int = 16
+
+    /// The image indexes through which an image was resolved. Users know an image of several platforms by these.
+    package func parents(of manifest: Digest) -> [Digest] {
+        let bytes: [UInt8] = (try? file(.parents, manifest).contents(limit: 4096)) ?? []
+        return bytes.split(separator: UInt8(ascii: "\n")).compactMap { Digest(String(decoding: $0, as: UTF8.self)) }
+    }
+
+    package func addParent(_ index: Digest, of manifest: Digest) throws(SystemError) {
+        let known: [Digest] = parents(of: manifest)
+        if known.contains(index) { return }
+        try write(.parents, manifest, (known + [index]).suffix(Self.maxParents).flatMap { Array("\($0)\n".utf8) })
     }
 
     // MARK: - Image notes

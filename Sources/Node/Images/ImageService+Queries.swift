@@ -14,16 +14,29 @@ extension ImageService {
     package func storedDigest(_ text: String) async throws -> Digest {
         let digest: Digest?
         if let prefix = DigestPrefix(text) {
-            digest = try await only(states.keys.filter(prefix.matches), text)
+            let manifests: [Digest] = states.keys.filter(prefix.matches)
+            digest = try await only(manifests.isEmpty ? await images(inIndex: prefix.matches) : manifests, text)
         } else {
             let reference = try Reference(text)
             let known = await knownManifest(of: Self.canonical(reference))
-            digest = known ?? reference.digest
+            if known == nil, let named = reference.digest, states[named] == nil {
+                digest = try await only(await images(inIndex: { $0 == named }), text)
+            } else {
+                digest = known ?? reference.digest
+            }
         }
         guard let digest, states[digest] != nil else {
             throw AgentError(.notFound, "image \(text) is not on this node: chunkctl images lists those that are")
         }
         return digest
+    }
+
+    /// The images on this node that were resolved through a matching image index.
+    private func images(inIndex matches: @escaping @Sendable (Digest) -> Bool) async -> [Digest] {
+        let manifests: [Digest] = Array(states.keys)
+        return await parts.disk.run { [content = parts.content] in
+            manifests.filter { content.parents(of: $0).contains(where: matches) }
+        }
     }
 
     /// The one image whose digest begins with `text`. Nil when there is none. Throws `conflict` when there are several.

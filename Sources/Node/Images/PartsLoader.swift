@@ -76,12 +76,16 @@ package struct PartsLoader: Sendable {
     func fetchManifest(_ reference: Reference, ifOrdinary: @Sendable () throws -> Void = {}) async throws
         -> ImageManifest
     {
-        let found = try await registry.imageManifest(reference, platform: .current)
+        let named: FetchedManifest = try await registry.manifest(reference)
+        let found = try await registry.imageManifest(in: named, of: reference, platform: .current)
         let manifest = try await checked(
             found.descriptor.digest, found.bytes, [ImageOrigin(reference: reference, provenAt: WallClock.seconds)],
             ifOrdinary: ifOrdinary)
         let content = self.content
-        try await disk.run { () throws(SystemError) in try content.write(.manifest, manifest.digest, manifest.bytes) }
+        try await disk.run { [index = named.descriptor.digest] () throws(SystemError) in
+            try content.write(.manifest, manifest.digest, manifest.bytes)
+            if index != manifest.digest { try content.addParent(index, of: manifest.digest) }
+        }
         return manifest
     }
 

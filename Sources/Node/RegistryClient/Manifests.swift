@@ -58,7 +58,14 @@ extension RegistryClient {
     package func imageManifest(
         _ reference: Reference, platform: Platform
     ) async throws(RegistryError) -> (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) {
-        var fetched = try await manifest(reference)
+        try await imageManifest(in: try await manifest(reference), of: reference, platform: platform)
+    }
+
+    /// The same, given the manifest or index that the reference names.
+    package func imageManifest(
+        in named: FetchedManifest, of reference: Reference, platform: Platform
+    ) async throws(RegistryError) -> (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) {
+        var fetched: FetchedManifest = named
         if case .index(let index) = fetched.document {
             fetched = try await image(in: index, of: reference, platform: platform)
         }

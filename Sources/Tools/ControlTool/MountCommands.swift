@@ -166,7 +166,7 @@ struct MountCommand: AsyncParsableCommand {
                     "integrity", "requested image \(reference), but chunkd returned \(reply.manifestDigest)")
             }
             var manifest = named ?? reply.manifestDigest
-            if manifest != reply.manifestDigest, try await isIndex(manifest, naming: reply.manifestDigest) {
+            if manifest != reply.manifestDigest, try await isIndex(manifest, naming: reply.manifestDigest, client) {
                 manifest = reply.manifestDigest
             }
             var path = MountPoints.gatePath(of: manifest, stateDirectory: stateDirectory)
@@ -201,8 +201,12 @@ struct MountCommand: AsyncParsableCommand {
 extension MountCommand {
     /// Whether `digest` belongs to an image index that lists `manifest`. The index comes from the registry and is
     /// verified against its digest.
-    private func isIndex(_ digest: Digest, naming manifest: Digest) async throws -> Bool {
-        guard let named = try? Reference(reference) else { return false }
+    private func isIndex(_ digest: Digest, naming manifest: Digest, _ agent: ControlClient) async throws -> Bool {
+        // A bare digest names no repository. Any will do, since the index is verified.
+        let names: [String] =
+            Digest(reference) == nil
+            ? [reference] : try await agent.images().images.first { $0.manifestDigest == manifest }?.references ?? []
+        guard let named = names.lazy.compactMap({ try? Reference($0) }).first else { return false }
         let client = RegistryClient(
             configuration: try common.settings().registryConfiguration(userAgent: "chunkctl/\(chunkdVersion)"))
         let found = try? await client.manifest(named.pinned(to: digest))
