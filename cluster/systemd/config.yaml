@@ -1,7 +1,7 @@
 # Settings of chunkd, and of chunkgate through `chunkctl gate-options`, with their defaults. Uncomment a line to
 # change it. chunkd does not start with an unknown key. See docs/reference/configuration.md.
 
-# # Directory of the cache and the catalogue. Must be on ext4, xfs or btrfs.
+# # Directory of the cache and the catalogue. The `fanotify` engine requires ext4, xfs or btrfs; other file systems use FUSE.
 # stateDir: /var/lib/chunkd
 
 # # Directory of the sockets.
@@ -23,10 +23,10 @@
 #   # `auto`: text on a terminal, JSON lines otherwise.
 #   format: auto
 
-# # A docker `config.json` with logins and credential helpers. Empty: none for chunkd, the user's own logins for chunkctl.
+# # A docker `config.json` with credentials and credential helpers. Empty: none for chunkd, the user's own credentials for chunkctl.
 # dockerConfig: ""
 
-# # Directory with a directory per registry, `HOST[:PORT]`, that may have `auth.json`, `username`, `password`, `ca.crt`, `client.crt` and `client.key`.
+# # Directory with a subdirectory per registry, `HOST[:PORT]`, that may contain `auth.json`, `username`, `password`, `ca.crt`, `client.crt` and `client.key`.
 # registriesDir: /etc/chunkd/registries
 
 # # Directory in the format of containerd's `certs.d`. Its mirrors, path prefixes and certificates apply to chunkd. Empty: none.
@@ -49,17 +49,19 @@
 #   noProxy: []
 
 # fetch:
-#   # Maximum number of requests for readers at one registry. One repository has half of them.
+#   # Maximum number of concurrent requests to one registry for readers. One repository may use half of them.
 #   parallel: 16
-#   # Web servers or buckets to ask before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout.
+#   # Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout.
 #   stores: []
 #   # Maximum size of one registry request. Adjacent chunks are fetched together up to this size.
 #   rangeMax: 32MiB
 #   # How long to try to fetch a chunk before the read fails. Must be less than `gate.deadline`; 0 means 5/6 of it.
 #   deadline: 0
+#   # How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` or `fetch.deadline` is set.
+#   outageDeadline: auto
 
 # limits:
-#   # Maximum rate of downloads from registries and peers together; at least 1MiB/s.
+#   # Maximum rate of downloads from registries and peers combined; at least 1MiB/s.
 #   download: unlimited
 #   # Maximum rate of downloads from registries; at least 1MiB/s.
 #   registry: unlimited
@@ -73,11 +75,11 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, over all images.
+#   # Maximum rate of hydration, across all images.
 #   rate: 100MiB/s
-#   # Wait this long after the mount before fetching the rest.
-#   delay: 10s
-#   # Repositories whose images are fetched as a whole right after the mount, for work that reads everything. They need no `hydrate.enabled`.
+#   # Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts.
+#   delay: auto
+#   # Repositories whose images are downloaded in full right after the mount, for workloads that read everything. Independent of `hydrate.enabled`.
 #   whole: []
 
 # trace:
@@ -85,17 +87,17 @@
 #   replay: true
 
 # quota:
-#   # Maximum size of the cache. Above it unmounted images are removed, least recently used first. 0: no maximum.
+#   # Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit.
 #   highWater: 0
-#   # Size of the cache at which the removal stops. 0: nine tenths of `quota.highWater`.
+#   # Cache size at which eviction stops. 0: 90% of `quota.highWater`.
 #   lowWater: 0
-#   # Percent of the file system of `stateDir` to keep free. With less, unmounted images are removed, least recently used first. 0: none.
+#   # Percentage of the file system of `stateDir` to keep free. Below it, unmounted images are evicted, least recently used first. 0: none.
 #   minFree: 15
 
 # scrub:
-#   # Hash the images on disk in the background, and replace damaged chunks.
+#   # Verify cached images in the background, and replace damaged chunks.
 #   enabled: true
-#   # Maximum rate of hashing. It pauses while readers are blocked.
+#   # Maximum rate of scrubbing. It pauses while readers are blocked.
 #   rate: 8MiB/s
 #   # Time between the starts of two passes over all images.
 #   interval: 168h
@@ -105,7 +107,7 @@
 #   certFile: ""
 #   # PEM key of `cluster.certFile`.
 #   keyFile: ""
-#   # PEM certificates of the authorities that sign the nodes' certificates.
+#   # PEM certificates of the CAs that sign the nodes' certificates.
 #   caFile: ""
 #   # File with the names of blocked nodes, one per line.
 #   denyFile: ""
@@ -115,19 +117,19 @@
 #   listen: "0.0.0.0:4710"
 #   # Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses.
 #   advertise: ""
-#   # Zone of this node. Peers in the same zone are asked first.
+#   # Zone of this node. Peers in the same zone are preferred.
 #   zone: ""
 #   # Nodes or DNS names to join the cluster through, `host[:port]`.
 #   seeds: []
-#   # File with nodes or DNS names to join through, one per line. It is read again every ten seconds.
+#   # File with nodes or DNS names to join through, one per line. It is reloaded every ten seconds.
 #   seedsFile: ""
-#   # Public repositories: share their data with every node. A final `*` matches any ending. Default: all registries without a login.
+#   # Public repositories: share their data with every node. A final `*` matches any suffix. Default: all registries without credentials.
 #   public: []
-#   # Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with a login.
+#   # Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with credentials.
 #   keyed: []
 #   # Repositories whose data is not shared with any node.
 #   unshared: []
-#   # Maximum rate of uploads to all peers together.
+#   # Maximum rate of uploads to all peers combined.
 #   uploadRate: unlimited
 #   # Maximum rate of uploads to one peer.
 #   uploadRatePerPeer: unlimited
@@ -137,13 +139,13 @@
 #   enabled: false
 #   # Socket of the snapshots service. Empty: `snapshotter.sock` in `runDir`.
 #   socket: ""
-#   # Repositories whose ordinary images containerd always unpacks, since their pods must start while chunkd is away.
+#   # Repositories whose OCI images containerd always unpacks, because their pods must start while chunkd is unavailable.
 #   unpacked: [registry.k8s.io/*]
 
 # indexer:
-#   # Address of the cluster's indexer. This node tells it of ordinary images without a lazy index.
+#   # Address of the cluster's indexer. This node asks it to index OCI images that have no lazy index.
 #   address: off
-#   # Repository that the indexer stores lazy indexes in, and where nodes look first. Empty: each beside its image, which takes a login that may push there.
+#   # Repository that the indexer stores lazy indexes in, and where nodes look first. Empty: the image's own repository, which requires push credentials for it.
 #   repository: ""
 #   # For the indexer itself: PEM certificate that it signs with, `spiffe://TRUST-DOMAIN/chunkd/indexer/NAME`.
 #   certFile: ""
@@ -173,7 +175,7 @@
 #   validity: 24h
 
 # mirror:
-#   # Serve the layers of ordinary images to containerd, from peers first.
+#   # Serve the layers of OCI images to containerd, from peers first.
 #   enabled: false
 #   # Loopback address to serve the mirror on.
 #   listen: "127.0.0.1:4712"
@@ -181,30 +183,30 @@
 #   registries: []
 #   # Maximum size of the layers on disk. The least recently used are removed first.
 #   quota: 10GiB
-#   # Use chunkd's own logins for pulls without a login. Any process on the node can then pull with them.
+#   # Use chunkd's own credentials for anonymous pulls. Any process on the node can then pull with them.
 #   useNodeCredentials: false
 
 # gate:
 #   # User that chunkd runs as.
 #   agentUser: chunkd
-#   # How reads wait: by `fanotify` events (Linux 6.14), or by `fuse` files, on `loop` devices if need be. `tree`: without EROFS.
+#   # How reads are intercepted: `fanotify` events (Linux 6.14), `fuse` files, or FUSE files on `loop` devices. `tree`: FUSE without EROFS.
 #   engine: auto
 #   # Number of fanotify groups that chunkgate opens.
 #   shards: 4
-#   # How long a read may wait for its bytes before it fails with EIO. Time without chunkd does not count once it is back.
-#   deadline: 30s
-#   # How long a read may wait while chunkd is not running. No read waits longer than both deadlines together.
+#   # How long a read may wait for its data before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage.
+#   deadline: auto
+#   # How long a read may wait while chunkd is not running. Outside an outage, no read waits longer than both deadlines combined.
 #   agentAwayDeadline: 120s
 #   # Kernel read-ahead of mounted images.
 #   readAhead: 512KiB
 
 # registries:
 #   registry.example:5000:
-#     # Registries to ask before the host itself, in order. Each may have its own entry. One that fails or is slow is left out for a while.
+#     # Mirrors to try before the host itself, in order, as `HOST[:PORT][/PREFIX]`. Each may have its own entry. One that fails or is slow is skipped temporarily.
 #     mirrors: [mirrors.example]
 #     # Use HTTP without TLS.
 #     plainHTTP: false
-#     # Use TLS without checking the server's certificate.
+#     # Use TLS without verifying the server's certificate.
 #     insecure: false
 #     # PEM certificates to trust for this host instead of the system's.
 #     caFile: /etc/chunkd/registry/caFile
@@ -212,9 +214,9 @@
 #     clientCert: /etc/chunkd/registry/clientCert
 #     # PEM key of `clientCert`.
 #     clientKey: /etc/chunkd/registry/clientKey
-#     # Hosts of token servers that may be sent this registry's login, besides the registry's own host.
+#     # Hosts of token servers that may be sent this registry's credentials, besides the registry's own host.
 #     tokenServers: [tokenservers.example]
-#     # User name of the login; needs `passwordFile`.
+#     # User name for the registry; needs `passwordFile`.
 #     username: node
-#     # File with the password. It is read again when it changes; a final newline is not part of the password.
+#     # File with the password. It is reloaded when it changes; a trailing newline is not part of the password.
 #     passwordFile: /etc/chunkd/registry/passwordFile
