@@ -72,7 +72,8 @@ extension EndToEnd {
             let tree = try images.plainTree("tree", [("a", 100_000)])
             struct Built: Decodable { let manifestDigest: String }
             let index = try node.control(
-                Built.self, "image", "build", tree, images.reference("app"), "--platform", "linux/amd64,linux/arm64"
+                Built.self, "image", "build", tree, images.reference("app"), "--platform", "linux/amd64",
+                "--platform", "linux/arm64"
             ).manifestDigest
             try node.unmount(try node.mount(images.reference("app")))
             try node.stopAgent()
@@ -120,17 +121,17 @@ extension EndToEnd {
             let manifest = try #require(try cluster.images(1).first).manifestDigest
             let client = SnapshotsClient(socket: cluster.path(1, "run/snapshotter.sock"))
             func layer(_ name: String, of reference: String, _ manifest: String) -> WirePrepareRequest {
-                .with {
-                    $0.key = "extract " + name
-                    $0.labels = [
-                        "containerd.io/snapshot.ref": name, "containerd.io/snapshot/cri.image-ref": reference,
-                        "containerd.io/snapshot/cri.manifest-digest": manifest,
-                    ]
-                }
+                var request = WirePrepareRequest()
+                request.key = "extract " + name
+                request.labels = [
+                    "containerd.io/snapshot.ref": name, "containerd.io/snapshot/cri.image-ref": reference,
+                    "containerd.io/snapshot/cri.manifest-digest": manifest,
+                ]
+                return request
             }
             await #expect(throws: (any Error).self) { try await client.prepare(layer("a", of: image, "\(manifest)")) }
             _ = try await client.prepare(layer("b", of: "no reference", "sha256:" + String(repeating: "0", count: 64)))
-            await #expect(throws: (any Error).self) { try await client.mounts(.with { $0.key = "missing" }) }
+            await #expect(throws: (any Error).self) { try await client.mounts(WireKeyRequest()) }
 
             func counted() -> [Double?] {
                 [
