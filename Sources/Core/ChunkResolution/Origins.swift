@@ -51,7 +51,7 @@ struct OriginBook {
 
     /// Limit of repositories in one round: 8 × 3 s of `FetchLimits.registryTurn` fill a reader's deadline.
     static let limit = 8
-    /// Limit of repositories per blob. The others move up when the first ones refuse or fail.
+    /// Limit of confirmed repositories per blob. They move up when the first ones refuse or fail.
     static let maxKnown: Int = 64
 
     private var origins: [BlobID: [BlobOrigin]] = [:]
@@ -63,7 +63,9 @@ struct OriginBook {
     /// of the order, so that many unconfirmed names displace none that works.
     mutating func set(_ list: [BlobOrigin], of blob: BlobID) {
         for entry in list where entry.isStore { stores.insert(entry.origin) }
-        origins[blob] = list.isEmpty ? nil : Array(sorted(list).prefix(Self.maxKnown))
+        let all: [BlobOrigin] = sorted(list).enumerated().filter { $0.offset < Self.limit || $0.element.isProven }
+            .map(\.element)
+        origins[blob] = list.isEmpty ? nil : Array(all.prefix(Self.maxKnown))
     }
 
     mutating func forget(_ blob: BlobID) { origins[blob] = nil }

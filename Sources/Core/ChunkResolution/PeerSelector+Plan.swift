@@ -127,10 +127,11 @@ extension PeerSelector {
             chunk: run.chunk, of: run.chunkCount, in: run.blob, atLeast: limits.likely, now: now)
         plan.expectsPeer = reserves.contains { $0.probability >= limits.likely } || departed.contains(where: isWilling)
         let listed: [NodeName] = (plan.sources + plan.lastResort).compactMap(\.peer)
+        let room: Int = max(0, limits.candidates - plan.lastResort.count)
         // The peer that was asked longest ago comes first, so that all get their turn.
         func order(_ name: NodeName) -> (Duration, NodeName) { (peers[name]?.lastUse ?? .zero, name) }
         let others: [NodeName] = reserves.map(\.node).filter { !listed.contains($0) && !known.isBusy($0, now) }
-        plan.lastResort += others.sorted { order($0) < order($1) }.prefix(limits.candidates).map {
+        plan.lastResort += others.sorted { order($0) < order($1) }.prefix(room).map {
             .peer($0, fetch: false)
         }
     }
