@@ -85,6 +85,8 @@ extension EndToEnd {
             }
             try registry.set([.crowded])
             try start(image, layers: 2, on: node, registry, expecting: "found")
+            try registry.damagePacks()
+            try start(image, layers: 2, on: node, registry, expecting: "unusable")
         }
 
         @Test(
@@ -138,7 +140,7 @@ extension EndToEnd {
         func manifestOnly() throws {
             let cluster: Cluster = try Cluster(nodes: 2, hasPrivateRegistry: true)
             let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 2)
-            try cluster.exec(1, "pki", "issue", cluster.authority, "pipeline", "--indexer")
+            try Command.run(Programs.path("chunkctl"), "pki", "issue", cluster.authority, "pipeline", "--indexer")
             for reference in [image.base, image.ordinary] {
                 try cluster.exec(
                     1, "image", "index", reference, "--cert", cluster.authority + "/pipeline.crt", "--key",
