@@ -20,12 +20,15 @@ import Testing
         #expect(try login()?.credential == .password(username: "u", password: "pw"))
     }
 
-    @Test func anEmptyFileHasNoLoginsAndABrokenOneNamesTheLine() throws {
-        try files.write("r.example/auth.json", "\n")
-        #expect(try login() == nil)
-        try files.write("r.example/auth.json", "{\n\"auths\": {\n\"r.example\": {\"password\": secret}}}")
+    @Test(arguments: [
+        ("\n", "it is empty; write {} or remove it"), ("{\"auths\": {} \"a\": 1}", "check its commas and brackets"),
+        ("{\n\"auths\": {\n\"r.example\": {\"password\": secret}}}", "invalid JSON in line 3"),
+        ("{\r\n\"auth\": \"dTpw\r\ndw==\"}", "invalid JSON in line 2"), ("{\"auths\": 5}", "auths has the wrong type"),
+    ])
+    func aBrokenFileIsRefusedWithTheCause(text: String, cause: String) throws {
+        try files.write("r.example/auth.json", text)
         let message: String? = #expect(throws: RegistryError.self) { try login() }?.message
-        #expect(message?.hasSuffix("invalid JSON in line 3") == true, "\(message ?? "")")
+        #expect(message?.hasSuffix(cause) == true, "\(message ?? "")")
     }
 
     @Test(arguments: [

@@ -28,26 +28,26 @@ struct DockerConfig: Decodable {
         guard let bytes = try LocalFile.read(path) else { return nil }
         let file: TextFile = TextFile(bytes)
         do {
-            // docker reads an empty file as one without logins.
-            let json: [UInt8] = file.value.isEmpty ? Array("{}".utf8) : file.bytes
-            var config = try JSONDecoder().decode(DockerConfig.self, from: Data(json))
+            var config = try JSONDecoder().decode(DockerConfig.self, from: Data(file.bytes))
             config.path = path
             return config
         } catch {
-            throw RegistryError(.credentials, "\(path) is not a docker config file: \(cause(error))")
+            throw RegistryError(.credentials, "\(path) is not a docker config file: \(cause(error, in: file))")
         }
     }
 
     /// The place of a mistake. The decoder's own message may quote a part of a password.
-    private static func cause(_ error: any Error) -> String {
+    private static func cause(_ error: any Error, in file: TextFile) -> String {
+        if file.value.isEmpty { return "it is empty; write {} or remove it" }
         if case DecodingError.typeMismatch(_, let context) = error {
             let keys: String = context.codingPath.map(\.stringValue).joined(separator: ".")
             return (keys.isEmpty ? "the top level" : keys) + " has the wrong type"
         }
-        let text: String = "\(error)"
-        let line: Substring =
-            text.ranges(of: "line ").last.map { text[$0.upperBound...].prefix(while: \.isNumber) } ?? ""
-        return "invalid JSON" + (line.isEmpty ? "" : " in line \(line)")
+        // No token of JSON spans lines. This finds comments, bare words and strings that are broken or not closed.
+        let tokens: Regex<Substring> = /(?:[-+.eE0-9{}\[\]:,\s]|"(?:[^"\\]|\\.)*+"|true|false|null)*+/
+        let lines: [ArraySlice<UInt8>] = file.bytes.split(separator: 10, omittingEmptySubsequences: false)
+        let wrong: Int? = lines.firstIndex { String(decoding: $0, as: UTF8.self).wholeMatch(of: tokens) == nil }
+        return wrong.map { "invalid JSON in line \($0 + 1)" } ?? "invalid JSON; check its commas and brackets"
     }
 
     /// base64(1) wraps its output after 76 characters, and some tools leave the padding out.
