@@ -26,6 +26,11 @@ import Testing
             registry: "r.example", server: "https://r.example", caFile: "", endpoint: "http://127.0.0.1:4712",
             madeDirectories: 0)
         #expect(try HostsDirectory(files.path).find(file) == .ours(isCurrent: true))
+        file.server = ""
+        #expect(try HostsDirectory(files.path).find(file) == .ours(isCurrent: true))
+        file.server = "http://r.example"
+        #expect(try HostsDirectory(files.path).find(file) == .ours(isCurrent: false))
+        file.server = "https://r.example"
         file.caFile = "/etc/ca.crt"
         #expect(try HostsDirectory(files.path).find(file) == .ours(isCurrent: false))
     }

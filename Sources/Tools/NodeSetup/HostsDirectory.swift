@@ -64,6 +64,7 @@ package struct HostsDirectory: Sendable {
         file.madeDirectories = 0
         if let bytes = Directory.exists(self.file(file.registry)) ? try bytes(self.file(file.registry)) : nil {
             file.madeDirectories = HostsFile.madeDirectories(of: bytes) ?? 0
+            if bytes == Array(file.text.utf8) { return }
         }
         for made in [path, directory(file.registry)] where !Directory.exists(made) {
             try Self.make(made)

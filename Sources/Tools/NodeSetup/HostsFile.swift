@@ -46,7 +46,10 @@ package struct HostsFile: Equatable, Sendable {
         func settings(_ bytes: [UInt8]) -> [ArraySlice<UInt8>] {
             bytes.split(separator: UInt8(ascii: "\n")).filter { $0.first != UInt8(ascii: "#") }
         }
-        return settings(Array(text.utf8)) == settings(bytes)
+        // The first release named HTTPS for a registry on this machine too.
+        var explicit: HostsFile = self
+        if server.isEmpty { explicit.server = "https://" + registry }
+        return [self, explicit].contains { settings(Array($0.text.utf8)) == settings(bytes) }
     }
 
     /// The number of directories that were made for a file of ours. Nil for a file that is not ours or was changed.

@@ -154,8 +154,7 @@ struct InstallMirrorCommand: AsyncParsableCommand {
         let directory = mirror.directory
         var host = MirrorHost(registry: file.registry, state: .installed, file: directory.file(file.registry))
         switch try directory.find(file) {
-        case .nothing, .ours(isCurrent: false): try directory.write(file)
-        case .ours(isCurrent: true): break
+        case .nothing, .ours: try directory.write(file)
         case .foreign(let path):
             host.state = .foreign
             Console.note(
