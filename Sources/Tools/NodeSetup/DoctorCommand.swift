@@ -28,10 +28,12 @@ package struct DoctorCommand: AsyncParsableCommand {
             return try await OwnThread.run { try NodeCheckRelay.serve(root: serveNode, settings: settings) }
         }
         async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
-        let checks =
+        let own: [DoctorCheck] =
             try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) }
-            + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) } + (await agent)
-        try Console.show(DoctorReply(checks: checks + [Self.buildTools]), as: common.output) { Self.text(checks) }
+            + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) }
+        let remote: [DoctorCheck] = await agent
+        let checks: [DoctorCheck] = own + remote
+        try Console.show(DoctorReply(checks: own + [Self.buildTools] + remote), as: common.output) { Self.text(checks) }
         if checks.contains(where: { $0.status == .fail }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 
