@@ -177,9 +177,9 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(try error("clutser: {zone: a}").message == "unknown key; did you mean cluster?")
     }
 
-    @Test func aSectionIsNotWrittenWithADot() throws {
-        let error = try error("fetch.parallel: 3\n")
-        #expect(error.code == .unknownKey && error.message.contains("write fetch: {parallel: …}"), "\(error)")
+    @Test func aKeyWithADotAppliesOrIsRefusedButIsNeverIgnored() throws {
+        #expect(try settings("fetch.parallel: 3\n").fetch.parallel == 3)
+        #expect(try error("fetch.paralel: 3\n").message == "unknown key; did you mean fetch.parallel?")
     }
 
     @Test func unknownFlagsVariablesAndRegistryKeysNameTheNearest() throws {
