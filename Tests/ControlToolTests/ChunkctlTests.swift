@@ -98,7 +98,7 @@ import Testing
         let images = try #require(json["images"] as? [[String: Any]])
         #expect(images.first?["manifestDigest"] as? String == ScriptedAgent.digest.description)
         let stat = try await ChunkctlRun.run("stat", "--socket", agent.socket)
-        #expect(stat.status == 0 && stat.output.contains("bytes read:           3 MiB\n"), "\(stat.output)")
+        #expect(stat.status == 0 && stat.output.contains("bytes read:             3 MiB\n"), "\(stat.output)")
         #expect(!stat.output.contains("\u{1B}"))
         let statJSON = try await ChunkctlRun.run("stat", "--socket", agent.socket, "-o", "json").json()
         #expect((statJSON["reads"] as? [String: Any])?["misses"] as? Int == 7)

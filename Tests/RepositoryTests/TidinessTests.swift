@@ -22,7 +22,9 @@ struct TidinessTests {
     @Test("every directory of tests is a target, so that none is left out of `make test`")
     func testsAreBuilt() throws {
         let manifest = try Repository.text("Package.swift")
-        let directories = try Repository.directories(in: "Tests").filter { !["Fuzz", "Support"].contains($0) }
+        // Fixtures and tools that the targets use.
+        let others = ["Fuzz", "Support", "Releases", "StandIns"]
+        let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))
         #expect(directories.filter { !manifest.contains("\"\($0)\"") } == [])
     }
