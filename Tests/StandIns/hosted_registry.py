@@ -221,9 +221,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.wait(60, while_connected=True)
         if match := re.fullmatch(r"/(?:store|artifacts-downloads)/(.+)/([^/]+)", path):
             return self.signed_blob(match[1], match[2])
-        if self.port == PORT:
-            if profile.is_throttled or REGISTRY.count("requests") == profile.throttled_request:
-                return error(429, "TOOMANYREQUESTS", {"Retry-After": "1"})
+        if self.port == PORT and (profile.is_throttled or REGISTRY.count("requests") == profile.throttled_request):
+            return error(429, "TOOMANYREQUESTS", {"Retry-After": "1"})
         if path == "/token":
             return self.token()
         if path == "/v2/":
