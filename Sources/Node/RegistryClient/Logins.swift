@@ -139,7 +139,9 @@ final class Logins: Sendable {
                 if state.refusals.count >= Self.maxKept { state.refusals = [:] }
             }
             let refused = Refused(registry: key.registry, credential: login.credential)
-            let longer = state.refusals[refused].map { $0.pause * 3 } ?? Self.firstRefusalTime
+            // Concurrent requests that are refused together count once.
+            let longer =
+                state.refusals[refused].map { .now < $0.until ? $0.pause : $0.pause * 3 } ?? Self.firstRefusalTime
             let pause = state.accepted.contains(refused) ? min(longer, Self.refusalTime) : Self.refusalTime
             state.refusals[refused] = Refusal(until: .now + pause, stamps: state.kept[key]?.stamps ?? [], pause: pause)
             return pause
