@@ -48,7 +48,7 @@ import Testing
     }
 
     @Test(arguments: [false, true])
-    func anotherRegistryGetsItsOwnCredentialsUnlessTheRequestIsForAnotherProcess(servesOthers: Bool) async throws {
+    func aRedirectCannotUseTheCredentialsOfAnotherRegistry(servesOthers: Bool) async throws {
         let blob: HostedBlob = try HostedBlob(.plain) { registry, configuration in
             configuration.hosts[registry.host]?.credential = nil
             configuration.hosts[registry.outerHost] = HostConfiguration(usesPlainHTTP: true, credential: .user("outer"))
@@ -56,14 +56,19 @@ import Testing
         }
         try await blob.push()
         try blob.registry.set(["forwards": "true", "outer_password": #""outer""#])
-        if servesOthers {
-            await #expect(throws: RegistryError.self) { try await blob.read() }
-            #expect(!blob.registry.requests.contains { $0.authorization == "outer" })
-        } else {
-            #expect(await blob.client.isAnonymous(blob.reference))
-            try await blob.read()
-            #expect(await !blob.client.isAnonymous(blob.reference), "peers would get a private image by its digest")
-        }
+        let error = await #expect(throws: RegistryError.self) { try await blob.read() }
+        #expect(error?.message.contains("never sent after a redirect") == true)
+        await #expect(throws: RegistryError.self) { try await blob.push() }
+        #expect(!blob.registry.requests.contains { $0.authorization == "outer" })
+    }
+
+    @Test func anExpiredURLIsReplacedWhenItsErrorPageHasNoLength() async throws {
+        let blob: HostedBlob = try HostedBlob(.ecr, ["expired_url_status": "200", "expired_page_has_length": "false"])
+        try await blob.push()
+        try await blob.read()
+        try blob.registry.set(["url_generation": "1"])
+        for _ in 0..<2 { try await blob.read(at: 400_000) }
+        #expect(!blob.client.ignoresRanges(blob.registry.host))
     }
 
     @Test func theRegistrysCAIsTrustedForItsStoreUnlessThatHasItsOwn() async throws {

@@ -52,6 +52,7 @@ class Profile:
     # Signed URLs of another generation have expired, and get `expired_url_status`.
     url_generation: int = 0
     expired_url_status: int = 403
+    expired_page_has_length: bool = True
     store_is_down: bool = False
     # "always", "never", or "cached" for blobs that were sent whole before.
     ranges: str = "always"
@@ -119,6 +120,7 @@ class Answer(Exception):
     headers: dict[str, str] = dataclasses.field(default_factory=dict)
     body: bytes = b""
     is_cut_short: bool = False
+    has_length: bool = True
 
 
 def error(status: int, code: str, headers: dict[str, str] | None = None) -> Answer:
@@ -207,7 +209,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             f"REQUEST {side} {self.command} {answer.status} {len(self.body)} {len(body)} {self.shown()} {url.path}\n"
         )
         self.send_response(answer.status)
-        for name, value in {**answer.headers, "Content-Length": str(len(answer.body))}.items():
+        framing = {"Content-Length": str(len(answer.body))} if answer.has_length else {"Connection": "close"}
+        for name, value in {**answer.headers, **framing}.items():
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body[: len(body) // 2] if answer.is_cut_short else body)
@@ -320,7 +323,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.port != PORT and "Authorization" in self.headers:
             return Answer(400)
         if self.query.get("generation") != [str(profile.url_generation)]:
-            return Answer(profile.expired_url_status, {"Location": "/login"}, b"<Error>expired</Error>")
+            page = b"<Error>expired</Error>"
+            return Answer(profile.expired_url_status, {"Location": "/login"}, page, has_length=profile.expired_page_has_length)
         return self.content(repository, digest)
 
     def content(self, repository: str, digest: str) -> Answer:

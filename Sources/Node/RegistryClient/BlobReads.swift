@@ -89,7 +89,7 @@ extension RegistryClient {
                 switch try await answer(call, target, wanted: progress.rest, sink: progress.sink(asked: asked)) {
                 case .response(let response): result = response
                 case .spool(let spool):
-                    try await read(spool, call, progress)
+                    try await read(spool, call, target, progress)
                     return RangeResult(host: call.endpoint.origin.authority, exchanges: exchanges, isRangeIgnored: true)
                 }
                 exchanges += result.exchanges
@@ -110,6 +110,7 @@ extension RegistryClient {
                 // The response ended without an error but early (no Content-Length, or a shorter part). The next
                 // request reads on, unless this response brought nothing.
                 guard progress.position > before else {
+                    redirects.withLock { $0.remove(target.key) }
                     throw CallFailure(
                         error: RegistryError(
                             .sizeMismatch, "\(call.url.redacted): ended at byte \(before), expected more"),
@@ -133,11 +134,15 @@ extension RegistryClient {
     }
 
     /// Reads the rest of a range from the copy of its blob. A download that broke is started again by the retry.
-    private func read(_ spool: BlobSpool, _ call: RegistryCall, _ progress: RangeProgress) async throws(CallFailure) {
-        noteIgnoredRange(call.endpoint.origin)
+    private func read(
+        _ spool: BlobSpool, _ call: RegistryCall, _ target: BlobTarget, _ progress: RangeProgress
+    ) async throws(CallFailure) {
         do throws(RegistryError) { try await spool.read(progress, control: call.control) } catch {
+            // What was taken for the blob may be the error page of an expired URL.
+            if error.code != .cancelled { redirects.withLock { $0.remove(target.key) } }
             throw CallFailure(error: error, origin: call.endpoint.origin, isRetriable: error.code == .unreachable)
         }
+        noteIgnoredRange(call.endpoint.origin)
     }
 
     /// Whether the registry, or a mirror of it, has answered anything since this client was made.

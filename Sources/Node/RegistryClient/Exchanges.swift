@@ -234,12 +234,15 @@ extension RegistryClient {
                 if let refusal = try await authenticator.refused(rejected, key) { throw refusal }
                 return nil
             }
-            let value: String = try await authenticator.answer(challenges, key, rejected: rejected, fetch: fetchToken)
-            if try await authenticator.shown(key).login != nil {
-                redirectingToPrivate.withLock { _ = $0.insert(call.endpoint.key) }
-            }
-            return value
-        } catch { throw CallFailure(error: error, origin: url.origin, isRetriable: false) }
+            return try await authenticator.answer(challenges, key, rejected: rejected, fetch: fetchToken)
+        } catch {
+            let refusal: RegistryError = RegistryError(
+                .unauthorized,
+                "\(call.endpoint.key) redirects to \(key.endpoint.key), which requires credentials. They are never sent "
+                    + "after a redirect: name that registry in the image reference, or as a mirror", status: 401)
+            throw CallFailure(
+                error: error.code == .unauthorized ? refusal : error, origin: url.origin, isRetriable: false)
+        }
     }
 
     /// Makes one exchange, counts it in the host's health and reports it to the observer.

@@ -96,11 +96,10 @@ extension RegistryClient {
     /// that cannot be determined.
     private func hasNoConfiguredCredentials(_ reference: Reference) async -> Bool {
         let (configuration, authenticator): (RegistryConfiguration, Authenticator) = (configuration, authenticator)
-        let redirecting: Set<String> = redirectingToPrivate.withLock { $0 }
         return await onOwnThread {
             guard let endpoints = try? configuration.pullEndpoints(of: reference.registry) else { return false }
             return endpoints.allSatisfy { endpoint in
-                configuration.host(endpoint.key).clientCertificateFile == nil && !redirecting.contains(endpoint.key)
+                configuration.host(endpoint.key).clientCertificateFile == nil
                     && authenticator.hasNone(endpoint, reference.repository)
             }
         }

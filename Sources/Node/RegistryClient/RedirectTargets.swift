@@ -18,16 +18,14 @@ extension RegistryCall {
 extension RegistryConfiguration {
     /// The key for authentication at a host to which a call was redirected.
     ///
-    /// That host is a registry of its own. It never receives the credentials or tokens of the call's endpoint: only
-    /// those that are configured for it, and none at all in a request for another process.
+    /// It is always anonymous. The redirect chooses host and repository, so with that host's configured credentials any
+    /// registry could make the client read or overwrite private images there.
     func tokenKey(at url: HTTPURL, after call: RegistryCall) -> TokenKey {
         let origin: HTTPURL.Origin = url.origin
         let name: String = origin.authority == DockerHub.authority ? DockerHub.name : origin.authority
         var endpoint: Endpoint = Endpoint(key: name, origin: origin, prefix: "", isMirror: false)
         endpoint.redirectedFrom = call.endpoint.key
-        endpoint.mayHaveLogin =
-            !servesOthers && origin != call.endpoint.origin
-            && (origin.scheme == .https || hosts[name]?.usesPlainHTTP == true)
+        endpoint.mayHaveLogin = false
         guard let repository = RegistryCall.repository(in: url) else {
             return TokenKey(endpoint: endpoint, scopes: call.scopes)
         }

@@ -26,8 +26,6 @@ package final class RegistryClient: Sendable {
     let observer: @Sendable (RegistryEvent) -> Void
     let transfers: TransferClient
     let redirects = Mutex(RedirectCache())
-    /// Endpoints that redirect to a host which needed configured credentials. Their images are not public.
-    let redirectingToPrivate: Mutex<Set<String>> = Mutex([])
     let delegatedAuthorities: DelegatedAuthorities = DelegatedAuthorities()
     let blobs: Mutex<BlobHistory> = Mutex(BlobHistory())
     let blobsChanged: Notifier = Notifier()
