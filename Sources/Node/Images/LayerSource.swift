@@ -6,6 +6,7 @@ import LayerFormat
 import LazyIndex
 import NodeBase
 import OCISpec
+import Zstandard
 
 /// Brings chunks of ordinary layers from a source that has only their compressed archives. All other blobs are left to
 /// the source itself.
@@ -91,6 +92,7 @@ package struct LayerSource: ChunkSource {
             await layers.forgetPlaces(of: request.stored.digest)
         }
         guard !reader.isComplete, end.failure == nil, !Task.isCancelled else { return end }
+        if let busy = damage as? ZstandardError, busy.code == .busy { throw busy }
         // Either the bytes are wrong, or the place where reading began. The first try blames a cache, the second one the
         // place, and only a read from the beginning the registry. Then the places lead past the damage again.
         let isOfPlace = isSecondTry && !isWhole
