@@ -70,10 +70,10 @@ import Testing
             let loader: PartsLoader = try self.loader(nodes[0]) { _ in told.withLock { $0 += 1 } }
             let manifest: ImageManifest = try await loader.fetchManifest(image)
             try registry.set([.throttlesReferrers])
-            _ = await loader.indexed(manifest) { _ in }
+            _ = await loader.indexed(manifest)
             #expect(told.withLock { $0 } == 0 && nodes[0].metrics.indexLookups["refused"].value == 1)
             try registry.set([])
-            _ = await loader.indexed(manifest) { _ in }
+            _ = await loader.indexed(manifest)
             #expect(told.withLock { $0 } == 1 && nodes[0].metrics.indexLookups["none"].value == 1)
         }
     }
@@ -86,7 +86,7 @@ import Testing
             try registry.takeRequests()
             let manifest: ImageManifest = try await loaders[1].fetchManifest(image)
             #expect(try registry.takeRequests() == ["GET /v2/app/manifests/1 200"])
-            _ = await loaders[1].indexed(manifest) { _ in }
+            _ = await loaders[1].indexed(manifest)
             #expect(try await loaders[1].trace(of: manifest) == nil)
             #expect(try registry.takeRequests().count == 1)
 

@@ -67,7 +67,7 @@ extension ClusterNode {
             var names: [(NodeName, Duration)] = state.index.mounted(
                 shared.first, for: own, limit: round == .first ? Self.partHolders : Self.partLastResorts
             ).filter(isUsable).map { ($0, .zero) }
-            if round == .first, names.isEmpty || shared.isIndexed {
+            if round == .first, names.isEmpty {
                 let above = state.index.above(
                     own, shared.first, segment: 0, fanOut: state.selector.limits.fanOut, where: isUsable)
                 let climbs = above.filter { node in !names.contains { $0.0 == node } }

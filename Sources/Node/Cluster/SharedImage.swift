@@ -12,18 +12,15 @@ struct SharedImage {
     /// Its blobs' ids, in order. Never empty: an image without blobs has nothing to share.
     let blobs: [WireID]
     /// The digests of its parts, by their numbers on the wire: the bootstrap, then chunk index and seek table of each
-    /// blob. Nil where a raw blob has no seek table. For an ordinary image, the parts of its lazy index.
+    /// blob. Nil where a raw blob has no seek table. An ordinary image has none.
     let digests: [Digest?]
-    /// Whether the parts are those of a lazy index. Nodes that have fetched the layers whole lack them.
-    let isIndexed: Bool
     /// Opens the parts that are here.
     var parts: [Digest: @Sendable () async throws -> File] = [:]
 
     /// Nil for an image without blobs.
     init?(_ image: ImageManifest, key: ManifestKey?) {
-        blobs = image.sharedKeys.map { WireID.blob($0.blob, index: $0.index, key: key) }
+        blobs = image.keys.map { WireID.blob($0.blob, index: $0.index, key: key) }
         digests = image.sharedParts
-        isIndexed = image.found != nil
         self.key = key
         if blobs.isEmpty { return nil }
     }

@@ -30,18 +30,6 @@ package struct ImageManifest: Sendable {
     package let digest: Digest
     package let bytes: [UInt8]
     package private(set) var content: Content
-    /// The blobs and the parts of a lazy index that was found for an ordinary image. Peers that have the same index can give
-    /// its parts, before chunkgate has any layer.
-    package struct Found: Sendable {
-        package let keys: [BlobKey]
-        package let parts: [Digest]
-
-        package init(keys: [BlobKey], parts: [Digest]) {
-            self.keys = keys
-            self.parts = parts
-        }
-    }
-    package var found: Found?
     /// Repositories that name it, by digest references, the best first; never empty.
     package private(set) var origins: [ImageOrigin]
 
@@ -170,15 +158,12 @@ package struct ImageManifest: Sendable {
         }
     }
 
-    /// The blobs that peers know the image by.
-    package var sharedKeys: [BlobKey] { found?.keys ?? keys }
-
     /// Size of the bootstrap in bytes; 0 for an ordinary image, whose bootstrap the gate makes.
     package var bootstrapSize: UInt64 { if case .chunkd(let image) = content { image.bootstrap.size } else { 0 } }
 
     /// The digests of the parts that peers may give each other, by their numbers on the wire (docs/internals/formats/content.md).
     package var sharedParts: [Digest?] {
-        guard case .chunkd(let image) = content else { return found?.parts ?? [] }
+        guard case .chunkd(let image) = content else { return [] }
         return [image.bootstrap.digest] + image.blobs.flatMap { [$0.index.digest, $0.seekTable] }
     }
 

@@ -111,11 +111,7 @@ extension ImageService {
     /// The manifest with the layers that an indexer has vouched for.
     private func indexed(_ manifest: ImageManifest) async -> ImageManifest {
         if manifest.missingLayers.isEmpty { return manifest }
-        let indexed = await parts.loader.indexed(manifest) { await join($0, isMounting: true) }
-        if let keys = indexed.found?.keys, !indexed.missingLayers.isEmpty, states[manifest.digest] == nil {
-            parts.cluster?.part(manifest.digest, keys, alone: alone(keys, but: manifest.digest))
-        }
-        return indexed
+        return await parts.loader.indexed(manifest)
     }
 
     /// Opens an ordinary image whose layers are here. The gate makes its bootstrap.

@@ -36,7 +36,7 @@ extension PartsLoader {
 
     /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
-    func indexed(_ manifest: ImageManifest, join _: @Sendable (ImageManifest) async -> Void) async -> ImageManifest {
+    func indexed(_ manifest: ImageManifest) async -> ImageManifest {
         var progress: Progress = Progress(manifest: manifest)
         if !progress.missing.isEmpty {
             exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
