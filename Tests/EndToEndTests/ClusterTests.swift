@@ -39,7 +39,8 @@ extension EndToEnd {
             #expect(peers.node == "node-4" && peers.peers.count == 4)
             #expect(peers.peers.filter { $0.state == "alive" }.count == 3)
             #expect(peers.peers.reduce(0) { $0 + $1.receivedBytes } > 48_000_000)
-            #expect(stat.offloadRatio == 1 && stat.indexBlobs == 1)
+            // The index has the image's data blob and the record for its metadata.
+            #expect(stat.offloadRatio == 1 && stat.indexBlobs == 2)
             #expect(try cluster.metric(4, "chunkd_image_part_bytes_total", ["source": "registry"]) == 0)
 
             let explained = try #require(try cluster.explain(4, image).blobs.first)

@@ -29,6 +29,7 @@ struct GateOutageTests {
         _ = try first.miss()
         for _ in 0..<35 {
             try first.send(.extendDeadline(from: 1000, to: 60_000))
+            // Real time must pass: the read has to outlive the deadline that chunkd keeps extending.
             usleep(100_000)
         }
         kill(try gate.child(), SIGKILL)

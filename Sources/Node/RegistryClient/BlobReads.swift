@@ -101,8 +101,8 @@ extension RegistryClient {
                 guard result.status == 200 || result.status == 206 else {
                     throw CallFailure(error: statusError(call, result), origin: result.url.origin, isRetriable: false)
                 }
-                if progress.isRangeIgnored { noteIgnoredRange(call.endpoint.origin) }
                 if progress.isDone {
+                    if progress.isRangeIgnored { noteIgnoredRange(call.endpoint.origin) }
                     return RangeResult(
                         host: result.url.origin.authority, exchanges: exchanges, isRangeIgnored: progress.isRangeIgnored
                     )
