@@ -94,11 +94,13 @@ def errors() -> str:
     return table(["Code", "HTTP status", "Meaning"], rows)
 
 
-def argument_row(argument: Json) -> list[str]:
+def argument_row(argument: Json, siblings: Sequence[Json] = ()) -> list[str]:
     name = ", ".join(programs.option_names(argument))
     if argument["kind"] != "flag":
         name = f"{name} <{argument['valueName']}>".strip()
     text: str = argument.get("abstract", "")
+    if name.startswith("--no-") and any(other["valueName"] == name[5:] for other in siblings):
+        return [code(name), f"The opposite of `--{name[5:]}`."]
     if "allValues" in argument and argument["allValues"][0] not in text:
         text += f" One of: {', '.join(argument['allValues'])}."
     if "defaultValue" in argument and "default" not in text:
@@ -145,7 +147,7 @@ def command_sections() -> str:
     for name, command in leaf_commands():
         parts += [f"### {name}", command["abstract"]]
         if own := arguments(command, common=False):
-            parts.append(table(["Argument", "Description"], map(argument_row, own)))
+            parts.append(table(["Argument", "Description"], (argument_row(argument, own) for argument in own)))
         parts += discussion(command.get("discussion", ""))
     return "\n\n".join(parts)
 

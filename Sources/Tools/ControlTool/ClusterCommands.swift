@@ -35,7 +35,7 @@ enum ExplainText {
     private static func blob(_ blob: ExplainedBlob) -> String {
         var pairs = [
             ("blob", "\(blob.blob)"),
-            ("here", "\(blob.residentChunks) of \(blob.chunks) chunks"),
+            ("cached", "\(blob.residentChunks) of \(blob.chunks) chunks"),
             ("sharing", sharing(blob)),
         ]
         if !blob.trackers.isEmpty { pairs.append(("trackers", blob.trackers.joined(separator: ", "))) }

@@ -39,8 +39,10 @@ struct ImageBuildCommand: AsyncParsableCommand {
               chunkctl image build --platform linux/arm64 registry.example/app:1 registry.example/app:1-lazy
               chunkctl image build ./model registry.example/model:2 --reuse 1
 
-            SRC is a path (/PATH, ./PATH), oci:PATH[:TAG] or a registry reference; DEST is oci:PATH[:TAG] or a registry
-            reference. All platforms of an image are converted unless some are specified. An OCI image keeps its
+            The source is a path (/PATH, ./PATH), oci:PATH[:TAG] or a registry reference, and the destination is
+            oci:PATH[:TAG] or a registry reference.
+
+            All platforms of an image are converted unless some are specified. An OCI image keeps its
             entrypoint, environment and labels, except for settings given here; --entrypoint without --cmd drops its
             command. The same input gives the same digests. With --reuse, only data that the earlier image lacks is
             stored, and the digests also depend on that image. Any user can build; file ownership is preserved.
@@ -66,7 +68,8 @@ struct ImageBuildCommand: AsyncParsableCommand {
 
     @Option(
         help: ArgumentHelp(
-            "An earlier image at DEST whose data is reused, so that only new data is stored.", valueName: "tag"
+            "An earlier image at the destination whose data is reused, so that only new data is stored.",
+            valueName: "tag"
         ))
     var reuse: String?
 

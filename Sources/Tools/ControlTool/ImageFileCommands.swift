@@ -130,7 +130,7 @@ struct ImageExtractCommand: AsyncParsableCommand {
     @Flag(help: "Allow a non-empty directory, and overwrite files with the same names.")
     var overwrite = false
 
-    @Flag(inversion: .prefixedNo, help: "Restore owners (default: as root).")
+    @Flag(inversion: .prefixedNo, help: "Restore file owners (default: only when run as root).")
     var owners: Bool?
 
     @OptionGroup var files: ImageFileOptions

@@ -347,6 +347,6 @@ private struct ImageIndexOutput: Encodable {
                 ("image", reference), ("digest", manifestDigest.description), ("index", artifactDigest.description),
                 ("layers", "\(layers), of which \(reusedLayers) reused"),
                 ("size", "\(Table.bytes(indexBytes)) for \(Table.bytes(imageBytes))"),
-            ] + (imageIndex.map { [("both", $0)] } ?? []))
+            ] + (imageIndex.map { [("image index", $0)] } ?? []))
     }
 }

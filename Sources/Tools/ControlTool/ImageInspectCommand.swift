@@ -126,7 +126,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
             ),
             ("signed by", signers),
             (
-                "lazily",
+                "lazy data",
                 "\(Table.percent(index.lazySize, of: image.storedSize)) of the data, on nodes that trust the signer"
             ),
         ]
@@ -137,7 +137,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
         let runs = (config.entrypoint ?? []) + (config.command ?? [])
         let labels = (config.labels ?? [:]).sorted { $0.key < $1.key }
         var pairs: [(String, String)] = []
-        if !runs.isEmpty { pairs.append(("runs", runs.joined(separator: " "))) }
+        if !runs.isEmpty { pairs.append(("command", runs.joined(separator: " "))) }
         if let user = config.user, !user.isEmpty { pairs.append(("as user", user)) }
         if let directory = config.workingDirectory, !directory.isEmpty { pairs.append(("in", directory)) }
         pairs += (config.environment ?? []).map { ("env", $0) }

@@ -153,7 +153,10 @@ enum StatText {
             ("chunkgate", gate + (stat.gateRestarts == 0 ? "" : ", restarted \(stat.gateRestarts) times")),
             ("bytes read", Table.bytes(reads.bytesRead)),
             ("bytes fetched", Table.bytes(stat.bytesFetched)),
-            ("offload ratio", stat.offloadRatio.map { Table.ratio($0) + " of the chunks not from a registry" } ?? "-"),
+            (
+                "offload ratio",
+                stat.offloadRatio.map { Table.ratio($0) + " (share of chunks from peers and stores)" } ?? "-"
+            ),
             ("hits", "\(reads.hits)"),
             ("misses", "\(reads.misses)" + (latency ?? "")),
             ("blocked readers", blocked),
