@@ -56,6 +56,7 @@ package struct BulkJob {
     /// Chunks that were asked for and are not settled.
     var outstanding: Set<ChunkKey> = []
     var outcome = Outcome()
+    var hydrationWindow: HydrationWindow = HydrationWindow()
     let progress: (@Sendable (Outcome) -> Void)?
     let completion: (@Sendable (Outcome) -> Void)?
 

@@ -68,6 +68,10 @@ extension FetchEngine {
             // Images are hydrated one after the other, rather than a little of each.
             guard scheduler.pendingBackground < BulkJob.window else { return }
             bytes = pacer.allowance(pendingDemand: scheduler.urgentDemand + scheduler.pendingReplay, now: now)
+            let inFlight: Int = jobs[number].outstanding.reduce(0) {
+                $0 + (book[$1.blob].description?.layout.index[$1.chunk].size ?? 0)
+            }
+            bytes = min(bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, now: now))
             guard bytes > 0 else { return }
         }
         let next = jobs[number].next(book, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })
@@ -104,6 +108,7 @@ extension FetchEngine {
         let size = UInt64(layout.index[key.chunk].size)
         jobs[job].outcome.filled += 1
         jobs[job].outcome.rawBytes += size
+        jobs[job].hydrationWindow.noteDelivered(Int(size), now: now)
         switch source {
         case .registry: jobs[job].outcome.fetchedBytes += layout.storedShare(of: key.chunk)
         case .peer: jobs[job].outcome.fetchedBytes += size
