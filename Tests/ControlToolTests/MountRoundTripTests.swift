@@ -216,6 +216,25 @@ struct MountRoundTripTests {
         await agent.end()
     }
 
+    @Test(arguments: [[], ["--persist"]])
+    func aLineThatNamesTheDirectoryByALinkIsRemoved(options: [String]) async throws {
+        let gate = try GateMount()
+        let agent = try await ScriptedAgent(mountPath: gate.mount)
+        let (table, link) = (gate.directory + "/fstab", gate.directory + "/link")
+        try #require(symlink(gate.target, link) == 0)
+        let other = "tmpfs /tmp tmpfs defaults 0 0\n"
+        try Data("r.example/a:1 \(link.replacing(" ", with: "\\040")) chunkd ro 0 0\n\(other)".utf8)
+            .write(to: URL(filePath: table))
+        for command in [["mount"] + options + ["r.example/a:1"], ["umount"]] {
+            let run = try await ChunkctlRun.run(
+                command + [gate.target, "--socket", agent.socket],
+                environment: gate.environment.merging(["LIBMOUNT_FSTAB": table]) { _, new in new })
+            #expect(run.status == 0, "\(run.errors)")
+        }
+        #expect(try String(contentsOfFile: table, encoding: .utf8) == other)
+        await agent.end()
+    }
+
     @Test func aMountCanBeMadePersistentLater() async throws {
         let gate = try GateMount()
         let agent = try await ScriptedAgent(mountPath: gate.mount)

@@ -18,13 +18,23 @@ enum PersistentMounts {
             return nil
         }
         let resolved = try? MountPoints.resolve(directory: directory)
-        return [resolved, directory].compactMap { $0 }.first { table.has($0) }
+        return [resolved, directory].compactMap { $0 }.first { table.has($0) } ?? links(to: directory, in: table).first
+    }
+
+    /// The table's other names for a directory. mount(8) follows symbolic links, such as /mnt on ostree systems.
+    private static func links(to directory: String, in table: Fstab) -> [String] {
+        guard let resolved: String = try? MountPoints.resolve(directory: directory) else { return [] }
+        return table.directories.filter { $0 != directory && (try? MountPoints.resolve(directory: $0)) == resolved }
     }
 
     static func add(_ reference: String, at directory: String, options: [String]) async throws {
         let line = Fstab.line(reference, at: directory, options: options)
         do {
-            let isAdded = try await change { $0.add(reference, at: directory, options: options) }
+            let isAdded = try await change { table in
+                guard table.add(reference, at: directory, options: options) else { return false }
+                for link in links(to: directory, in: table) { table.remove(link) }
+                return true
+            }
             guard isAdded else {
                 throw ToolError(
                     "conflict", "mounted, but \(path) has another file system for \(directory)",
@@ -40,7 +50,11 @@ enum PersistentMounts {
     }
 
     static func remove(_ directory: String) async throws {
-        do { try await change { $0.remove(directory) } } catch let error as SystemError {
+        do {
+            try await change { table in
+                for name in [directory] + links(to: directory, in: table) { table.remove(name) }
+            }
+        } catch let error as SystemError {
             throw ToolError(
                 "system", "\(directory) is unmounted, but will be mounted again at boot: \(error)",
                 hint: "remove its line from \(path)")

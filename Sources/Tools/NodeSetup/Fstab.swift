@@ -54,6 +54,16 @@ package struct Fstab: Equatable, Sendable {
     /// Whether an image is mounted on `directory` at each start.
     package func has(_ directory: String) -> Bool { lines.contains { Self.owner(of: $0, directory) == .chunkd } }
 
+    /// The directories of all images, as the table spells them.
+    package var directories: [String] {
+        lines.compactMap { line in
+            let fields: [ArraySlice<UInt8>] = line.split { $0 == 32 || $0 == 9 }
+            guard fields.count >= 2 else { return nil }
+            let directory: String = String(decoding: Self.unescaped(fields[1]), as: UTF8.self)
+            return Self.owner(of: line, directory) == .chunkd ? directory : nil
+        }
+    }
+
     /// Adds the line for an image, in place of an earlier one for the directory. Returns false, and changes nothing,
     /// when the table has another file system for the directory.
     package mutating func add(_ reference: String, at directory: String, options: [String] = []) -> Bool {
