@@ -67,8 +67,10 @@ import Testing
         try await blob.push()
         try await blob.read()
         try blob.registry.set(["url_generation": "1"])
-        for _ in 0..<2 { try await blob.read(at: 400_000) }
-        #expect(!blob.client.ignoresRanges(blob.registry.host))
+        let requests: [HostedRegistry.Request] = try await blob.registry.requests {
+            for _ in 0..<2 { try await blob.read(at: 400_000) }
+        }
+        #expect(requests.map(\.status) == [200, 307, 206, 206])
     }
 
     @Test func theRegistrysCAIsTrustedForItsStoreUnlessThatHasItsOwn() async throws {
