@@ -66,7 +66,7 @@ struct ImageCommandTests {
     @Test func wrongArgumentsExit2BeforeAnythingIsDone() async throws {
         let work = try Work()
         for (arguments, text) in [
-            (["tree", "oci:/x"], "a source is a directory"), (["/tmp", "nowhere"], "a destination is oci:"),
+            (["tree", "oci:/x"], "a source is a directory"), (["/tmp", "nowhere"], "an image is named by oci:"),
             (["/tmp", "oci:/x", "--level", "3", "--compression", "raw"], "--level requires"),
             (["/tmp", "oci:/x", "--level", "99"], "expected 1 to 19"),
             (["/tmp", "oci:/x", "--platform", "linux"], "expected OS/ARCH"),

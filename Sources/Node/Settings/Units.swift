@@ -13,7 +13,7 @@ package enum Units {
 
     /// A rate in bytes per second. The inner nil means `unlimited`, or `none` as `chunkctl limits` prints it.
     package static func rate(_ text: String) -> UInt64?? {
-        if text == "unlimited" || text == "none" { return .some(nil) }
+        if ["unlimited", "none"].contains(text.lowercased()) { return .some(nil) }
         guard text.hasSuffix("/s"), let value = size(String(text.dropLast(2))), value > 0 else { return nil }
         return .some(value)
     }
@@ -44,7 +44,8 @@ package enum Units {
 
     /// As `advice(forSize:)`, for `rate`.
     package static func advice(forRate text: String) -> String {
-        advice(forSize: text.hasSuffix("/s") ? String(text.dropLast(2)) : text, suffix: "/s")
+        let amount: String = text.hasSuffix("/s") ? String(text.dropLast(2)) : text
+        return size(amount) == 0 ? " (for no limit, write unlimited)" : advice(forSize: amount, suffix: "/s")
     }
 
     /// The text of a size, with the largest unit that divides it. `size` can read it back.

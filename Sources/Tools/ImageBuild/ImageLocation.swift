@@ -46,7 +46,7 @@ package enum ImageDestination: Equatable, Sendable, CustomStringConvertible {
             self = .layout(path: layout.path, tag: layout.tag)
         } else {
             self = .registry(
-                try parseReference(argument, "a destination is oci:PATH[:TAG] or a registry reference"))
+                try parseReference(argument, "an image is named by oci:PATH[:TAG] or a registry reference"))
         }
     }
 
