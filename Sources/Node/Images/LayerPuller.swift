@@ -28,6 +28,7 @@ package struct LayerPuller: Sendable {
     /// the layer's end, and a few false ones could fill the disk before. Real layers give two to five times their size.
     private static func limitForPeers(_ size: UInt64) -> UInt64 { 10 * min(size, 1 << 50) + 32 << 20 }
     private struct TooLong: Error {}
+    private struct WrongStart: Error {}
 
     let registry: RegistryClient
     let gate: GateClient
@@ -165,6 +166,7 @@ package struct LayerPuller: Sendable {
         var asked: UInt64 = 0
         let files = try (0..<Self.files).map { _ in try File.memory(name: "layer") }
         var (turn, written) = (0, UInt64(0))
+        var isFirst: Bool = true
         defer { for fetch in fetches { fetch.cancel() } }
         while asked < size || !fetches.isEmpty {
             while asked < size, fetches.count < Self.rangesAhead {
@@ -179,6 +181,14 @@ package struct LayerPuller: Sendable {
             }
             fetches.removeFirst()
             progress(UInt64(bytes.count))
+            // A mislabelled layer is decoded as what its bytes say, so a peer's garbage would pass for a plain archive.
+            if isFirst, layer.compression.corrected(by: bytes) != layer.compression,
+                shared?.isFromPeers(layer.descriptor.digest) == true
+            {
+                let start: [UInt8] = try await fetch(layer, 0..<min(size, 512), reference, nil, isPastCaches)
+                guard bytes.starts(with: start) else { throw WrongStart() }
+            }
+            isFirst = false
             decoder.add(bytes)
             while true {
                 // This file was sent `files` turns ago.
