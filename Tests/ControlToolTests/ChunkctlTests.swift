@@ -120,7 +120,7 @@ import Testing
         #expect(
             run.output.hasSuffix(
                 """
-                here:          500 of 2000 chunks
+                cached:        500 of 2000 chunks
                 sharing:       with nodes that could pull the manifest
                 trackers:      b, c
                 interested:    2 other nodes
