@@ -1,4 +1,5 @@
 // swift-tools-version: 6.2
+import Foundation
 import PackageDescription
 
 // One settings array for every target of ours: Swift 6 mode, warnings are errors.
@@ -9,33 +10,14 @@ let strict: [SwiftSetting] = [
 ]
 
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
-let busy: Set = [
-    "TestSupport", "ChunkModel", "ContentIndex", "Membership", "ClusterSimulator", "LayerFormat", "ErofsFormat",
-    "ImageBuild", "Deflate",
-]
+let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
 
-/// The folders of Sources, and the modules in each.
-let folders = [
-    "Programs": ["chunkctl", "chunkd", "chunkgate", "chunksim", "chunksnap"],
-    "Gate": ["Gate", "Keeping", "ContainerFiles", "ChunkStore", "FileTrees", "PreContent"],
-    "Node": [
-        "Agent", "NodeBase", "Fetching", "Stores", "Cluster", "Images", "LazyIndex", "Mirror", "Snapshotter",
-        "RegistryClient", "PeerTransport", "PeerExchange", "Catalogue", "ControlAPI", "Settings", "Telemetry",
-        "Issuer",
-    ],
-    "Core": [
-        "ChunkModel", "OCISpec", "ErofsFormat", "LayerFormat", "Membership", "ContentIndex", "ChunkResolution", "Spans",
-        "PeerWire",
-    ],
-    "System": ["LinuxSystem", "HTTPTransfer", "HTTPServing", "Integrity", "Deflate", "Zstandard"],
-    "Tools": [
-        "ControlTool", "NodeSetup", "Terminal", "ImageBuild", "ImageFiles", "DevelopmentPKI", "ClusterSimulator",
-    ],
-    "C": ["CLinux", "CCurl", "CCurlSystem", "CTLS", "COpenSSL", "CIsal", "CZlib", "CZstd", "CNoLocales", "CCommit"],
-]
-/// Where a module is. What only tests use is in Tests/Support.
+/// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
 func path(_ name: String) -> String {
-    folders.first { $0.value.contains(name) }.map { "Sources/\($0.key)/\(name)" } ?? "Tests/Support/\(name)"
+    let folders: [String] = ["C", "Core", "System", "Gate", "Node", "Snapshotter", "Tools", "Programs"]
+    return folders.map { "Sources/\($0)/\(name)" }
+        .first { FileManager.default.fileExists(atPath: "\(Context.packageDirectory)/\($0)/.") }
+        ?? "Tests/Support/\(name)"
 }
 
 /// A library or executable target of ours, with the shared settings.
@@ -50,28 +32,31 @@ func executable(
     .executableTarget(
         name: name, dependencies: dependencies, path: path(name), swiftSettings: strict, linkerSettings: linkerSettings)
 }
-func tests(_ name: String, _ dependencies: [Target.Dependency]) -> Target {
-    .testTarget(name: name, dependencies: dependencies, swiftSettings: strict)
+func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
+    .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict)
 }
 
 let staticExecutable: [LinkerSetting] = [.unsafeFlags(["-static-executable"], .when(configuration: .release))]
 
-let nio: [Target.Dependency] = [
-    .product(name: "NIOCore", package: "swift-nio"),
-    .product(name: "NIOPosix", package: "swift-nio"),
-    .product(name: "NIOHTTP1", package: "swift-nio"),
-]
-let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")
-let nioSSL: Target.Dependency = .product(name: "NIOSSL", package: "swift-nio-ssl")
-let protobuf: Target.Dependency = .product(name: "SwiftProtobuf", package: "swift-protobuf")
-let deque: Target.Dependency = .product(name: "DequeModule", package: "swift-collections")
-let heap: Target.Dependency = .product(name: "HeapModule", package: "swift-collections")
-let http2: [Target.Dependency] = [
-    .product(name: "NIOHPACK", package: "swift-nio-http2"),
-    .product(name: "NIOHTTP2", package: "swift-nio-http2"),
-]
 let argumentParser: Target.Dependency = .product(name: "ArgumentParser", package: "swift-argument-parser")
+let deque: Target.Dependency = .product(name: "DequeModule", package: "swift-collections")
+let grdb: Target.Dependency = .product(name: "GRDB", package: "GRDB.swift")
+let heap: Target.Dependency = .product(name: "HeapModule", package: "swift-collections")
+let hpack: Target.Dependency = .product(name: "NIOHPACK", package: "swift-nio-http2")
+let http1: Target.Dependency = .product(name: "NIOHTTP1", package: "swift-nio")
+let http2: Target.Dependency = .product(name: "NIOHTTP2", package: "swift-nio-http2")
+let logging: Target.Dependency = .product(name: "Logging", package: "swift-log")
+let nioCore: Target.Dependency = .product(name: "NIOCore", package: "swift-nio")
+let nioPosix: Target.Dependency = .product(name: "NIOPosix", package: "swift-nio")
+let nioSSL: Target.Dependency = .product(name: "NIOSSL", package: "swift-nio-ssl")
+let nioTLS: Target.Dependency = .product(name: "NIOTLS", package: "swift-nio")
+let protobuf: Target.Dependency = .product(name: "SwiftProtobuf", package: "swift-protobuf")
+let toml: Target.Dependency = .product(name: "TOMLKit", package: "TOMLKit")
+let x509: Target.Dependency = .product(name: "X509", package: "swift-certificates")
+let yams: Target.Dependency = .product(name: "Yams", package: "Yams")
 
+// The dependencies below are the import rules: a file may import only what its target lists. ImportTests checks that,
+// and that Core is pure and chunkgate links nothing but the C library, libcrypto and zstd.
 let package = Package(
     name: "chunkd",
     products: [
@@ -114,265 +99,223 @@ let package = Package(
         .systemLibrary(
             name: "CZstd", path: path("CZstd"), pkgConfig: "libzstd", providers: [.apt(["libzstd-dev"])]),
 
-        // Pure: values, codecs and state machines. No Foundation, no clock, no I/O.
-        ours("ChunkModel"),
-        ours("ErofsFormat", ["ChunkModel"]),
-        ours("LayerFormat", ["ChunkModel", "ErofsFormat"]),
+        // Core: values, codecs and state machines. No Foundation, no clock, no I/O.
+        ours("ChunkModel", []),
         ours("OCISpec", ["ChunkModel"]),
-        ours("Membership", ["ChunkModel"]),
-        ours("ContentIndex", ["ChunkModel"]),
-        ours("ChunkResolution", ["ChunkModel", "ContentIndex", deque, heap]),
-        ours("Spans", ["ChunkModel", "ChunkResolution", deque]),
+        ours("ImageFormat", ["ChunkModel"]),
+        ours("Gossip", ["ChunkModel"]),
+        ours("ChunkResolution", ["ChunkModel", "Gossip", deque, heap]),
 
-        // One foreign interface each.
+        // System: one external interface each.
         ours("LinuxSystem", ["CLinux"]),
-        ours("PreContent", ["CLinux", "ChunkModel", "LinuxSystem"]),
-        ours("FileTrees", ["ChunkModel", "ErofsFormat", "LinuxSystem", "PreContent"]),
+        ours("Concurrency", ["LinuxSystem", deque]),
         ours("Integrity", ["COpenSSL", "ChunkModel"]),
         ours("Deflate", ["CIsal", "CZlib"]),
-        ours("Zstandard", ["CZstd", "ChunkModel"]),
+        ours("Zstandard", ["CZstd"]),
         ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),
-        ours("HTTPServing", nio),
-        ours("PeerWire", ["ChunkModel", "Membership", protobuf], exclude: ["Protos"]),
-        ours("PeerTransport", ["CTLS", "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", nioSSL] + nio),
-        ours("Catalogue", ["ChunkModel", "LinuxSystem", .product(name: "GRDB", package: "GRDB.swift")]),
+        ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
 
-        // Services.
-        ours(
-            "ChunkStore",
-            ["ChunkModel", "Integrity", "LayerFormat", "LinuxSystem", "PreContent", "Zstandard"]),
-        ours(
-            "RegistryClient",
-            [
-                "ChunkModel", "OCISpec", "Integrity", "HTTPTransfer", "LinuxSystem",
-                .product(name: "TOMLKit", package: "TOMLKit"), .product(name: "Yams", package: "Yams"),
-            ]),
-        ours(
-            "ImageBuild",
-            [
-                "ChunkModel", "Deflate", "ErofsFormat", "HTTPTransfer", "Integrity", "LayerFormat", "LinuxSystem",
-                "OCISpec", "RegistryClient", "Zstandard",
-            ]),
-        ours(
-            "Settings",
-            ["ChunkModel", "HTTPTransfer", "OCISpec", "RegistryClient", .product(name: "Yams", package: "Yams")]),
-        ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", logging] + nio),
-        ours("ControlAPI", ["ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", logging] + nio),
+        // Gate: runs as root.
+        ours("PreContent", ["CLinux", "ChunkModel", "LinuxSystem"]),
+        ours("Gate", ["ChunkModel", "ImageFormat", "Integrity", "LinuxSystem", "PreContent", "Zstandard"]),
 
-        ours("PeerExchange", ["CLinux", "ChunkModel", "HTTPTransfer", "LinuxSystem", "PeerTransport"] + nio),
-        // Not a product: Benchmarks/peers/run builds and runs it.
-        .executableTarget(
-            name: "peerbench",
-            dependencies: [
-                "ChunkModel", "DevelopmentPKI", "HTTPTransfer", "LinuxSystem", "PeerExchange", "PeerTransport",
-            ] + nio, path: "Benchmarks/peers/peerbench", swiftSettings: strict),
+        // Node: the agent, the issuer and the indexer, from the bottom up.
+        ours("Catalogue", ["ChunkModel", "LinuxSystem", grdb]),
+        ours("RegistryClient", ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", toml, yams]),
+        ours("Settings", ["ChunkModel", "HTTPTransfer", "OCISpec", "RegistryClient", yams]),
+        ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(
-            "Snapshotter",
-            ["Catalogue", "ChunkModel", "LinuxSystem", "Telemetry", argumentParser, logging, protobuf] + http2 + nio,
-            exclude: ["Protos"]),
+            "ControlAPI", ["CCommit", "ChunkModel", "HTTPServing", "HTTPTransfer", http1, logging, nioCore, nioPosix]),
         ours(
-            "Issuer",
+            "AgentTelemetry",
             [
-                "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "PeerTransport", "Telemetry",
-                logging, nioSSL, .product(name: "X509", package: "swift-certificates"),
-            ] + nio),
-        ours("DevelopmentPKI", ["ChunkModel", "LinuxSystem", "PeerTransport"]),
-        ours(
-            "ClusterSimulator",
-            [
-                "ChunkModel", "Membership", "PeerWire", "ContentIndex", "ChunkResolution",
-                "HTTPServing", "HTTPTransfer", "PeerTransport", "PeerExchange", heap,
-            ]),
-
-        // Composition.
-        ours("Keeping", ["CLinux", "ChunkModel", "ChunkStore", "LinuxSystem", "PreContent"]),
-        ours("ContainerFiles", ["ChunkModel", "ChunkStore", "Keeping", "LinuxSystem"]),
-        ours(
-            "Gate",
-            [
-                "ChunkModel", "ErofsFormat", "FileTrees", "Integrity", "LayerFormat", "LinuxSystem", "PreContent",
-                "ChunkStore", "ContainerFiles", "Keeping",
+                "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem", "RegistryClient",
+                "Telemetry",
             ]),
         ours(
-            "NodeBase",
+            "PeerNetwork",
             [
-                "CCommit", "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem",
-                "RegistryClient",
-                "Settings", "Spans", "Telemetry", deque, logging,
-            ] + nio),
+                "CLinux", "CTLS", "ChunkModel", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem", http1, nioCore,
+                nioPosix, nioSSL, nioTLS, protobuf,
+            ], exclude: ["GossipWire/Protos"]),
+        ours(
+            "PKI",
+            [
+                "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "PeerNetwork", "Telemetry",
+                http1, logging, nioCore, nioPosix, nioSSL, x509,
+            ]),
         ours(
             "Fetching",
             [
-                "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPTransfer", "Integrity",
-                "LinuxSystem", "NodeBase", "OCISpec", "PeerTransport", "RegistryClient", "Spans", "Telemetry",
-                "Zstandard", logging,
+                "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
+                "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
+                logging,
+            ]),
+        ours(
+            "Cluster",
+            [
+                "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
+                "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
+                "PeerNetwork", "Settings", "Telemetry", logging, nioCore, nioPosix,
             ]),
         ours(
             "LazyIndex",
             [
-                "ChunkModel", "Deflate", "ErofsFormat", "HTTPTransfer", "Integrity", "LayerFormat", "LinuxSystem",
-                "NodeBase", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
+                "AgentTelemetry", "ChunkModel", "Concurrency", "Deflate", "HTTPTransfer", "ImageFormat", "Integrity",
+                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
             ]),
-        ours("Stores", ["ChunkModel", "ChunkResolution", "Fetching", "HTTPTransfer", "OCISpec"]),
-        ours(
-            "Cluster",
-            [
-                "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "ContentIndex", "ControlAPI", "Fetching",
-                "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Membership", "NodeBase", "OCISpec",
-                "PeerExchange", "PeerTransport", "PeerWire", "Settings", "Spans", "Telemetry", logging,
-            ] + nio),
         ours(
             "Images",
             [
-                "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "ControlAPI", "ErofsFormat",
-                "Fetching",
-                "HTTPTransfer", "Integrity", "LayerFormat", "LazyIndex", "LinuxSystem", "NodeBase", "OCISpec",
-                "RegistryClient", "Settings", "Telemetry", "Zstandard", logging,
+                "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
+                "ControlAPI", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
+                "OCISpec", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Mirror",
             [
-                "ChunkModel", "Cluster", "ControlAPI", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem",
-                "NodeBase", "OCISpec", "RegistryClient", "Settings", "Telemetry", logging,
-            ] + nio),
+                "AgentTelemetry", "ChunkModel", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
+                "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", http1, logging,
+                nioCore,
+            ]),
         ours(
             "Agent",
             [
-                "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "ControlAPI", "Fetching", "HTTPServing",
-                "HTTPTransfer", "Images", "Issuer", "LazyIndex", "LinuxSystem", "Mirror", "NodeBase", "OCISpec",
-                "PeerExchange", "PeerTransport", "RegistryClient", "Settings", "Spans", "Stores", "Telemetry", logging,
-                argumentParser,
+                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency", "ControlAPI",
+                "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
+                "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
             ]),
+
+        // Snapshotter: containerd's plugin.
         ours(
-            "ImageFiles",
+            "Snapshotter",
             [
-                "ChunkModel", "ErofsFormat", "ImageBuild", "Integrity", "LayerFormat", "LazyIndex", "LinuxSystem",
-                "NodeBase", "OCISpec", "RegistryClient", "Zstandard",
-            ]),
+                "Catalogue", "ChunkModel", "LinuxSystem", "Telemetry", argumentParser, hpack, http1, http2, logging,
+                nioCore, nioPosix, protobuf,
+            ], exclude: ["Protos"]),
+
+        // Tools.
         ours(
-            "Terminal",
+            "ImageBuild",
             [
-                "ChunkModel", "ControlAPI", "ImageBuild", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
-                argumentParser,
-            ]),
-        ours(
-            "NodeSetup",
-            [
-                "CLinux", "ChunkModel", "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LinuxSystem",
-                "OCISpec", "PeerTransport", "PreContent", "RegistryClient", "Settings", "Terminal", argumentParser,
+                "ChunkModel", "Deflate", "HTTPTransfer", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec",
+                "RegistryClient", "Zstandard",
             ]),
         ours(
             "ControlTool",
             [
-                "ChunkModel", "ControlAPI", "ErofsFormat", "ImageBuild", "ImageFiles", "Integrity", "LazyIndex",
-                "LinuxSystem", "NodeBase", "NodeSetup", "OCISpec", "RegistryClient", "Settings", "Terminal",
-                argumentParser,
+                "AgentTelemetry", "CLinux", "ChunkModel", "Concurrency", "ControlAPI", "HTTPTransfer", "ImageBuild",
+                "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PreContent",
+                "RegistryClient", "Settings", "Zstandard", argumentParser,
             ]),
+        ours(
+            "ClusterSimulator",
+            ["ChunkModel", "ChunkResolution", "Gossip", "HTTPServing", "HTTPTransfer", "PeerNetwork", heap]),
 
         // Executables: a few lines each.
         // Programs that a pod puts onto its node need nothing of the host: no loader, no library, so one file serves any
         // distribution.
         executable("chunkgate", ["Gate"], linkerSettings: staticExecutable),
-        executable("chunksnap", ["Snapshotter", "CNoLocales"], linkerSettings: staticExecutable),
-        executable("chunkd", ["Agent", "ControlTool", "CNoLocales"]),
+        executable("chunksnap", ["CNoLocales", "Snapshotter"], linkerSettings: staticExecutable),
+        executable("chunkd", ["Agent", "CNoLocales", "ControlTool"]),
         executable("chunkctl", []),
         executable("chunksim", ["ClusterSimulator", "LinuxSystem", argumentParser]),
 
-        ours("TestSupport", ["CLinux", "ChunkModel", "LinuxSystem", "Integrity"]),
-        tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
-        tests("ErofsFormatTests", ["ErofsFormat", "ChunkModel", "LinuxSystem", "TestSupport"]),
-        tests("LayerFormatTests", ["LayerFormat", "ErofsFormat", "ChunkModel", "LinuxSystem", "TestSupport"]),
-        tests("OCISpecTests", ["OCISpec", "ChunkModel", "TestSupport"]),
-        tests("ChunkResolutionTests", ["ChunkResolution", "ContentIndex", "ChunkModel", "Spans"]),
-        ours("PeerTestSupport", ["ChunkModel", "DevelopmentPKI", "LinuxSystem", "PeerTransport", "TestSupport"] + nio),
-        ours("ContainerTestSupport", ["Snapshotter", protobuf] + http2 + nio, exclude: ["Protos"]),
-        .testTarget(
-            name: "MembershipTests", dependencies: ["Membership", "ChunkModel", "TestSupport"],
-            exclude: ["Transcripts"],
-            swiftSettings: strict),
-        tests("ContentIndexTests", ["ContentIndex", "ChunkModel", "TestSupport"]),
-        tests("PeerWireTests", ["PeerWire", "Membership", "ChunkModel", "TestSupport"]),
-        tests(
-            "PeerTransportTests",
-            ["PeerTransport", "PeerTestSupport", "DevelopmentPKI", "HTTPTransfer", "ChunkModel", "TestSupport", nioSSL]
-                + nio),
-        tests(
-            "PeerExchangeTests",
-            [
-                "PeerExchange", "PeerTestSupport", "PeerTransport", "DevelopmentPKI", "HTTPTransfer", "ChunkModel",
-                "LinuxSystem", "TestSupport",
-            ] + nio),
-        tests("SimulationTests", ["ClusterSimulator", "Membership", "PeerWire", "ChunkModel", "TestSupport"]),
-        tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
-        tests("IntegrityTests", ["Integrity", "ChunkModel"]),
-        tests("ZstandardTests", ["Zstandard", "ChunkModel", "TestSupport"]),
-        tests("DeflateTests", ["Deflate", "CZlib", "TestSupport"]),
-        tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),
-        tests("HTTPServingTests", ["HTTPServing"] + nio),
-        tests(
-            "CatalogueTests",
-            ["Catalogue", "ChunkModel", "LinuxSystem", .product(name: "GRDB", package: "GRDB.swift")]),
-        tests(
-            "ChunkStoreTests", ["ChunkStore", "ChunkModel", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
-        tests(
-            "RegistryClientTests",
-            ["RegistryClient", "HTTPTransfer", "OCISpec", "ChunkModel", "Integrity", "LinuxSystem", "TestSupport"]),
-        tests(
-            "ImageBuildTests",
-            [
-                "ImageBuild", "ChunkModel", "ErofsFormat", "OCISpec", "Integrity", "Zstandard", "LinuxSystem",
-                "RegistryClient", "TestSupport",
-            ]),
-        tests(
-            "SnapshotterTests",
-            [
-                "Snapshotter", "chunksnap", "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity",
-                "LinuxSystem",
-                "TestSupport", logging, protobuf,
-            ] + nio),
-        tests(
-            "MirrorTests",
-            ["Mirror", "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "TestSupport"] + nio),
-        tests(
-            "IssuerTests",
-            [
-                "Issuer", "chunkd", "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", "PeerTestSupport",
-                "PeerTransport", "TestSupport", logging,
-            ] + nio),
-        tests("SettingsTests", ["RegistryClient", "Settings"]),
-        tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging] + nio),
-        tests("ControlAPITests", ["ControlAPI", "ChunkModel", logging] + nio),
-        tests("GateTests", ["Gate", "Keeping"]),
+        // Not a product: Benchmarks/peers/run builds and runs it.
+        .executableTarget(
+            name: "peerbench",
+            dependencies: ["ChunkModel", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", nioCore, nioPosix],
+            path: "Benchmarks/peers/peerbench", swiftSettings: strict),
+
+        ours("TestSupport", ["CLinux", "LinuxSystem"]),
+        ours("PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
+        ours("ContainerTestSupport", ["Snapshotter", http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
         tests(
             "AgentTests",
             [
-                "Agent", "Cluster", "Fetching", "Images", "Mirror", "NodeBase", "chunkd", "Catalogue", "ChunkModel",
-                "ControlAPI", "DevelopmentPKI", "HTTPTransfer", "Integrity", "LazyIndex",
-                "LinuxSystem", "OCISpec", "PeerTestSupport", "PeerTransport", "RegistryClient", "Settings",
-                "Telemetry", "TestSupport", "Zstandard", logging,
+                "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
+                "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "Images", "Integrity", "LazyIndex", "LinuxSystem",
+                "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient", "Settings", "Telemetry",
+                "TestSupport", "Zstandard", "chunkd", logging, nioCore, nioPosix,
             ]),
+        tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
+        tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
+        tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
+        tests("ChunkStoreTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
+        tests("ContentIndexTests", ["ChunkModel", "Gossip", "TestSupport"]),
+        tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
             "ControlToolTests",
             [
-                "ControlTool", "ControlAPI", "ChunkModel", "ErofsFormat", "ImageFiles", "LayerFormat", "LinuxSystem",
-                "NodeBase", "NodeSetup", "RegistryClient", "Terminal", "TestSupport", "chunkctl", "chunkd", logging,
-            ] + nio),
-        tests("TestSupportTests", ["TestSupport", "LinuxSystem"]),
-        tests("RepositoryTests", []),
-        tests(
-            "KernelTests",
-            [
-                "chunkgate", "chunksnap", "ChunkModel", "ContainerTestSupport", "DevelopmentPKI", "ErofsFormat",
-                "FileTrees", "Integrity", "LayerFormat", "LinuxSystem", "PeerTransport", "PreContent", "Snapshotter",
-                "TestSupport", "Zstandard", protobuf,
+                "ChunkModel", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
+                "RegistryClient", "TestSupport", "chunkctl", "chunkd", logging, nioPosix,
             ]),
+        tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
         tests(
             "EndToEndTests",
             [
-                "chunkgate", "chunkd", "chunksnap", "chunkctl", "ChunkModel", "ContainerTestSupport", "ControlAPI",
-                "DevelopmentPKI", "ErofsFormat", "Integrity", "LayerFormat", "LinuxSystem", "OCISpec", "Snapshotter",
+                "ChunkModel", "ContainerTestSupport", "ControlAPI", "ImageFormat", "Integrity", "LinuxSystem",
+                "OCISpec", "PKI", "Snapshotter", "TestSupport", "chunkctl", "chunkd", "chunkgate", "chunksnap",
+            ]),
+        tests("ErofsFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
+        tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
+        tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
+        tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),
+        tests(
+            "ImageBuildTests",
+            [
+                "ChunkModel", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport",
             ]),
+        tests("IntegrityTests", ["ChunkModel", "Integrity"]),
+        tests(
+            "IssuerTests",
+            [
+                "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport",
+                "Telemetry", "TestSupport", "chunkd", http1, logging, nioPosix, nioSSL, x509,
+            ]),
+        tests(
+            "KernelTests",
+            [
+                "CLinux", "ChunkModel", "ContainerTestSupport", "Gate", "ImageFormat", "Integrity", "LinuxSystem",
+                "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", "chunkgate", "chunksnap",
+                protobuf,
+            ]),
+        tests("LayerFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
+        tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
+        tests("MembershipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Transcripts"]),
+        tests(
+            "MirrorTests",
+            [
+                "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror", "TestSupport",
+                nioCore, nioPosix,
+            ]),
+        tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
+        tests(
+            "PeerExchangeTests",
+            [
+                "ChunkModel", "HTTPTransfer", "LinuxSystem", "PeerNetwork", "PeerTestSupport", "TestSupport", nioCore,
+                nioPosix,
+            ]),
+        tests(
+            "PeerTransportTests",
+            ["ChunkModel", "HTTPTransfer", "PKI", "PeerNetwork", "PeerTestSupport", "TestSupport", nioCore]),
+        tests("PeerWireTests", ["ChunkModel", "Gossip", "PeerNetwork", "TestSupport"]),
+        tests(
+            "RegistryClientTests",
+            ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),
+        tests("RepositoryTests", []),
+        tests("SettingsTests", ["OCISpec", "RegistryClient", "Settings"]),
+        tests("SimulationTests", ["ChunkModel", "ClusterSimulator", "Gossip", "TestSupport"]),
+        tests(
+            "SnapshotterTests",
+            [
+                "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity", "LinuxSystem", "Snapshotter",
+                "TestSupport", "chunksnap", logging, nioCore, protobuf,
+            ]),
+        tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),
+        tests("TestSupportTests", ["LinuxSystem", "TestSupport"]),
+        tests("ZstandardTests", ["TestSupport", "Zstandard"]),
     ],
     swiftLanguageModes: [.v6]
 )

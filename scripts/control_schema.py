@@ -6,8 +6,8 @@ import json
 import pathlib
 import re
 
-SOURCES = ["Sources/Node/ControlAPI", "Sources/Tools/ControlTool", "Sources/Tools/NodeSetup", "Sources/Tools/Terminal",
-           "Sources/Tools/ImageBuild", "Sources/Node/PeerTransport/Identity"]
+SOURCES = ["Sources/Node/ControlAPI", "Sources/Tools/ControlTool", "Sources/Tools/ControlTool/NodeSetup", "Sources/Tools/ControlTool/Terminal",
+           "Sources/Tools/ImageBuild", "Sources/Node/PeerNetwork/Identity"]
 
 # Answers of chunkctl, by command; a command without a type of its own prints the answer of chunkd.
 ANSWERS = {

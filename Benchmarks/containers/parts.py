@@ -31,7 +31,7 @@ SNAPSHOTS = "containerd.services.snapshots.v1.Snapshots"
 def load_messages():
     """Makes Python of the .proto files that the Swift code is made of too."""
     os.makedirs(MESSAGES)
-    for folder, name in (("Tests/Support/ContainerTestSupport", "cri"), ("Sources/Node/Snapshotter", "snapshots")):
+    for folder, name in (("Tests/Support/ContainerTestSupport", "cri"), ("Sources/Snapshotter/Snapshotter", "snapshots")):
         rig.run("protoc", f"--proto_path={rig.TOP}/{folder}/Protos", f"--python_out={MESSAGES}", f"{name}.proto")
     sys.path.insert(0, MESSAGES)
     import cri_pb2

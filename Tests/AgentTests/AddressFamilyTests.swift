@@ -1,5 +1,5 @@
 import LinuxSystem
-import PeerTransport
+import PeerNetwork
 import Settings
 import Testing
 

@@ -1,13 +1,14 @@
+import AgentTelemetry
 import ChunkModel
-import DevelopmentPKI
+import Concurrency
 import FoundationEssentials
 import Glibc
 import Integrity
 import LinuxSystem
-import NodeBase
 import OCISpec
+import PKI
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import RegistryClient
 import Synchronization
 import Telemetry

@@ -1,5 +1,4 @@
 import ChunkModel
-@testable import ControlAPI
 import HTTPTransfer
 import Integrity
 import OCISpec
@@ -10,8 +9,9 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTelemetry
+@testable import ControlAPI
 @testable import Mirror
-@testable import NodeBase
 
 @Suite("Images for containers", .timeLimit(.minutes(2)))
 struct ContainerImageTests {

@@ -1,8 +1,9 @@
-@testable import Agent
-@testable import NodeBase
 import ControlAPI
 import Glibc
 import Testing
+
+@testable import Agent
+@testable import AgentTelemetry
 
 @Suite struct ProcessNameTests {
     @Test func thisProcessHasItsNameAndOneThatIsNotThereHasNone() {

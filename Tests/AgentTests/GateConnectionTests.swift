@@ -4,8 +4,9 @@ import LinuxSystem
 import TestSupport
 import Testing
 
+@testable import Concurrency
+@testable import ControlAPI
 @testable import Fetching
-@testable import NodeBase
 
 /// One connection to a gate, with the test at its other end.
 @Suite("A connection to chunkgate", .timeLimit(.minutes(1)))

@@ -1,6 +1,6 @@
 import ChunkModel
+import Concurrency
 import Integrity
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

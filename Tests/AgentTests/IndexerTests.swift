@@ -2,7 +2,7 @@ import ChunkModel
 import Integrity
 import LazyIndex
 import OCISpec
-import PeerTransport
+import PeerNetwork
 import Testing
 
 @testable import Agent

@@ -1,11 +1,10 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 import Integrity
 import LinuxSystem
 import Logging
-import Membership
 import OCISpec
-import PeerExchange
+import PeerNetwork
 import PeerTestSupport
 import RegistryClient
 import Synchronization
@@ -13,10 +12,10 @@ import Telemetry
 import TestSupport
 import Testing
 
+@testable import AgentTelemetry
 @testable import Cluster
 @testable import Fetching
 @testable import Images
-@testable import NodeBase
 
 @Suite("Metadata of images among peers", .timeLimit(.minutes(3))) struct MetadataPeerTests {
     private let directory: TemporaryDirectory

@@ -5,9 +5,9 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTelemetry
 @testable import Cluster
 @testable import Mirror
-@testable import NodeBase
 
 /// The metrics page: its format, its conventions, and that `chunkd --describe` names what is on it and nothing else.
 @Suite struct MetricsTests {

@@ -1,13 +1,11 @@
 import ChunkModel
-import ContentIndex
 import Glibc
+import Gossip
 import HTTPTransfer
 import LinuxSystem
-import Membership
 import OCISpec
-import PeerExchange
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import RegistryClient
 import Synchronization
 import Telemetry
@@ -15,9 +13,9 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTelemetry
 @testable import Cluster
 @testable import Mirror
-@testable import NodeBase
 
 @Suite("Ordinary images among peers", .timeLimit(.minutes(3))) struct MirrorPeerTests {
     let directory: TemporaryDirectory

@@ -7,18 +7,19 @@ import Logging
 import NIOCore
 import NIOPosix
 import OCISpec
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
-@testable import RegistryClient
 import Settings
 import Telemetry
 import TestSupport
 import Testing
 
+@testable import AgentTelemetry
 @testable import Cluster
+@testable import Concurrency
 @testable import Fetching
 @testable import Mirror
-@testable import NodeBase
+@testable import RegistryClient
 
 /// An ordinary image in a registry.
 struct OrdinaryImage {

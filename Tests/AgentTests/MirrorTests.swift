@@ -10,8 +10,8 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTelemetry
 @testable import Mirror
-@testable import NodeBase
 
 @Suite("The mirror of ordinary images", .timeLimit(.minutes(3))) struct MirrorTests {
     let directory: TemporaryDirectory

@@ -1,12 +1,11 @@
 import ChunkModel
-import ControlAPI
 import Integrity
 import TestSupport
 import Testing
 
 @testable import Agent
+@testable import ControlAPI
 @testable import Images
-@testable import NodeBase
 
 /// Images named as `chunkctl images` prints them, and removed one by one.
 @Suite("Images by their digest", .timeLimit(.minutes(2)))

@@ -9,10 +9,10 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTelemetry
 @testable import ControlAPI
 @testable import Images
 @testable import Mirror
-@testable import NodeBase
 
 /// Images whose sources are gone: real registries, a gate in memory.
 @Suite(.timeLimit(.minutes(3))) struct LostSourceTests {

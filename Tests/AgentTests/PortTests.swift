@@ -2,15 +2,16 @@ import ChunkModel
 import ControlAPI
 import Glibc
 import LinuxSystem
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import Settings
 import Telemetry
 import TestSupport
 import Testing
 
 @testable import Agent
-@testable import NodeBase
+@testable import AgentTelemetry
+@testable import Cluster
 
 /// A port that another process has stops nothing but what is served there.
 @Suite(.timeLimit(.minutes(2))) struct PortTests {

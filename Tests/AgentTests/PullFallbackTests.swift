@@ -1,6 +1,6 @@
+import AgentTelemetry
 import ChunkModel
 import Integrity
-import NodeBase
 import OCISpec
 import RegistryClient
 import TestSupport

@@ -5,20 +5,21 @@ import LinuxSystem
 import Logging
 import NIOCore
 import NIOPosix
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
-@testable import RegistryClient
 import Settings
 import Synchronization
 import Telemetry
 import TestSupport
 import Testing
 
+@testable import AgentTelemetry
 @testable import Cluster
+@testable import Concurrency
 @testable import Fetching
 @testable import Images
-@testable import NodeBase
 @testable import OCISpec
+@testable import RegistryClient
 
 /// A gate that takes layers of ordinary images, and checks their digests.
 final class LayerGate: Sendable {

@@ -1,7 +1,7 @@
 import ControlAPI
 import LinuxSystem
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import Settings
 import Synchronization
 import TestSupport

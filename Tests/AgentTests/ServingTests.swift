@@ -1,10 +1,9 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import LinuxSystem
-import Membership
-import PeerExchange
+import PeerNetwork
 import Testing
 
 @testable import Agent

@@ -1,7 +1,6 @@
 import ChunkModel
 import ControlAPI
 import LinuxSystem
-@testable import OCISpec
 import RegistryClient
 import Settings
 import Telemetry
@@ -9,7 +8,8 @@ import TestSupport
 import Testing
 
 @testable import Agent
-@testable import NodeBase
+@testable import AgentTelemetry
+@testable import OCISpec
 
 /// Access traces in the agent: a real registry on one side, a gate in memory on the other.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct TraceTests {

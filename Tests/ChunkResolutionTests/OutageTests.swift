@@ -1,6 +1,6 @@
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import Testing
 
 /// A reader's chunk, with sources that answer at once and a clock that jumps from timer to timer.

@@ -1,6 +1,6 @@
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import Testing
 
 @Suite struct PeerSelectorTests {

@@ -1,4 +1,3 @@
-@testable import Spans
 import ChunkModel
 import Testing
 

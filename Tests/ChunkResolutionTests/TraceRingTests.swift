@@ -1,4 +1,3 @@
-import Spans
 import ChunkModel
 import ChunkResolution
 import Testing

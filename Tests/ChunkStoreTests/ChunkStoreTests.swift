@@ -1,5 +1,5 @@
 import ChunkModel
-import ChunkStore
+import Gate
 import Glibc
 import Integrity
 import LinuxSystem

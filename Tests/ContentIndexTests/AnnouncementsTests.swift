@@ -1,5 +1,5 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 import Testing
 
 /// The announcements that a node makes to trackers, and their times.

@@ -1,5 +1,5 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 import Testing
 
 @Suite struct ContentIndexTests {

@@ -1,5 +1,5 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 import TestSupport
 import Testing
 

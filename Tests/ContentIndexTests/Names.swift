@@ -1,5 +1,5 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 
 /// Names and ids for tests.
 enum Names {

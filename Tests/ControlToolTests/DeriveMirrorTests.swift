@@ -4,7 +4,7 @@ import RegistryClient
 import TestSupport
 import Testing
 
-@testable import NodeSetup
+@testable import ControlTool
 
 @Suite("chunkctl mirror derive", .timeLimit(.minutes(2))) struct DeriveMirrorTests {
     let root: TemporaryDirectory

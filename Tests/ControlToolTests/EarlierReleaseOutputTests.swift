@@ -4,7 +4,7 @@ import Integrity
 import TestSupport
 import Testing
 
-@testable import NodeSetup
+@testable import ControlTool
 
 @Suite(.timeLimit(.minutes(2))) struct EarlierReleaseOutputTests {
     @Test func aHostsFileWithOtherCommentsIsCurrent() throws {

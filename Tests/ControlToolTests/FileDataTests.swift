@@ -1,11 +1,10 @@
 import ChunkModel
-import LayerFormat
+import Concurrency
 import LinuxSystem
-import NodeBase
 import Testing
 
-@testable import ErofsFormat
-@testable import ImageFiles
+@testable import ControlTool
+@testable import ImageFormat
 
 /// File data of images that were made to do harm.
 struct FileDataTests {

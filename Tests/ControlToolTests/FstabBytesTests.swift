@@ -1,4 +1,4 @@
-import NodeSetup
+import ControlTool
 import Testing
 
 /// Whatever the table's encoding and line ends are, only an image's own line changes.

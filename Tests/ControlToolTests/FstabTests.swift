@@ -1,5 +1,4 @@
 import ControlTool
-import NodeSetup
 import Testing
 
 @Suite struct FstabTests {

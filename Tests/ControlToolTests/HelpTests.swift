@@ -1,4 +1,3 @@
-import Terminal
 import ControlTool
 import Foundation
 import Testing

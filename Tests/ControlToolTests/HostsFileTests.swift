@@ -1,4 +1,3 @@
-@testable import NodeSetup
 import Glibc
 import LinuxSystem
 import TestSupport

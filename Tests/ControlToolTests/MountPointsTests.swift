@@ -1,8 +1,8 @@
-import Terminal
 import ChunkModel
-@testable import ControlTool
 import LinuxSystem
 import Testing
+
+@testable import ControlTool
 
 private func points(_ text: String) throws -> MountPoints {
     let lines = text.split(separator: "\n")

@@ -1,4 +1,3 @@
-import NodeSetup
 import ControlAPI
 import ControlTool
 import Glibc

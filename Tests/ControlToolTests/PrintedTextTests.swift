@@ -1,6 +1,6 @@
+import ControlTool
 import Foundation
 import LinuxSystem
-import Terminal
 import TestSupport
 import Testing
 

@@ -1,4 +1,3 @@
-import NodeSetup
 import ControlTool
 import Testing
 

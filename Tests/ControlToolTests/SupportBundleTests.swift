@@ -1,9 +1,8 @@
-import Terminal
-import NodeSetup
 import ControlAPI
-@testable import ControlTool
 import Foundation
 import Testing
+
+@testable import ControlTool
 
 @Suite(.serialized) struct SupportBundleTests {
     /// A node's configuration with secrets in every place that may have one, and a journal that has some too.

@@ -1,4 +1,3 @@
-import Terminal
 import ControlAPI
 import ControlTool
 import Testing

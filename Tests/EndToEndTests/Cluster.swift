@@ -1,9 +1,9 @@
 import ChunkModel
 import ControlAPI
-import DevelopmentPKI
 import FoundationEssentials
 import Glibc
 import LinuxSystem
+import PKI
 import TestSupport
 import Testing
 

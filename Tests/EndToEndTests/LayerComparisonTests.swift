@@ -1,6 +1,5 @@
-import ErofsFormat
 import Glibc
-import LayerFormat
+import ImageFormat
 import LinuxSystem
 import TestSupport
 import Testing

@@ -1,7 +1,7 @@
 import TestSupport
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 @Suite("Inode numbers and chunk tables")
 struct BootstrapPlanTests {

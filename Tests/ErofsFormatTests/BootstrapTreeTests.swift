@@ -1,6 +1,6 @@
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 @Suite("A tree is read from its bootstrap without a mount")
 struct BootstrapTreeTests {

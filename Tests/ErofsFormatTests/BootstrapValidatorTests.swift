@@ -2,7 +2,7 @@ import Foundation
 import TestSupport
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 @Suite("A bootstrap that mkfs.erofs made is accepted, any damage that could mislead the kernel is refused")
 struct BootstrapValidatorTests {

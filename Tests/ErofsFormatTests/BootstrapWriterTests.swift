@@ -2,7 +2,7 @@ import ChunkModel
 import TestSupport
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 @Suite("The writer's bootstraps are what the tree says, to the validator, to fsck.erofs and to the kernel")
 struct BootstrapWriterTests {

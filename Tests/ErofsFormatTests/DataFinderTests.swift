@@ -1,7 +1,7 @@
 import Foundation
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 @Suite("A file is found by where its data lies")
 struct DataFinderTests {

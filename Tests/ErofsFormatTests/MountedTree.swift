@@ -4,7 +4,7 @@ import LinuxSystem
 import TestSupport
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 /// Devices whose blocks all differ, and a bootstrap on them, as files.
 struct MountedTree {

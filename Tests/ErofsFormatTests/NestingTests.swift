@@ -1,6 +1,6 @@
 import Testing
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 @Suite("Nesting is bounded, and depth costs no stack")
 struct NestingTests {

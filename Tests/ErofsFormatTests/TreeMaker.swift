@@ -1,4 +1,4 @@
-import ErofsFormat
+import ImageFormat
 
 /// Makes trees for the writer, name by name.
 struct TreeMaker {

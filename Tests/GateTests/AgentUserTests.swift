@@ -1,7 +1,7 @@
-@testable import Keeping
-import Gate
 import LinuxSystem
 import Testing
+
+@testable import Gate
 
 @Suite("The user chunkd runs as") struct AgentUserTests {
     @Test func numbersNeedNoUserOnThisHost() throws {

@@ -1,4 +1,3 @@
-import Keeping
 import Gate
 import Glibc
 import LinuxSystem

@@ -1,4 +1,4 @@
-import Keeping
+import Gate
 import Testing
 
 @Suite struct GateOptionSpellingTests {

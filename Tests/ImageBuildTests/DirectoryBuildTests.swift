@@ -1,12 +1,12 @@
 import ChunkModel
-import ErofsFormat
 import Glibc
 import ImageBuild
+import ImageFormat
 import Integrity
 import LinuxSystem
 import OCISpec
-import Testing
 import TestSupport
+import Testing
 
 @Suite("An image built from a directory is the directory, in parts that other tools read")
 struct DirectoryBuildTests {

@@ -1,9 +1,9 @@
-import ErofsFormat
 import Glibc
 import ImageBuild
+import ImageFormat
 import LinuxSystem
-import Testing
 import TestSupport
+import Testing
 
 @Suite("A directory's tree is stored as it is, whatever its names, holes and links")
 struct DirectoryTreeTests {

@@ -1,10 +1,10 @@
 import ChunkModel
 import Glibc
-import PeerTransport
+import PeerNetwork
 import TestSupport
 import Testing
 
-@testable import Issuer
+@testable import PKI
 
 @Suite(.serialized, .timeLimit(.minutes(2))) struct EnrollmentTests {
     private func storedName(_ rig: IssuerRig) throws -> String {

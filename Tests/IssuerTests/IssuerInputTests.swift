@@ -5,7 +5,7 @@ import TestSupport
 import Testing
 import X509
 
-@testable import Issuer
+@testable import PKI
 
 @Suite struct IssuerInputTests {
     @Test func usableNodeNamesAreKeptAndOthersNeverCollide() {

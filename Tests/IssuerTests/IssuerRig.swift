@@ -3,13 +3,13 @@ import HTTPServing
 import LinuxSystem
 import Logging
 import NIOPosix
-import PeerTransport
+import PeerNetwork
 import Synchronization
 import Telemetry
 import TestSupport
 import Testing
 
-@testable import Issuer
+@testable import PKI
 
 /// An issuer in this process, with its API server.
 struct IssuerRig: Sendable {

@@ -1,12 +1,12 @@
 import ChunkModel
 import HTTPTransfer
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import Telemetry
 import TestSupport
 import Testing
 
-@testable import Issuer
+@testable import PKI
 
 @Suite(.serialized, .timeLimit(.minutes(2))) struct IssuerServiceTests {
     @Test func eachAccountGetsOnlyItsOwnCertificates() async throws {

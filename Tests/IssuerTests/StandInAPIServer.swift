@@ -8,7 +8,7 @@ import PeerTestSupport
 import Synchronization
 import TestSupport
 
-@testable import Issuer
+@testable import PKI
 
 /// A Kubernetes API server on loopback with one Secret, one ConfigMap and TokenReviews.
 final class StandInAPIServer: Sendable {

@@ -1,8 +1,8 @@
 import CLinux
 import ChunkModel
-import ErofsFormat
-import FileTrees
+import Gate
 import Glibc
+import ImageFormat
 import LinuxSystem
 import PreContent
 import TestSupport

@@ -1,10 +1,10 @@
 import ChunkModel
-import DevelopmentPKI
 import Glibc
+import ImageFormat
 import Integrity
-import LayerFormat
 import LinuxSystem
-import PeerTransport
+import PKI
+import PeerNetwork
 import TestSupport
 import Testing
 import Zstandard

@@ -1,4 +1,4 @@
-import LayerFormat
+import ImageFormat
 import Testing
 
 @Suite("Places of a compressed layer")

@@ -1,7 +1,6 @@
 import ChunkModel
-import ErofsFormat
 import Glibc
-import LayerFormat
+import ImageFormat
 import LinuxSystem
 import TestSupport
 import Testing

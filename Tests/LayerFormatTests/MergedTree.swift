@@ -1,8 +1,6 @@
-import ErofsFormat
-import LayerFormat
 import TestSupport
 
-@testable import ErofsFormat
+@testable import ImageFormat
 
 /// The tree that layers amount to, by path.
 struct MergedTree {

@@ -1,6 +1,5 @@
 import ChunkModel
-import ErofsFormat
-import LayerFormat
+import ImageFormat
 import Testing
 
 /// A layer's archive taken apart, as chunkd keeps it.

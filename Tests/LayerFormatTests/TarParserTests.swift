@@ -1,6 +1,5 @@
 import ChunkModel
-import ErofsFormat
-import LayerFormat
+import ImageFormat
 import TestSupport
 import Testing
 

@@ -1,4 +1,4 @@
-import ErofsFormat
+import ImageFormat
 import TestSupport
 import Testing
 

@@ -1,5 +1,4 @@
-import ErofsFormat
-import LayerFormat
+import ImageFormat
 import TestSupport
 import Testing
 

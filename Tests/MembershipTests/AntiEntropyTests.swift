@@ -1,6 +1,7 @@
 import ChunkModel
-@testable import Membership
 import Testing
+
+@testable import Gossip
 
 /// Comparing what two nodes know, and joining.
 @Suite struct AntiEntropyTests {

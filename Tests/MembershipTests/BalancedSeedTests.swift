@@ -1,5 +1,5 @@
 import ChunkModel
-import Membership
+import Gossip
 import Testing
 
 /// The only seed is one address that leads to a random node on every attempt.

@@ -1,7 +1,8 @@
 import ChunkModel
-@testable import Membership
 import TestSupport
 import Testing
+
+@testable import Gossip
 
 /// The order and number of gossiped items, and the items that are left out.
 @Suite struct BroadcastQueueTests {

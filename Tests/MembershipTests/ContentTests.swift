@@ -1,5 +1,5 @@
 import ChunkModel
-import Membership
+import Gossip
 import Testing
 
 /// Nodes of version 1 gossip what they have. It is nothing to a membership, and is not passed on.

@@ -1,5 +1,5 @@
 import ChunkModel
-import Membership
+import Gossip
 import Testing
 
 /// Values and steps that the tests of single rules share.

@@ -1,4 +1,4 @@
-import Membership
+import Gossip
 import Testing
 
 @Suite("What a node says of itself")

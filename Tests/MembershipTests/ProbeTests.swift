@@ -1,5 +1,5 @@
 import ChunkModel
-import Membership
+import Gossip
 import Testing
 
 /// Probes, help from others, local health.

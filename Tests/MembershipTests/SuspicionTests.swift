@@ -1,5 +1,5 @@
 import ChunkModel
-import Membership
+import Gossip
 import Testing
 
 /// The states that a node gives to others, and its defence when others suspect it.

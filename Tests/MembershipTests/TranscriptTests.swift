@@ -1,6 +1,6 @@
 import ChunkModel
 import FoundationEssentials
-import Membership
+import Gossip
 import Testing
 
 /// Transcripts: commands, and behind a line of dashes everything the nodes did. They are read by people to see how the

@@ -1,5 +1,5 @@
 import ChunkModel
-import Membership
+import Gossip
 import Testing
 
 /// A few memberships and a network that delivers everything after ten milliseconds, unless a way is cut. All that happens

@@ -1,5 +1,5 @@
 import ChunkModel
-import PeerExchange
+import PeerNetwork
 import TestSupport
 import Testing
 

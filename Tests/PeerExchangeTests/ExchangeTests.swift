@@ -2,9 +2,8 @@ import ChunkModel
 import Glibc
 import HTTPTransfer
 import NIOCore
-import PeerExchange
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import TestSupport
 import Testing
 

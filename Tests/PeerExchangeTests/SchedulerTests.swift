@@ -3,7 +3,7 @@ import PeerTestSupport
 import TestSupport
 import Testing
 
-@testable import PeerExchange
+@testable import PeerNetwork
 
 /// A scheduler with uploads that always want more: what each was granted, in slices.
 private struct World {

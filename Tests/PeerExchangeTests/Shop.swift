@@ -3,9 +3,8 @@ import Glibc
 import LinuxSystem
 import NIOCore
 import NIOPosix
-import PeerExchange
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import Synchronization
 import TestSupport
 

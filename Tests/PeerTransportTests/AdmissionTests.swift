@@ -2,7 +2,7 @@ import ChunkModel
 import PeerTestSupport
 import Testing
 
-@testable import PeerTransport
+@testable import PeerNetwork
 
 /// The value under test behind a reference, so that expectations can call what changes it.
 private final class Door {

@@ -1,9 +1,9 @@
 import ChunkModel
-import DevelopmentPKI
 import Glibc
 import HTTPTransfer
+import PKI
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import TestSupport
 import Testing
 

@@ -1,7 +1,7 @@
 import ChunkModel
 import Testing
 
-@testable import PeerTransport
+@testable import PeerNetwork
 
 @Suite struct DenyListFileTests {
     @Test(arguments: ["\u{FEFF}a\r\nb\r\n", "# stolen\ra\rb", "a\u{A0}\n \nb # spare"])

@@ -1,12 +1,12 @@
 import ChunkModel
-@testable import DevelopmentPKI
 import Glibc
 import PeerTestSupport
 import Synchronization
 import TestSupport
 import Testing
 
-@testable import PeerTransport
+@testable import PKI
+@testable import PeerNetwork
 
 @Suite(.timeLimit(.minutes(2))) struct IdentityTests {
     let pki: TestAuthority

@@ -1,8 +1,8 @@
 import ChunkModel
-import DevelopmentPKI
 import Glibc
+import PKI
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import TestSupport
 import Testing
 

@@ -1,12 +1,13 @@
 import ChunkModel
-@testable import DevelopmentPKI
 import Glibc
 import HTTPTransfer
 import NIOCore
+import PeerNetwork
 import PeerTestSupport
-import PeerTransport
 import TestSupport
 import Testing
+
+@testable import PKI
 
 @Suite(.timeLimit(.minutes(3))) struct ServerTests {
     let pki: TestAuthority

@@ -1,6 +1,6 @@
 import ChunkModel
-import Membership
-import PeerWire
+import Gossip
+import PeerNetwork
 import Testing
 
 /// The commit is field 8 of a node's record. Releases before 0.2.0 neither write nor read it.

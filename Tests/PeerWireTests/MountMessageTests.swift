@@ -1,6 +1,6 @@
 import ChunkModel
-import Membership
-import PeerWire
+import Gossip
+import PeerNetwork
 import TestSupport
 import Testing
 

@@ -1,6 +1,6 @@
 import ChunkModel
-import Membership
-import PeerWire
+import Gossip
+import PeerNetwork
 import Testing
 
 /// Frames of every kind of content, from a seed.

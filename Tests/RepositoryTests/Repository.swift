@@ -61,7 +61,7 @@ enum Repository {
         return (process.terminationStatus, said)
     }
 
-    /// Every module: one folder deeper than the seven of Sources, and what only tests use.
+    /// Every module: one level below the folders of Sources, and what only tests use.
     static func modules() throws -> [String] {
         try directories(in: "Sources").flatMap { try directories(in: "Sources/" + $0) }
             + directories(in: "Tests/Support")

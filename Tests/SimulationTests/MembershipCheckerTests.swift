@@ -1,6 +1,7 @@
-@testable import ClusterSimulator
-import Membership
+import Gossip
 import Testing
+
+@testable import ClusterSimulator
 
 /// The checker that judges the membership's scenarios finds faults.
 @Suite struct MembershipCheckerTests {

@@ -1,6 +1,6 @@
 import ChunkModel
 import ClusterSimulator
-import Membership
+import Gossip
 import TestSupport
 import Testing
 

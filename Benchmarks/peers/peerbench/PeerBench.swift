@@ -1,13 +1,12 @@
 import ChunkModel
-import DevelopmentPKI
 import Dispatch
 import Glibc
 import HTTPTransfer
 import LinuxSystem
 import NIOCore
 import NIOPosix
-import PeerExchange
-import PeerTransport
+import PKI
+import PeerNetwork
 import Synchronization
 
 /// The peer server and the peer client by themselves, for Benchmarks/peers/run.

@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// Records the order in which chunks of some blobs are first accessed.
 ///

@@ -1,4 +1,4 @@
-package import ChunkModel
+import ChunkModel
 
 /// The number that this agent gives to a blob, from its start to its end. Unlike the gate's handles it outlives a
 /// connection.

@@ -1,5 +1,5 @@
-internal import ChunkModel
-internal import DequeModule
+import ChunkModel
+import DequeModule
 
 extension FetchScheduler {
     /// Places of a registry, as a multiple of the places of one repository. A repository that hangs leaves half of them

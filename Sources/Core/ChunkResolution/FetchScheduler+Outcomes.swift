@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 extension FetchScheduler {
     // MARK: - Ends of fetches

@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// Peers: their time, the next peer, a second source beside the first, and peers that sent wrong bytes.
 extension FetchScheduler {

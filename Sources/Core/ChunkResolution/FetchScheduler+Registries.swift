@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// The repositories of a blob, which are asked one after the other until one gives the chunk.
 extension FetchScheduler {

@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// Chunks with the same bytes that are wanted at the same time, of one image or of several.
 ///

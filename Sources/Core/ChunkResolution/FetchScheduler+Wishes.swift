@@ -1,5 +1,5 @@
-internal import ChunkModel
-internal import DequeModule
+import ChunkModel
+import DequeModule
 
 /// Wishes: the chunks that are wanted, their ranks, and their sources.
 extension FetchScheduler {

@@ -1,5 +1,6 @@
-package import ChunkModel
-internal import DequeModule
+import ChunkModel
+
+import DequeModule
 
 /// Decides which chunk is fetched when: each chunk once, readers before everything else, neighbours in one range.
 ///

@@ -1,5 +1,5 @@
-internal import ChunkModel
-internal import ContentIndex
+import ChunkModel
+import Gossip
 
 /// What the content index does not say about peers that are worth waiting for: the blobs of those that may be
 /// restarting, and which peers have answered that they lack a segment.

@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// A mean and the deviation of samples from it, as TCP estimates its round trip (RFC 6298, section 2). It is cheap and
 /// follows change. In seconds.

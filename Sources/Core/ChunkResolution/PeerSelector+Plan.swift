@@ -1,5 +1,5 @@
-package import ChunkModel
-package import ContentIndex
+import ChunkModel
+import Gossip
 
 extension PeerSelector {
     /// The peers to ask for one chunk, best first. After them comes the registry.

@@ -1,5 +1,5 @@
-package import ChunkModel
-package import ContentIndex
+import ChunkModel
+import Gossip
 
 /// Chooses the peers to ask for a chunk, and their order, and learns from the results.
 ///

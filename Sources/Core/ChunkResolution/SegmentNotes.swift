@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// Recent experience with one segment of a blob: which peers are busy, and which have it.
 struct SegmentNotes: Sendable {

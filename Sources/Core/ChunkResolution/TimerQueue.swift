@@ -1,4 +1,4 @@
-internal import HeapModule
+import HeapModule
 
 /// Values by time. Equal times leave in the order in which they came. Entries are never removed early: the owner checks
 /// on arrival whether they still count.

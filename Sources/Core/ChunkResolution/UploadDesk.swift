@@ -1,4 +1,4 @@
-package import ChunkModel
+import ChunkModel
 
 /// Decides which nodes are served at once when many ask. The number of uploads is bounded, in total, per node and per
 /// segment, and readers come before everything else. A refused node is told which nodes have just been given the

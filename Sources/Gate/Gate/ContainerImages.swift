@@ -1,9 +1,6 @@
 import ChunkModel
-import ChunkStore
-import ContainerFiles
 import Glibc
 import Integrity
-import Keeping
 import Synchronization
 
 /// The images that are mounted for containerd because chunksnap asked for it. chunkd may not unmount them: between the

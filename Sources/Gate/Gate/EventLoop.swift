@@ -1,6 +1,5 @@
 import ChunkModel
 import Glibc
-import Keeping
 import LinuxSystem
 import PreContent
 

@@ -1,6 +1,4 @@
-import Keeping
 import ChunkModel
-import ChunkStore
 import Integrity
 import LinuxSystem
 import Synchronization

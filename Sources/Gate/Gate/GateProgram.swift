@@ -1,4 +1,3 @@
-import Keeping
 import ChunkModel
 import Glibc
 import LinuxSystem

@@ -1,7 +1,5 @@
 import ChunkModel
-import ChunkStore
 import Glibc
-import Keeping
 import LinuxSystem
 import Synchronization
 

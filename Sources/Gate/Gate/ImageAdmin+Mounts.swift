@@ -1,7 +1,4 @@
-import Keeping
 import ChunkModel
-import ChunkStore
-import ContainerFiles
 import Glibc
 import LinuxSystem
 import PreContent

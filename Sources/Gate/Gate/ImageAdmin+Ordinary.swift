@@ -1,9 +1,7 @@
 import ChunkModel
-import ChunkStore
-import ErofsFormat
 import Glibc
+import ImageFormat
 import Integrity
-import LayerFormat
 import LinuxSystem
 import Synchronization
 

@@ -1,9 +1,6 @@
-import Keeping
 import ChunkModel
-import ChunkStore
-import ContainerFiles
-import ErofsFormat
 import Glibc
+import ImageFormat
 import LinuxSystem
 import PreContent
 import Synchronization

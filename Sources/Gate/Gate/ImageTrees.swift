@@ -1,9 +1,6 @@
 import ChunkModel
-import ChunkStore
-import ErofsFormat
-import FileTrees
 import Glibc
-import Keeping
+import ImageFormat
 import LinuxSystem
 import PreContent
 import Synchronization

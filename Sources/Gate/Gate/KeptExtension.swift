@@ -1,4 +1,3 @@
-import Keeping
 import LinuxSystem
 import PreContent
 import Synchronization

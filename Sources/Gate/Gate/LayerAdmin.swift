@@ -1,8 +1,6 @@
 import ChunkModel
-import ChunkStore
 import Glibc
 import Integrity
-import Keeping
 import LinuxSystem
 import Synchronization
 

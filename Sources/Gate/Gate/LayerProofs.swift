@@ -1,6 +1,4 @@
 import ChunkModel
-import ChunkStore
-import Keeping
 import LinuxSystem
 import Synchronization
 

@@ -1,7 +1,6 @@
 import ChunkModel
-import ChunkStore
-import ErofsFormat
 import Glibc
+import ImageFormat
 import LinuxSystem
 import Synchronization
 

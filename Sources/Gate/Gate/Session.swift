@@ -1,6 +1,4 @@
-import Keeping
 import ChunkModel
-import ChunkStore
 import Glibc
 import LinuxSystem
 

@@ -1,10 +1,10 @@
+import AgentTelemetry
 import ArgumentParser
 import ChunkModel
 import ControlAPI
 import Glibc
 import LinuxSystem
 import Logging
-import NodeBase
 import Settings
 import Telemetry
 

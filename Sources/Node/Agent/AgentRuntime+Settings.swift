@@ -1,10 +1,11 @@
+import AgentTelemetry
 import ChunkResolution
 import Cluster
+import ControlAPI
 import Fetching
 import LinuxSystem
 import Logging
-import NodeBase
-import PeerTransport
+import PeerNetwork
 import Settings
 
 /// Values that follow from the settings.

@@ -1,7 +1,9 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import Cluster
+import Concurrency
 import ControlAPI
 import Fetching
 import Glibc
@@ -12,12 +14,10 @@ import LazyIndex
 import LinuxSystem
 import Logging
 import Mirror
-import NodeBase
 import OCISpec
-import PeerTransport
+import PeerNetwork
 import RegistryClient
 import Settings
-import Stores
 import Synchronization
 import Telemetry
 

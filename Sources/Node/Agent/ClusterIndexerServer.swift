@@ -1,5 +1,5 @@
 import LazyIndex
-import PeerTransport
+import PeerNetwork
 
 /// The routes of an indexer with `indexer.store: cluster`.
 struct ClusterIndexerServer: PeerRequestHandler {

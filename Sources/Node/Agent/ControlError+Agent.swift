@@ -2,7 +2,6 @@ import ChunkModel
 import ControlAPI
 import Glibc
 import LinuxSystem
-import NodeBase
 import OCISpec
 import RegistryClient
 

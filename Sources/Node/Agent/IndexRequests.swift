@@ -1,9 +1,9 @@
+import AgentTelemetry
 import ChunkModel
 import HTTPTransfer
 import Logging
-import NodeBase
 import OCISpec
-import PeerTransport
+import PeerNetwork
 import Synchronization
 import Telemetry
 

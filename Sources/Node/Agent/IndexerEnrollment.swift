@@ -1,7 +1,8 @@
+import AgentTelemetry
+import ControlAPI
 import HTTPServing
-import Issuer
 import Logging
-import NodeBase
+import PKI
 import Settings
 import Synchronization
 import Telemetry

@@ -1,9 +1,10 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import ControlAPI
 import HTTPTransfer
 import LazyIndex
-import NodeBase
-import PeerTransport
+import PeerNetwork
 import Settings
 import Synchronization
 

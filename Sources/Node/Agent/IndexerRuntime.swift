@@ -1,13 +1,15 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
+import ControlAPI
 import Glibc
 import HTTPServing
 import LazyIndex
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
-import PeerTransport
+import PeerNetwork
 import RegistryClient
 import Settings
 import Telemetry

@@ -1,7 +1,7 @@
 import ChunkModel
 import LazyIndex
 import OCISpec
-import PeerTransport
+import PeerNetwork
 import Synchronization
 
 /// Takes the requests of nodes for lazy indexes.

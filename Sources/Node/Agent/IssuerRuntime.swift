@@ -1,9 +1,10 @@
+import AgentTelemetry
+import ControlAPI
 import HTTPServing
-import Issuer
 import LinuxSystem
 import Logging
-import NodeBase
-import PeerTransport
+import PKI
+import PeerNetwork
 import Settings
 import Telemetry
 

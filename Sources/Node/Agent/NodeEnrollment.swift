@@ -1,9 +1,9 @@
 import ChunkModel
 import Cluster
-import Issuer
+import ControlAPI
 import Logging
-import NodeBase
-import PeerTransport
+import PKI
+import PeerNetwork
 import Settings
 import Synchronization
 

@@ -1,5 +1,5 @@
+import Concurrency
 import Logging
-import NodeBase
 import Settings
 import Telemetry
 

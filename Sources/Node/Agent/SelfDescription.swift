@@ -1,8 +1,8 @@
+import AgentTelemetry
 import Cluster
 import ControlAPI
-import Issuer
 import Mirror
-import NodeBase
+import PKI
 import Settings
 import Telemetry
 

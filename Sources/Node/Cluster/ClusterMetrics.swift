@@ -1,6 +1,5 @@
-import Membership
-import PeerExchange
-import PeerTransport
+import Gossip
+import PeerNetwork
 import Telemetry
 
 /// The metrics about peers. Declared once; every label is bounded. Thread-safe.

@@ -1,9 +1,8 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import ContentIndex
 import ControlAPI
-import Membership
+import Gossip
 
 /// Explains from which sources chunks would come.
 extension ClusterNode {

@@ -1,15 +1,13 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import ContentIndex
 import ControlAPI
 import Fetching
+import Gossip
 import HTTPTransfer
 import Logging
-import Membership
-import NodeBase
-import PeerExchange
-import PeerTransport
+import PeerNetwork
 import Synchronization
 import Telemetry
 

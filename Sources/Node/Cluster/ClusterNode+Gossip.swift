@@ -1,15 +1,12 @@
+import AgentTelemetry
 import ChunkModel
 import ChunkResolution
-import ContentIndex
 import ControlAPI
 import Glibc
+import Gossip
 import LinuxSystem
 import Logging
-import Membership
-import NodeBase
-import PeerExchange
-import PeerTransport
-import PeerWire
+import PeerNetwork
 import Synchronization
 import Telemetry
 

@@ -1,13 +1,10 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import ContentIndex
 import Fetching
+import Gossip
 import Integrity
-import Membership
-import PeerExchange
-import PeerTransport
-import PeerWire
+import PeerNetwork
 import Synchronization
 
 /// Finds the nodes that are interested in a blob: the first step of a mount. See docs/internals/formats/content.md, "Announcements and lookups".

@@ -1,15 +1,13 @@
+import AgentTelemetry
 import ChunkModel
 import ChunkResolution
-import ContentIndex
 import ControlAPI
+import Gossip
 import HTTPTransfer
 import Integrity
 import LinuxSystem
 import Logging
-import Membership
-import NodeBase
-import PeerExchange
-import PeerTransport
+import PeerNetwork
 import Synchronization
 import Telemetry
 

@@ -1,9 +1,8 @@
 import ChunkModel
 import ChunkResolution
-import ContentIndex
 import ControlAPI
-import Membership
-import PeerTransport
+import Gossip
+import PeerNetwork
 import Settings
 import Synchronization
 

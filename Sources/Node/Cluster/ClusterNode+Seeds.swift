@@ -1,10 +1,10 @@
 import CLinux
 import ChunkModel
 import Glibc
+import Gossip
 import LinuxSystem
 import Logging
-import Membership
-import PeerTransport
+import PeerNetwork
 import Settings
 import Synchronization
 import Telemetry

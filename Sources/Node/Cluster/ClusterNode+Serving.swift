@@ -1,12 +1,11 @@
-import Spans
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import ControlAPI
 import Fetching
 import Logging
-import NodeBase
-import PeerExchange
+import PeerNetwork
 import Synchronization
 import Telemetry
 

@@ -1,13 +1,11 @@
+import AgentTelemetry
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import LinuxSystem
 import Logging
-import Membership
-import NodeBase
 import OCISpec
-import PeerExchange
-import PeerTransport
+import PeerNetwork
 import Synchronization
 
 /// The whole blobs of ordinary images, from peers and for them: docs/internals/formats/mirror.md, "Among peers". Requests and

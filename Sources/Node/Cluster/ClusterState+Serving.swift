@@ -1,9 +1,9 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import LinuxSystem
-import PeerExchange
+import PeerNetwork
 
 /// Decides on the answers to peers' requests for chunks and for parts of images.
 extension ClusterState {

@@ -1,8 +1,7 @@
 import ChunkModel
 import ChunkResolution
-import ContentIndex
-import Membership
-import PeerWire
+import Gossip
+import PeerNetwork
 
 /// The messages between trackers and the nodes that ask them.
 extension ClusterState {

@@ -1,9 +1,8 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import Integrity
-import Membership
 
 /// All state about peers, which one lock protects: the state machines, and the data that they share.
 struct ClusterState {

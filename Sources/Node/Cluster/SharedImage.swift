@@ -3,7 +3,7 @@ import Fetching
 import Integrity
 import LinuxSystem
 import OCISpec
-import PeerExchange
+import PeerNetwork
 
 /// One image as peers know it: its names on the wire, and the files that a mount needs before the first chunk. A value.
 struct SharedImage {

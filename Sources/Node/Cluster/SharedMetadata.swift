@@ -1,8 +1,8 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 import Integrity
 import LinuxSystem
-import PeerExchange
+import PeerNetwork
 
 /// The documents of an image's metadata that a node announces, by their numbers on the wire. Higher numbers are the
 /// parts that the index document names.

@@ -1,9 +1,9 @@
 import ChunkModel
 import ChunkResolution
-import ContentIndex
+import Gossip
 import Integrity
 import LinuxSystem
-import PeerExchange
+import PeerNetwork
 
 /// One blob that this node shares: its ids among peers, and the chunks that are here. A value.
 struct Swarm {

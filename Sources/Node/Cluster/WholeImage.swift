@@ -1,9 +1,9 @@
 import ChunkModel
-import ContentIndex
+import Gossip
 import Integrity
 import LinuxSystem
 import OCISpec
-import PeerExchange
+import PeerNetwork
 
 /// An ordinary image as peers know it: its whole blobs, by their numbers in its manifest. A value.
 ///

@@ -1,7 +1,7 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import NodeBase
 import Telemetry
 
 /// Background fetches, on which no reader is blocked: replay, hydration, prefetch and repair.

@@ -1,14 +1,13 @@
-import Spans
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import ControlAPI
 import Glibc
-import NodeBase
-import Telemetry
 import LinuxSystem
-import OCISpec
 import Logging
+import OCISpec
+import Telemetry
 
 extension FetchEngine {
     /// Passes an event to the scheduler, and carries out its directives.

@@ -1,8 +1,7 @@
-import Spans
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import NodeBase
 import OCISpec
 import Telemetry
 

@@ -1,11 +1,10 @@
-import Spans
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import NodeBase
+import LinuxSystem
 import OCISpec
 import Telemetry
-import LinuxSystem
 
 /// The state behind `FetchPipeline`, and its thread. Not thread-safe: `run` is the only user.
 final class FetchEngine {

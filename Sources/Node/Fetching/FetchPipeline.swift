@@ -1,9 +1,9 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import Synchronization
 

@@ -1,7 +1,8 @@
+import AgentTelemetry
 import ChunkModel
+import ControlAPI
 import Glibc
 import LinuxSystem
-import NodeBase
 
 /// Ordinary images: docs/internals/formats/lazy.md.
 extension GateClient {

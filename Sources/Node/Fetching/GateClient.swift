@@ -1,9 +1,11 @@
+import AgentTelemetry
 import ChunkModel
 import ChunkResolution
+import Concurrency
+import ControlAPI
 import Glibc
 import LinuxSystem
 import Logging
-import NodeBase
 import Synchronization
 
 /// Keeps a connection to chunkgate. One thread connects, reads, and connects again.

@@ -1,7 +1,9 @@
+import AgentTelemetry
 import ChunkModel
+import Concurrency
+import ControlAPI
 import Glibc
 import LinuxSystem
-import NodeBase
 import Synchronization
 
 /// One connection to chunkgate. It sends frames, passes replies to their callers, and passes all other frames to the

@@ -1,6 +1,6 @@
 import Catalogue
 import ChunkModel
-import NodeBase
+import ControlAPI
 import OCISpec
 import RegistryClient
 

@@ -1,6 +1,6 @@
+import AgentTelemetry
 import ChunkModel
 import HTTPTransfer
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

@@ -1,6 +1,6 @@
+import AgentTelemetry
 import ChunkResolution
 import HTTPTransfer
-import NodeBase
 import Synchronization
 
 /// The arena's slots, which the transfer thread, the decoders and the engine share, and the ranges that wait for one.

@@ -1,5 +1,5 @@
+import Concurrency
 import HTTPTransfer
-import NodeBase
 import Synchronization
 
 /// Compressed bytes between a transfer and the task that decompresses them.

@@ -1,12 +1,12 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import ControlAPI
 import Fetching
 import HTTPTransfer
-import LayerFormat
+import ImageFormat
 import LazyIndex
 import LinuxSystem
-import NodeBase
 import OCISpec
 import RegistryClient
 

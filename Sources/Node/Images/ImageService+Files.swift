@@ -1,9 +1,9 @@
 import Catalogue
 import ChunkModel
-import ErofsFormat
+import Concurrency
 import Fetching
+import ImageFormat
 import LinuxSystem
-import NodeBase
 
 extension ImageService {
     /// Limit of inodes that are looked at for a name.

@@ -1,13 +1,15 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
+import Concurrency
 import Cluster
+import ControlAPI
 import Fetching
 import Glibc
-import LayerFormat
+import ImageFormat
 import Integrity
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import Telemetry
 
@@ -196,7 +198,7 @@ extension ImageService {
         let patience = waitingForPulls < Self.maxWaiting ? Self.pullPatience : .zero
         waitingForPulls += 1
         defer { waitingForPulls -= 1 }
-        return try await pull.wait(atMost: patience)
+        return try await pull.wait(atMost: patience) != nil
     }
 
     /// Mounts an ordinary image for containers, or throws `LeftToContainerd`. False when its layers are still being

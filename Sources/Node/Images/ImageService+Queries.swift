@@ -1,8 +1,8 @@
 import Catalogue
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
-import NodeBase
 import OCISpec
 
 /// Answers questions about images.

@@ -1,10 +1,11 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import Concurrency
 import Fetching
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import Telemetry
 

@@ -1,9 +1,11 @@
+import AgentTelemetry
 import ChunkModel
+import Concurrency
+import ControlAPI
 import Fetching
 import Glibc
 import LinuxSystem
 import Logging
-import NodeBase
 import Telemetry
 
 /// Keeps part of the file system free for other programs: databases, logs, containers.

@@ -1,10 +1,10 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import ControlAPI
 import Fetching
 import Logging
-import NodeBase
 import OCISpec
 import Telemetry
 

@@ -1,10 +1,12 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import Cluster
+import Concurrency
+import ControlAPI
 import Fetching
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 

@@ -1,9 +1,9 @@
+import AgentTelemetry
 import ChunkModel
 import ControlAPI
 import Fetching
 import HTTPTransfer
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Telemetry

@@ -1,16 +1,18 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import Cluster
+import Concurrency
+import ControlAPI
 import Fetching
 import Glibc
 import Integrity
 import LinuxSystem
 import Logging
-import NodeBase
-import Telemetry
 import OCISpec
 import RegistryClient
+import Telemetry
 
 /// Opens, keeps and removes images. Links references to the gate's handles. All slow work is done elsewhere.
 package actor ImageService {
@@ -82,7 +84,7 @@ package actor ImageService {
     /// Access traces being looked for or replayed.
     var replays: [Digest: Task<Void, Never>] = [:]
     /// Ordinary images that are on their way to containers.
-    let containerPulls = LayerFlights()
+    let containerPulls: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     /// The images that were last requested for containers.
     var askedForContainers: [Digest] = []
     static let maxAskedForContainers: Int = 256

@@ -1,10 +1,11 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import Fetching
 import LazyIndex
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

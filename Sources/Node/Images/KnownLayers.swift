@@ -1,9 +1,9 @@
 import ChunkModel
+import Concurrency
 import Fetching
 import Glibc
-import LayerFormat
+import ImageFormat
 import LinuxSystem
-import NodeBase
 import OCISpec
 import Synchronization
 import Zstandard

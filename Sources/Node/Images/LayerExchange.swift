@@ -1,11 +1,12 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import Fetching
 import Glibc
 import Integrity
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

@@ -1,11 +1,13 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
+import ControlAPI
 import Fetching
 import Glibc
-import LayerFormat
+import ImageFormat
 import LazyIndex
 import LinuxSystem
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization
@@ -38,7 +40,7 @@ package struct LayerPuller: Sendable {
     let metrics: AgentMetrics
     /// Keeps the download limits.
     let pipeline: FetchPipeline?
-    private let flights = LayerFlights()
+    private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     private let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
 
     package init(

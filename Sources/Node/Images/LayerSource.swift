@@ -1,10 +1,10 @@
 import ChunkModel
 import ChunkResolution
+import Concurrency
 import Fetching
 import HTTPTransfer
-import LayerFormat
+import ImageFormat
 import LazyIndex
-import NodeBase
 import OCISpec
 import Zstandard
 

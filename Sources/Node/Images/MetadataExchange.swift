@@ -1,10 +1,10 @@
 import ChunkModel
 import Cluster
+import Concurrency
 import Fetching
 import Integrity
 import LazyIndex
 import LinuxSystem
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

@@ -1,11 +1,12 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import Cluster
+import ControlAPI
 import Fetching
 import Integrity
 import LazyIndex
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Telemetry

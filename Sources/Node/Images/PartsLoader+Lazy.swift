@@ -1,11 +1,12 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import Cluster
+import Concurrency
 import Fetching
 import LazyIndex
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Telemetry

@@ -2,7 +2,6 @@ import ChunkModel
 import Cluster
 import Fetching
 import HTTPTransfer
-import NodeBase
 import OCISpec
 import RegistryClient
 

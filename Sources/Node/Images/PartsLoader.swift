@@ -1,14 +1,16 @@
+import AgentTelemetry
 import CLinux
 import Catalogue
 import ChunkModel
 import Cluster
+import Concurrency
+import ControlAPI
 import Fetching
 import HTTPTransfer
 import Integrity
 import LazyIndex
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Telemetry

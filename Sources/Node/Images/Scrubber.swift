@@ -1,10 +1,11 @@
+import AgentTelemetry
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import Glibc
 import LinuxSystem
 import Logging
-import NodeBase
 import Settings
 import Telemetry
 

@@ -1,9 +1,10 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import Fetching
 import Glibc
 import LinuxSystem
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

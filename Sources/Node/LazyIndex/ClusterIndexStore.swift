@@ -1,8 +1,8 @@
-internal import ChunkModel
-internal import Integrity
-internal import LayerFormat
-internal import OCISpec
-internal import RegistryClient
+import ChunkModel
+import ImageFormat
+import Integrity
+import OCISpec
+import RegistryClient
 
 /// The indexes of layers, and the images that have proven to contain them. Every call blocks on the disk.
 ///

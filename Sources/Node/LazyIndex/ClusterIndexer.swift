@@ -1,11 +1,12 @@
-package import ChunkModel
-internal import Glibc
-internal import LinuxSystem
-package import NodeBase
-internal import OCISpec
-internal import RegistryClient
-internal import Synchronization
-internal import Telemetry
+import AgentTelemetry
+import ChunkModel
+import Concurrency
+import Glibc
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Synchronization
+import Telemetry
 
 /// An indexer that receives layers from nodes and serves their indexes: docs/internals/formats/lazy.md, "The cluster store". It
 /// never opens a connection. Thread-safe.

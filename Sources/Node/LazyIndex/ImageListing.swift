@@ -1,7 +1,7 @@
-package import ChunkModel
-internal import Integrity
-package import OCISpec
-package import RegistryClient
+import ChunkModel
+import Integrity
+import OCISpec
+import RegistryClient
 
 /// An image index that names an image and its lazy index, so that one digest stands for both (docs/internals/formats/lazy.md, "In an
 /// image index").

@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import Glibc
-internal import Integrity
-internal import LinuxSystem
+import ChunkModel
+import Glibc
+import Integrity
+import LinuxSystem
 
 /// A directory of files with a size limit. The least recently used files are removed first. Every call blocks on the
 /// disk.

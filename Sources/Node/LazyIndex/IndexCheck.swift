@@ -1,6 +1,6 @@
-package import ChunkModel
-internal import Integrity
-package import OCISpec
+import ChunkModel
+import Integrity
+import OCISpec
 
 /// The result of a check of an index's vouchers, for people. Nodes ask chunkgate instead.
 package struct IndexCheck: Sendable {

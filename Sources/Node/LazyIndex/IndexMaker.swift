@@ -1,12 +1,12 @@
-internal import ChunkModel
-internal import Glibc
-internal import HTTPTransfer
-internal import Integrity
-internal import LayerFormat
-internal import LinuxSystem
-package import NodeBase
-package import OCISpec
-package import RegistryClient
+import ChunkModel
+import Concurrency
+import Glibc
+import HTTPTransfer
+import ImageFormat
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
 
 /// Makes the lazy index of an ordinary image and attaches it to the image.
 package struct IndexMaker: Sendable {

@@ -1,10 +1,10 @@
-internal import ChunkModel
-internal import HTTPTransfer
-internal import Integrity
-internal import LayerFormat
-package import OCISpec
-package import RegistryClient
-internal import Synchronization
+import ChunkModel
+import HTTPTransfer
+import ImageFormat
+import Integrity
+import OCISpec
+import RegistryClient
+import Synchronization
 
 /// Reads and verifies the parts of a lazy index, with one request for each pack. It keeps what it has downloaded in
 /// memory. Thread-safe.

@@ -1,6 +1,6 @@
-package import ChunkModel
-internal import Integrity
-package import OCISpec
+import ChunkModel
+import Integrity
+import OCISpec
 
 /// The messages between nodes and an indexer that keeps the cluster's indexes: docs/internals/formats/lazy.md, "The cluster
 /// store".

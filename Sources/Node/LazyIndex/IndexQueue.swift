@@ -1,4 +1,4 @@
-package import OCISpec
+import OCISpec
 
 /// The images that an indexer was asked for. It decides which one is next. A value: its owner acts.
 package struct IndexQueue: Sendable {

@@ -1,6 +1,6 @@
-package import ChunkModel
-package import OCISpec
-package import RegistryClient
+import ChunkModel
+import OCISpec
+import RegistryClient
 
 /// Finds the lazy indexes of an image in one repository, one at a time, so that a caller stops at the first one that it
 /// trusts and pays for no other. Value type.

@@ -1,7 +1,7 @@
-package import ChunkModel
-internal import Integrity
-package import OCISpec
-package import RegistryClient
+import ChunkModel
+import Integrity
+import OCISpec
+import RegistryClient
 
 /// The list that names an index, so that it is found by its image.
 package enum IndexList: String, Sendable {

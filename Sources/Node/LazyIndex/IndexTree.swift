@@ -1,8 +1,7 @@
-package import ChunkModel
-internal import ErofsFormat
-internal import LayerFormat
-package import OCISpec
-internal import Zstandard
+import ChunkModel
+import ImageFormat
+import OCISpec
+import Zstandard
 
 extension LazyIndex {
     /// The metadata of the image's merged tree, made from the headers of its layers as chunkgate makes it; nil when the index

@@ -1,6 +1,6 @@
-internal import ChunkModel
-internal import OCISpec
-internal import Synchronization
+import ChunkModel
+import OCISpec
+import Synchronization
 
 /// Layers that have an index in some repository, so that they need not be read again. Thread-safe.
 final class IndexedLayers: Sendable {

@@ -1,7 +1,7 @@
-package import ChunkModel
-internal import Integrity
-package import OCISpec
-internal import RegistryClient
+import ChunkModel
+import Integrity
+import OCISpec
+import RegistryClient
 
 /// Carries requests to the indexer.
 package protocol IndexerConnection: Sendable {

@@ -1,7 +1,7 @@
-internal import Deflate
-package import LayerFormat
-package import OCISpec
-internal import Zstandard
+import Deflate
+import ImageFormat
+import OCISpec
+import Zstandard
 
 /// Decompresses a layer piece by piece, from its beginning or from a place in it.
 ///

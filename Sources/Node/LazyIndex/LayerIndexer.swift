@@ -1,9 +1,9 @@
-package import ChunkModel
-internal import Integrity
-internal import LayerFormat
-internal import LinuxSystem
-internal import OCISpec
-internal import Zstandard
+import ChunkModel
+import ImageFormat
+import Integrity
+import LinuxSystem
+import OCISpec
+import Zstandard
 
 /// The parts of a lazy index for one layer.
 struct LayerParts: Sendable {

@@ -1,7 +1,7 @@
-package import ChunkModel
-package import HTTPTransfer
-internal import Integrity
-package import LayerFormat
+import ChunkModel
+import HTTPTransfer
+import ImageFormat
+import Integrity
 
 /// Decompresses a layer and takes some chunks out of it.
 ///

@@ -1,6 +1,6 @@
-package import ChunkModel
-internal import Integrity
-internal import Zstandard
+import ChunkModel
+import Integrity
+import Zstandard
 
 /// A hash of everything that a layer's index reveals. A node that has the layer, in full or lazily, can compute it; the
 /// digests in a manifest and a config do not lead to it.

@@ -1,6 +1,6 @@
-package import ChunkModel
-internal import LayerFormat
-package import OCISpec
+import ChunkModel
+import ImageFormat
+import OCISpec
 
 /// The parts that let a node mount an ordinary image before its layers have come: an artifact that refers to the
 /// image's manifest (docs/internals/formats/lazy.md, "The artifact"). Value type.

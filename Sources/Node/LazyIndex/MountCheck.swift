@@ -1,8 +1,7 @@
-package import ChunkModel
-internal import ErofsFormat
-internal import LayerFormat
-package import OCISpec
-internal import Zstandard
+import ChunkModel
+import ImageFormat
+import OCISpec
+import Zstandard
 
 /// Merges an image's layers as chunkgate does, so that no index is published for an image that nodes would refuse.
 ///

@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import Integrity
-internal import LayerFormat
-internal import OCISpec
+import ChunkModel
+import ImageFormat
+import Integrity
+import OCISpec
 
 /// Divides the parts of a lazy index among packs. Value type.
 ///

@@ -1,6 +1,6 @@
+import Concurrency
 import LinuxSystem
 import NIOCore
-import NodeBase
 import Synchronization
 
 /// A range of a blob, read in slices as they come and as the client takes them.

@@ -1,9 +1,10 @@
+import AgentTelemetry
 import Cluster
+import Concurrency
 import ControlAPI
 import HTTPServing
 import HTTPTransfer
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Settings

@@ -1,7 +1,8 @@
+import AgentTelemetry
 import ChunkModel
+import Concurrency
 import Integrity
 import LinuxSystem
-import NodeBase
 import Synchronization
 
 /// One blob on its way here. There is one flight per digest, for any number of requests. Thread-safe.

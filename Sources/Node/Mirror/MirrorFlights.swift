@@ -1,10 +1,11 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import ControlAPI
 import HTTPTransfer
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

@@ -1,9 +1,10 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import Integrity
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

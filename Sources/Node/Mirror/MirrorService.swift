@@ -1,8 +1,9 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import Integrity
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

@@ -1,5 +1,5 @@
 import OCISpec
-internal import Yams
+import Yams
 
 /// One plugin of the kubelet's CredentialProviderConfig (kubernetes.io, "Kubelet Configuration (v1)"). Pure.
 struct CredentialProvider: Equatable, Sendable {

@@ -1,5 +1,5 @@
 import OCISpec
-internal import TOMLKit
+import TOMLKit
 
 /// Reads and writes `hosts.toml`. Error messages never quote a value, because headers may hold secrets.
 extension RegistryHosts {

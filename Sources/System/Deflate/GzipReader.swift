@@ -1,4 +1,4 @@
-internal import CZlib
+import CZlib
 
 /// Inflates a gzip stream (RFC 1952) of any number of members piece by piece, from its start or from a point.
 ///

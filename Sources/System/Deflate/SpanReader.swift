@@ -1,4 +1,4 @@
-internal import CIsal
+import CIsal
 
 /// Inflates a gzip stream from a point, as `GzipReader` does, but more than twice as fast. It notes no points.
 ///

@@ -1,4 +1,4 @@
-internal import CZstd
+import CZstd
 
 /// Compresses chunks, each to one zstd frame (RFC 8878) with its content size and without a checksum: chunks are
 /// checked by their SHA-256. The same bytes, level and libzstd version give the same frame.

@@ -1,4 +1,4 @@
-internal import CZstd
+import CZstd
 
 /// Decompresses one frame into a buffer of exactly the size that the chunk index promises.
 ///

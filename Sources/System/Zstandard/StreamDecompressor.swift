@@ -1,5 +1,5 @@
-internal import CZstd
-internal import Synchronization
+import CZstd
+import Synchronization
 
 /// Decompresses a zstd stream of any number of frames piece by piece, as the layers of ordinary images arrive.
 ///

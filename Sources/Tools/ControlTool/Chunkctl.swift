@@ -1,5 +1,3 @@
-import NodeSetup
-import Terminal
 import ArgumentParser
 import ChunkModel
 import ControlAPI

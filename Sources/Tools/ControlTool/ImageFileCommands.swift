@@ -1,11 +1,9 @@
 import ArgumentParser
 import ChunkModel
 import ControlAPI
-import ErofsFormat
 import Glibc
-import ImageFiles
+import ImageFormat
 import LinuxSystem
-import Terminal
 
 struct ImageCatCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(

@@ -1,12 +1,10 @@
 import ArgumentParser
 import ControlAPI
-import ErofsFormat
 import ImageBuild
-import ImageFiles
+import ImageFormat
 import OCISpec
 import RegistryClient
 import Settings
-import Terminal
 
 /// Options of commands that read files of an image without a mount.
 struct ImageFileOptions: ParsableArguments {

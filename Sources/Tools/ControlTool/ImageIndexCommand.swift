@@ -1,14 +1,13 @@
 import ArgumentParser
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Glibc
 import ImageBuild
 import LazyIndex
 import LinuxSystem
-import NodeBase
 import OCISpec
 import RegistryClient
-import Terminal
 
 struct ImageIndexCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(

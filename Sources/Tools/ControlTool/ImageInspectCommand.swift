@@ -2,11 +2,9 @@ import ArgumentParser
 import ChunkModel
 import Glibc
 import ImageBuild
-import ImageFiles
 import LinuxSystem
 import OCISpec
 import Settings
-import Terminal
 
 struct ImageInspectCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(

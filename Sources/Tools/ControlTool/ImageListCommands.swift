@@ -1,10 +1,8 @@
 import ArgumentParser
 import ChunkModel
 import ControlAPI
-import ErofsFormat
-import ImageFiles
+import ImageFormat
 import LinuxSystem
-import Terminal
 
 struct ImageListCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(

@@ -1,10 +1,8 @@
-import Terminal
 import ArgumentParser
 import ChunkModel
 import ControlAPI
 import Glibc
 import LinuxSystem
-import NodeSetup
 import OCISpec
 import RegistryClient
 import Settings

@@ -1,4 +1,3 @@
-import Terminal
 import ChunkModel
 import Glibc
 import LinuxSystem

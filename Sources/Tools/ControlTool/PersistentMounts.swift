@@ -1,5 +1,3 @@
-import NodeSetup
-import Terminal
 import Glibc
 import LinuxSystem
 

@@ -1,9 +1,7 @@
-import Terminal
 import ArgumentParser
 import ChunkModel
 import ControlAPI
 import Glibc
-import NodeBase
 import Settings
 
 struct ImagesCommand: AsyncParsableCommand {

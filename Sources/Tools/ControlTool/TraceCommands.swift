@@ -1,9 +1,8 @@
-import Terminal
 import ArgumentParser
 import ChunkModel
 import ControlAPI
-import ErofsFormat
 import Glibc
+import ImageFormat
 import LinuxSystem
 import OCISpec
 import RegistryClient

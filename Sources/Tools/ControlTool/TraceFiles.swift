@@ -1,11 +1,9 @@
 import ChunkModel
-import ErofsFormat
 import ImageBuild
-import ImageFiles
+import ImageFormat
 import LazyIndex
 import OCISpec
 import RegistryClient
-import Terminal
 
 /// Finds the files whose data the chunks of a trace have.
 struct TraceFiles {

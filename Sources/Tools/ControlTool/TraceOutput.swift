@@ -1,7 +1,6 @@
-import Terminal
 import ChunkModel
 import ControlAPI
-import ErofsFormat
+import ImageFormat
 import OCISpec
 import RegistryClient
 

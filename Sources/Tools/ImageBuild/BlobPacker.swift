@@ -1,9 +1,9 @@
-internal import ChunkModel
+import ChunkModel
 import Glibc
-internal import Integrity
-internal import LinuxSystem
-internal import OCISpec
-internal import Zstandard
+import Integrity
+import LinuxSystem
+import OCISpec
+import Zstandard
 
 /// Packs a device: hashes its chunks, compresses them, and writes the stored blob. Blocks, so call it from `onThread`
 /// only.

@@ -1,5 +1,5 @@
-internal import ChunkModel
-internal import ErofsFormat
+import ChunkModel
+import ImageFormat
 
 /// Divides the data of a directory into blobs that registries accept.
 ///

@@ -1,8 +1,8 @@
-internal import ErofsFormat
 import Glibc
-internal import LinuxSystem
+import ImageFormat
+import LinuxSystem
 import Synchronization
-internal import Zstandard
+import Zstandard
 
 /// Stops a build's threads at their next `check`, when the result is no longer needed.
 final class Cancellation: Sendable {

@@ -1,5 +1,5 @@
 import Glibc
-internal import LinuxSystem
+import LinuxSystem
 
 /// The directory of one build's temporary files, for its owner only. Removed with all its contents by `remove`.
 struct BuildDirectory: Sendable {

@@ -1,6 +1,6 @@
-package import ChunkModel
+import ChunkModel
 import Glibc
-package import OCISpec
+import OCISpec
 
 /// Options of an image build.
 package struct BuildOptions: Sendable {

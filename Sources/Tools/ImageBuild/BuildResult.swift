@@ -1,6 +1,6 @@
-package import ChunkModel
-internal import ErofsFormat
-internal import OCISpec
+import ChunkModel
+import ImageFormat
+import OCISpec
 
 /// The result of a build. Figures cover all images together; a tree that several images share counts once.
 package struct BuildResult: Equatable, Sendable, Codable {

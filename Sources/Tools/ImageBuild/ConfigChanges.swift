@@ -1,5 +1,5 @@
-internal import OCISpec
-internal import RegistryClient
+import OCISpec
+import RegistryClient
 
 /// Container settings that replace those of the source's config (OCI image-spec `config.md`). A nil setting, or a
 /// variable or label that is not listed, keeps the source's value.

@@ -1,6 +1,6 @@
-internal import ErofsFormat
 import Glibc
-internal import LinuxSystem
+import ImageFormat
+import LinuxSystem
 
 /// The tree of a plain directory, and the data of its files. Names are bytes, since they need not be UTF-8.
 struct DirectoryTree: Sendable {

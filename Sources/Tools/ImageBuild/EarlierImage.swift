@@ -1,8 +1,8 @@
-internal import ChunkModel
+import ChunkModel
 import Glibc
-internal import LinuxSystem
-internal import OCISpec
-internal import RegistryClient
+import LinuxSystem
+import OCISpec
+import RegistryClient
 
 extension ImageSink {
     /// Maximum size of all chunk indexes of an earlier image together, in bytes: as much as the index of one blob may

@@ -1,7 +1,7 @@
-internal import ChunkModel
+import ChunkModel
 import Glibc
-internal import Integrity
-internal import LinuxSystem
+import Integrity
+import LinuxSystem
 
 /// Reading and copying files with their digest. All functions here block, so call them from `onThread` only.
 enum FileTransfer {

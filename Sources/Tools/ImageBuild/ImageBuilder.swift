@@ -1,10 +1,10 @@
-internal import ChunkModel
-internal import ErofsFormat
+import ChunkModel
 import Glibc
-internal import Integrity
-internal import LinuxSystem
-internal import OCISpec
-package import RegistryClient
+import ImageFormat
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
 
 /// Builds chunkd images (docs/internals/formats/image.md).
 ///

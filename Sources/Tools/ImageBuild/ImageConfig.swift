@@ -1,6 +1,6 @@
-internal import ChunkModel
-internal import OCISpec
-internal import RegistryClient
+import ChunkModel
+import OCISpec
+import RegistryClient
 
 /// An image config (OCI image-spec `config.md`): the source's config, complete except for the members that describe its
 /// layers.

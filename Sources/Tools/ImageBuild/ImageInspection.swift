@@ -1,4 +1,4 @@
-package import ChunkModel
+import ChunkModel
 
 /// The result of `chunkctl image inspect`. Sizes are in bytes.
 package struct ImageInspection: Equatable, Sendable, Codable {

@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import ErofsFormat
-package import OCISpec
-package import RegistryClient
+import ChunkModel
+import ImageFormat
+import OCISpec
+import RegistryClient
 
 /// Reads the description of an image and checks that its parts agree: manifest, config, bootstrap, chunk indexes and
 /// seek tables. Of the blobs, only the seek tables are read. Of an ordinary image, only manifest and config are read.

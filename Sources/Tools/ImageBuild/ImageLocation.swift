@@ -1,4 +1,4 @@
-package import OCISpec
+import OCISpec
 
 /// The source from which an image is built.
 package enum ImageSource: Equatable, Sendable, CustomStringConvertible {

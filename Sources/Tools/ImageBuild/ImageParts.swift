@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import Integrity
-internal import OCISpec
-internal import RegistryClient
+import ChunkModel
+import Integrity
+import OCISpec
+import RegistryClient
 
 /// The documents of an image: canonical JSON of config and manifest.
 struct ImageParts: Sendable {

@@ -1,10 +1,10 @@
-internal import ChunkModel
+import ChunkModel
 import Glibc
-internal import HTTPTransfer
-internal import Integrity
-internal import LinuxSystem
-package import OCISpec
-package import RegistryClient
+import HTTPTransfer
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
 import Synchronization
 
 /// The place from which an image is read. All returned bytes are verified against their digest, unless a comment says

@@ -1,9 +1,9 @@
-internal import ChunkModel
+import ChunkModel
 import Glibc
-internal import Integrity
-internal import LinuxSystem
-internal import OCISpec
-internal import RegistryClient
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
 
 /// The destination of a built image.
 enum ImageSink: Sendable {

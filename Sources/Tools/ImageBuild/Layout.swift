@@ -1,9 +1,9 @@
-internal import ChunkModel
+import ChunkModel
 import Glibc
-internal import Integrity
-internal import LinuxSystem
-internal import OCISpec
-internal import RegistryClient
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
 
 /// Names in an OCI image layout (image-spec `image-layout.md`).
 enum LayoutNames {

@@ -1,7 +1,7 @@
-package import ChunkModel
+import ChunkModel
 import Glibc
-package import OCISpec
-internal import RegistryClient
+import OCISpec
+import RegistryClient
 
 /// Artifacts in an OCI layout, beside the images that it has.
 ///

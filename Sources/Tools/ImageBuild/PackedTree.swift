@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import ErofsFormat
-internal import Integrity
-internal import OCISpec
+import ChunkModel
+import ImageFormat
+import Integrity
+import OCISpec
 
 /// One device of an image, with all that the manifest says about it.
 struct PackedBlob: Sendable {

@@ -1,5 +1,5 @@
-internal import ChunkModel
-internal import ErofsFormat
+import ChunkModel
+import ImageFormat
 
 /// A plan that divides the data of a new tree: data that an earlier image's blobs contain, and data that must be stored
 /// (docs/internals/formats/image.md, "Reusing an earlier image").

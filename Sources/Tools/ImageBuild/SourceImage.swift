@@ -1,13 +1,12 @@
-internal import ChunkModel
-internal import Deflate
-internal import ErofsFormat
+import ChunkModel
+import Deflate
 import Glibc
-internal import Integrity
-internal import LayerFormat
-internal import LinuxSystem
-internal import OCISpec
-internal import RegistryClient
-internal import Zstandard
+import ImageFormat
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Zstandard
 
 /// An ordinary image as a source: its config, and its layers in their order.
 struct SourceImage: Sendable {

@@ -1,8 +1,7 @@
-internal import ChunkModel
-internal import ErofsFormat
+import ChunkModel
 import Glibc
-internal import LayerFormat
-internal import LinuxSystem
+import ImageFormat
+import LinuxSystem
 
 /// The data of a directory's files as one device: files follow each other, each from a block boundary on, as in the
 /// device of a layer.

@@ -1,4 +1,4 @@
-import NodeSetup
+import ControlTool
 
 let fstabFuzzTargets: [FuzzTarget] = [FuzzTarget(name: "fstab", run: fuzzFstab)]
 

@@ -1,7 +1,7 @@
 import ChunkModel
-import ErofsFormat
 import FoundationEssentials
 import Glibc
+import ImageFormat
 import OCISpec
 import Snapshotter
 import Zstandard

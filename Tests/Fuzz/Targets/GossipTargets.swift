@@ -1,7 +1,6 @@
 import ChunkModel
-import ContentIndex
-import Membership
-import PeerWire
+import Gossip
+import PeerNetwork
 
 let gossipFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "gossip-frame", run: fuzzGossipFrame),

@@ -1,6 +1,5 @@
 import ChunkModel
-import ErofsFormat
-import LayerFormat
+import ImageFormat
 
 let layerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "layer-headers", run: fuzzLayerHeaders),

@@ -1,5 +1,5 @@
 import ChunkModel
-import PeerExchange
+import PeerNetwork
 
 /// Bytes from peers, at the point where they are parsed.
 let peerFuzzTargets: [FuzzTarget] = [

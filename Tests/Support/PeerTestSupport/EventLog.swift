@@ -1,5 +1,5 @@
 import ChunkModel
-import PeerTransport
+import PeerNetwork
 import Synchronization
 import TestSupport
 

@@ -1,7 +1,7 @@
 import ChunkModel
-import DevelopmentPKI
 import Glibc
-import PeerTransport
+import PKI
+import PeerNetwork
 import TestSupport
 
 /// A certificate authority in a temporary directory, with the nodes that a test needs. Methods that run openssl are

@@ -1,7 +1,7 @@
 import ChunkModel
 import NIOCore
 import NIOPosix
-import PeerTransport
+import PeerNetwork
 import TestSupport
 
 /// Answers every request with a description of it, for tests of the transport.

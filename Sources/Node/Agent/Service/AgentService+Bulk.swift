@@ -1,3 +1,4 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ControlAPI
@@ -5,7 +6,6 @@ import Fetching
 import Images
 import LinuxSystem
 import Logging
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
 import ControlAPI
@@ -5,7 +6,6 @@ import Fetching
 import Images
 import LinuxSystem
 import Logging
-import NodeBase
 
 /// Control calls about the cluster.
 extension AgentService {

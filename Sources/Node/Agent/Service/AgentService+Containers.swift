@@ -1,4 +1,6 @@
+import AgentTelemetry
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import HTTPTransfer
@@ -6,7 +8,6 @@ import Images
 import LinuxSystem
 import Logging
 import Mirror
-import NodeBase
 import OCISpec
 import RegistryClient
 import Synchronization

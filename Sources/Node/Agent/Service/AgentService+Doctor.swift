@@ -1,11 +1,11 @@
 import Catalogue
 import ChunkModel
 import Cluster
+import Concurrency
 import ControlAPI
 import Fetching
 import LinuxSystem
-import NodeBase
-import PeerTransport
+import PeerNetwork
 import RegistryClient
 import Synchronization
 

@@ -1,9 +1,10 @@
+import AgentTelemetry
 import ChunkModel
 import ChunkResolution
+import Concurrency
 import ControlAPI
 import Fetching
 import Images
-import NodeBase
 
 /// Control calls about blocked readers and recent events.
 extension AgentService {

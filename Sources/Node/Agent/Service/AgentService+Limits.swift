@@ -3,7 +3,7 @@ import Cluster
 import ControlAPI
 import Fetching
 import Logging
-import PeerExchange
+import PeerNetwork
 import Settings
 import Synchronization
 

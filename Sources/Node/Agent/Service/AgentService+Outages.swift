@@ -2,7 +2,6 @@ import ChunkResolution
 import ControlAPI
 import Fetching
 import Images
-import NodeBase
 
 /// The doctor's checks of how running images depend on their sources.
 extension AgentService {

@@ -1,9 +1,9 @@
-import Spans
+import AgentTelemetry
 import ChunkModel
+import ChunkResolution
 import Cluster
 import ControlAPI
 import LinuxSystem
-import NodeBase
 
 /// Control calls about spans.
 extension AgentService {

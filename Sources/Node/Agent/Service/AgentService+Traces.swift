@@ -1,9 +1,9 @@
+import AgentTelemetry
 import ChunkModel
 import ControlAPI
 import Fetching
 import Images
 import LinuxSystem
-import NodeBase
 import OCISpec
 import Synchronization
 

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
 import ControlAPI
@@ -6,9 +7,8 @@ import Images
 import LinuxSystem
 import Logging
 import Mirror
-import NodeBase
-import Telemetry
 import Synchronization
+import Telemetry
 
 /// Answers the clients of chunkd's control socket. Thread-safe.
 package final class AgentService: ControlService {

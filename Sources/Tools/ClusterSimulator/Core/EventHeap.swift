@@ -1,4 +1,4 @@
-internal import HeapModule
+import HeapModule
 
 /// Future events, ordered by virtual time. Events with equal times keep the order in which they were added.
 struct EventHeap<Payload> {

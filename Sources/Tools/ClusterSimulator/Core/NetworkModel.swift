@@ -1,4 +1,4 @@
-internal import ChunkModel
+import ChunkModel
 
 /// The faults and delays of the simulated network. All chances are 0...1 and drawn from the simulation's generator.
 package struct NetworkModel: Sendable {

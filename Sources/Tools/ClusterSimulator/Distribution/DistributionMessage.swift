@@ -1,6 +1,6 @@
-internal import ChunkModel
-internal import ChunkResolution
-internal import ContentIndex
+import ChunkModel
+import ChunkResolution
+import Gossip
 
 /// A message on the simulated network: a request or an answer of the peer protocol or of a registry.
 enum DistributionMessage {

@@ -1,8 +1,8 @@
-internal import ChunkModel
-internal import ChunkResolution
-internal import ContentIndex
-internal import HTTPTransfer
-internal import PeerExchange
+import ChunkModel
+import ChunkResolution
+import Gossip
+import HTTPTransfer
+import PeerNetwork
 
 /// One simulated node: the agent's real state machines, and substitutes for its gate, disk and reader.
 final class DistributionNode {

@@ -1,4 +1,4 @@
-package import ChunkResolution
+import ChunkResolution
 
 /// Options of a run with one image and many cold nodes. Rates are in bytes per second.
 package struct DistributionOptions: Sendable {

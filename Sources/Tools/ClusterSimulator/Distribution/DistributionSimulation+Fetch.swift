@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import ChunkResolution
-internal import ContentIndex
-internal import HTTPTransfer
+import ChunkModel
+import ChunkResolution
+import Gossip
+import HTTPTransfer
 
 /// The asking side. It carries out the scheduler's directives, as the agent's shell does.
 extension DistributionSimulation {

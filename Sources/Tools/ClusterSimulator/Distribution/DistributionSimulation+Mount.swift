@@ -1,6 +1,6 @@
-internal import ChunkModel
-internal import ChunkResolution
-internal import ContentIndex
+import ChunkModel
+import ChunkResolution
+import Gossip
 
 /// Mounting: the requests to trackers, as the agent makes them, and the reader.
 extension DistributionSimulation {

@@ -1,6 +1,6 @@
-internal import ChunkModel
-internal import ChunkResolution
-internal import ContentIndex
+import ChunkModel
+import ChunkResolution
+import Gossip
 
 /// The serving side: a node's peer server, the registry, and nodes that lie.
 extension DistributionSimulation {

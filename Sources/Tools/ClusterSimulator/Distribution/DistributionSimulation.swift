@@ -1,7 +1,7 @@
-internal import ChunkModel
-internal import ChunkResolution
-internal import ContentIndex
-internal import PeerExchange
+import ChunkModel
+import ChunkResolution
+import Gossip
+import PeerNetwork
 
 /// Many cold nodes that mount one image at the same moment and read all of it. They run the agent's own scheduler, peer
 /// selection, content index and upload desk under virtual time. The registry has a limited rate, and some nodes lie.

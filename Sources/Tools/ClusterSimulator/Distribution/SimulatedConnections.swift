@@ -1,7 +1,6 @@
-internal import ChunkModel
-internal import HTTPServing
-internal import PeerExchange
-internal import PeerTransport
+import ChunkModel
+import HTTPServing
+import PeerNetwork
 
 /// The connections between simulated nodes. `Admission`, `Places` and `RequestBudget` decide here as they do in a
 /// node's server. Connections are kept as a node's client keeps them.

@@ -1,4 +1,4 @@
-package import ChunkResolution
+import ChunkResolution
 
 /// A tunable of the choice of a source, and a value that removes its effect.
 package struct Tunable: Sendable {

@@ -1,7 +1,6 @@
-internal import ChunkModel
-internal import ContentIndex
-internal import Membership
-internal import PeerWire
+import ChunkModel
+import Gossip
+import PeerNetwork
 
 /// Measures the memory that one node of a large cluster needs for all other nodes and their images, and the cost of
 /// telling trackers about its own images.

@@ -1,4 +1,4 @@
-internal import PeerExchange
+import PeerNetwork
 
 /// The connections that a node keeps open for gossip. As in the agent, their number is limited, and the most recently
 /// used ones are kept. The other side closes a connection that is idle for `idleTimeout`.

@@ -1,6 +1,6 @@
-package import ChunkModel
-package import Membership
-internal import PeerWire
+import ChunkModel
+import Gossip
+import PeerNetwork
 
 /// A cluster of nodes that run the real `Membership` over the simulated network. Frames have the size that the real
 /// codec gives them.

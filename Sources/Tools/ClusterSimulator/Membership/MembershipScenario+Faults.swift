@@ -1,5 +1,5 @@
-internal import ChunkModel
-internal import Membership
+import ChunkModel
+import Gossip
 
 extension MembershipScenario {
     /// An id that differs for different numbers.

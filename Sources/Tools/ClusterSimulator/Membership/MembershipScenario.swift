@@ -1,4 +1,4 @@
-internal import Membership
+import Gossip
 
 /// The experiments with membership. Each builds its cluster from the node count and the seed, and reports figures.
 package enum MembershipScenario: String, CaseIterable, Sendable {

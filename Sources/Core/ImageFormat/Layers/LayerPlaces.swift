@@ -1,0 +1,255 @@
+import ChunkModel
+
+/// The places where a compressed layer can be entered (docs/internals/formats/lazy.md, "Checkpoints"). Value type.
+package struct LayerPlaces: Equatable, Sendable {
+    package static let mediaType = "application/vnd.chunkd.layer.places.v1"
+    /// Least number of bytes of an archive between two places of a layer that a node has as a whole. It reads that again
+    /// only after it has lost some of it.
+    package static let wideSpacing: UInt64 = 1 << 20
+    /// Bytes of file data between two stops.
+    private static let stopSpacing: UInt64 = 512 << 10
+    /// Windows may take one byte for so many of the compressed layer, and so many at its beginning.
+    private static let bytesPerWindowByte: UInt64 = 110
+    private static let firstWindows: UInt64 = 64 << 10
+    /// Limit of bytes of the file: a place has up to 33 KiB.
+    package static let maxBytes = 1 << 30
+    /// Limit of offsets in an archive and in a layer.
+    private static let maxOffset: UInt64 = 1 << 48
+    /// Limit of bytes of one window as it is stored.
+    private static let maxStoredWindow = 34 << 10
+    /// Limit of bytes of one window, with the header of a block.
+    package static let maxWindow = 33 << 10
+
+    package struct Place: Equatable, Sendable {
+        /// The first chunk that is reached from here. The others follow, up to the next place's.
+        package var chunk: Int
+        /// Offset in the archive.
+        package var archive: UInt64
+        /// Offset in the compressed layer, and the number of upper bits of the byte before it that are needed too.
+        package var stored: UInt64
+        package var bits: UInt8
+        /// Number of bits of the header of the block that the place is in; 0 between two blocks.
+        package var headerBits: Int
+        /// Offset in the compressed layer at which all chunks of this place are complete.
+        package var end: UInt64
+        /// The place in the file of what a decompressor needs: that header, and the archive's bytes before; compressed with
+        /// zstd.
+        package var window: Range<Int>
+
+        package var firstByte: UInt64 { bits > 0 ? stored - 1 : stored }
+    }
+
+    /// An offset in the compressed layer at which all chunks up to one are complete: a reader need not go on to the next
+    /// place.
+    package struct Stop: Equatable, Sendable {
+        /// The chunk after the last complete one.
+        package var chunk: Int
+        package var stored: UInt64
+    }
+
+    /// In ascending order. The first has chunk 0.
+    package let places: [Place]
+    /// In ascending order.
+    package let stops: [Stop]
+
+    /// The place from which a chunk is reached.
+    package func place(of chunk: Int) -> Place {
+        var (low, high) = (0, places.count - 1)
+        while low < high {
+            let middle = (low + high + 1) / 2
+            if places[middle].chunk <= chunk { low = middle } else { high = middle - 1 }
+        }
+        return places[low]
+    }
+
+    /// The stops within some chunks, without their end.
+    package func stops(in chunks: Range<Int>) -> some Sequence<Stop> {
+        var (low, high) = (0, stops.count)
+        while low < high {
+            let middle = (low + high) / 2
+            if stops[middle].chunk <= chunks.lowerBound { low = middle + 1 } else { high = middle }
+        }
+        return stops[low...].prefix { $0.chunk < chunks.upperBound }
+    }
+
+    // MARK: - Coding
+
+    private static let magic = Array("CHKDPLC2".utf8)
+    private static let placeSize = 40
+    private static let stopSize = 12
+    /// Bytes at the beginning of the file that say how long its table is.
+    package static let headSize = 16
+
+    /// Size of the head and the table; nil when `head` does not begin such a file.
+    package static func tableSize(_ head: [UInt8]) -> Int? {
+        var reader = ByteReader(head)
+        guard let magic = reader.take(8), magic.elementsEqual(Self.magic), let count = reader.integer(UInt32.self),
+            count > 0, count <= UInt32(maxBytes / placeSize), let stops = reader.integer(UInt32.self),
+            stops <= UInt32(maxBytes / stopSize)
+        else { return nil }
+        return headSize + Int(count) * placeSize + Int(stops) * stopSize
+    }
+
+    /// Reads the head and the table. Nil for anything else. Never traps.
+    package init?(decoding table: [UInt8]) {
+        guard let size = Self.tableSize(Array(table.prefix(Self.headSize))), size == table.count else { return nil }
+        var reader = ByteReader(table)
+        _ = reader.take(Self.magic.count)
+        guard let count = reader.integer(UInt32.self), let stopCount = reader.integer(UInt32.self) else { return nil }
+        var places: [Place] = []
+        var offset = size
+        for _ in 0..<count {
+            guard let chunk = reader.integer(UInt32.self), let archive = reader.integer(UInt64.self),
+                let stored = reader.integer(UInt64.self), let end = reader.integer(UInt64.self),
+                let bits = reader.integer(UInt8.self), bits < 8, bits == 0 || stored > 0, reader.take(1) != nil,
+                let headerBits = reader.integer(UInt16.self),
+                let window = reader.integer(UInt64.self), window <= UInt64(Self.maxStoredWindow), stored < end,
+                max(archive, end) <= Self.maxOffset
+            else { return nil }
+            let place = Place(
+                chunk: Int(chunk), archive: archive, stored: stored, bits: bits,
+                headerBits: Int(headerBits), end: end, window: offset..<offset + Int(window))
+            if let last = places.last {
+                guard last.chunk < place.chunk, last.archive < archive, last.stored < stored, last.end <= end else {
+                    return nil
+                }
+            } else if chunk != 0 {
+                return nil
+            }
+            offset += Int(window)
+            places.append(place)
+        }
+        var stops: [Stop] = []
+        for _ in 0..<stopCount {
+            guard let chunk = reader.integer(UInt32.self), let stored = reader.integer(UInt64.self),
+                stored <= Self.maxOffset, stops.last.map({ $0.chunk < chunk && $0.stored <= stored }) ?? true
+            else { return nil }
+            stops.append(Stop(chunk: Int(chunk), stored: stored))
+        }
+        self.places = places
+        self.stops = stops
+    }
+
+    // MARK: - Making
+
+    /// The notes of a decompressor, from which the places are made.
+    package struct Notes: Sendable {
+        package struct Point: Sendable {
+            let archive: UInt64
+            let stored: UInt64
+            let bits: UInt8
+            let headerBits: Int
+            /// Compressed with zstd.
+            let window: [UInt8]
+
+            package init(
+                archive: UInt64, stored: UInt64, bits: UInt8 = 0, headerBits: Int = 0, window: [UInt8] = []
+            ) {
+                self.archive = archive
+                self.stored = stored
+                self.bits = bits
+                self.headerBits = headerBits
+                self.window = window
+            }
+        }
+
+        private(set) var points = [Point(archive: 0, stored: 0)]
+        /// How many bytes of the archive come out of how many bytes of the compressed layer.
+        private(set) var marks: [(archive: UInt64, stored: UInt64)] = []
+        /// Bytes of the compressed layer between two marks.
+        private static let step: UInt64 = 8 << 10
+        /// Limits of points, and of bytes of their windows. A layer with more is read from the last one.
+        private static let (maxPoints, maxWindowBytes) = (1 << 20, 256 << 20)
+        private var windowBytes = 0
+
+        package init() {}
+
+        package mutating func add(_ point: Point) {
+            guard let last = points.last, point.archive > last.archive, point.stored > last.stored,
+                points.count < Self.maxPoints, windowBytes + point.window.count <= Self.maxWindowBytes
+            else { return }
+            windowBytes += point.window.count
+            points.append(point)
+        }
+
+        /// Notes that the first `stored` bytes of the layer give the first `archive` bytes of its archive.
+        package mutating func pass(archive: UInt64, stored: UInt64) {
+            if stored >= (marks.last?.stored ?? 0) + Self.step { marks.append((archive, stored)) }
+        }
+    }
+
+    /// The file for a layer; nil for a layer without chunks.
+    /// - Parameters:
+    ///   - chunks: the places of the layer's chunks in the archive.
+    ///   - files: the chunks of each file that has several, in order.
+    ///   - size: bytes of the compressed layer.
+    package static func file(
+        _ notes: Notes, chunks: [Range<UInt64>], files: [Range<Int>], size: UInt64
+    ) -> [UInt8]? {
+        let chosen = chosen(notes.points, chunks)
+        var table = ByteWriter(capacity: headSize + chosen.count * placeSize)
+        var windows: [UInt8] = []
+        var mark = 0
+        for (number, (point, first)) in chosen.enumerated() {
+            let last = (number + 1 < chosen.count ? chosen[number + 1].chunk : chunks.count) - 1
+            while mark < notes.marks.count, notes.marks[mark].archive < chunks[last].upperBound { mark += 1 }
+            table.integer(UInt32(first))
+            table.integer(point.archive)
+            table.integer(point.stored)
+            table.integer(max(point.stored + 1, mark < notes.marks.count ? notes.marks[mark].stored : size))
+            table.integer(point.bits)
+            table.integer(UInt8(0))
+            table.integer(UInt16(point.headerBits))
+            table.integer(UInt64(point.window.count))
+            windows += point.window
+        }
+        guard !chosen.isEmpty else { return nil }
+        let stops = stops(notes, chunks, files)
+        for stop in stops {
+            table.integer(UInt32(stop.chunk))
+            table.integer(stop.stored)
+        }
+        var out = ByteWriter(capacity: headSize + table.bytes.count + windows.count)
+        out.raw(magic)
+        out.integer(UInt32(chosen.count))
+        out.integer(UInt32(stops.count))
+        out.raw(table.bytes)
+        out.raw(windows)
+        return out.bytes
+    }
+
+    /// The last point before each chunk, as long as the windows do not take too much of the index. Each has the first
+    /// chunk behind it.
+    private static func chosen(
+        _ points: [Notes.Point], _ chunks: [Range<UInt64>]
+    ) -> [(point: Notes.Point, chunk: Int)] {
+        var chosen: [(point: Notes.Point, chunk: Int)] = []
+        var (chunk, windowBytes) = (0, UInt64(0))
+        for (number, point) in points.enumerated() {
+            while chunk < chunks.count, chunks[chunk].lowerBound < point.archive { chunk += 1 }
+            guard chunk < chunks.count,
+                number + 1 == points.count || chunks[chunk].lowerBound < points[number + 1].archive
+            else { continue }
+            let bytes = windowBytes + UInt64(point.window.count)
+            guard chosen.isEmpty || bytes <= firstWindows + point.stored / bytesPerWindowByte else { continue }
+            windowBytes = bytes
+            chosen.append((point, chunk))
+        }
+        return chosen
+    }
+
+    /// Stops between chunks, but not within a large file: it is mostly read on.
+    private static func stops(_ notes: Notes, _ chunks: [Range<UInt64>], _ files: [Range<Int>]) -> [Stop] {
+        var stops: [Stop] = []
+        var (mark, file, last) = (0, 0, UInt64(0))
+        for (chunk, place) in chunks.enumerated() where place.upperBound >= last + stopSpacing {
+            while file < files.count, files[file].upperBound <= chunk + 1 { file += 1 }
+            if file < files.count, files[file].count > 2, files[file].lowerBound <= chunk { continue }
+            while mark < notes.marks.count, notes.marks[mark].archive < place.upperBound { mark += 1 }
+            guard mark < notes.marks.count else { break }
+            stops.append(Stop(chunk: chunk + 1, stored: notes.marks[mark].stored))
+            last = place.upperBound
+        }
+        return stops
+    }
+}

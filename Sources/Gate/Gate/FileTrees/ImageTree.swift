@@ -1,0 +1,126 @@
+import ChunkModel
+import Glibc
+import ImageFormat
+import LinuxSystem
+import PreContent
+
+/// The tree of one mounted image as a file system in user space, for kernels without EROFS. Names and metadata come
+/// from the bootstrap, which stays in memory. A read of data waits until the gate lets it go on. Thread-safe.
+package final class ImageTree: ReaderAnswers {
+    /// A blob's file, which has its bytes where a read was allowed.
+    package struct Blob: Sendable {
+        package let inode: UInt64
+        package let data: File
+
+        package init(inode: UInt64, data: File) { (self.inode, self.data) = (inode, data) }
+    }
+
+    package let image: Digest
+    package let channel: FuseChannel
+    private let tree: BootstrapTree
+    /// In the order of the device table.
+    private let blobs: [Blob]
+
+    package init(_ image: Digest, _ tree: BootstrapTree, blobs: [Blob], channel: FuseChannel) {
+        (self.image, self.tree, self.blobs, self.channel) = (image, tree, blobs, channel)
+    }
+
+    /// The type that the mount table shows for these file systems.
+    package static let type = "chunkd"
+
+    /// Makes the file system, and returns its requests and its mount, which has no place yet. `source` stands in the
+    /// mount table.
+    package static func make(source: String) throws(SystemError) -> (requests: File, mount: File) {
+        try FuseChannel.mount(source: source, [("subtype", type)], flags: ["ro", "default_permissions"])
+    }
+
+    // MARK: Requests
+
+    /// Waits for a request. Returns it if it is a read that needs blobs, and answers all others. ENODEV: the last mount
+    /// and the last open file are gone.
+    package func next(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> FuseRead? {
+        guard let request = try channel.next(into: buffer), request.wantsAnswer else { return nil }
+        // Every request is in the journal until it is answered, since the process may end meanwhile.
+        let range = request.code == .read ? request.range : nil
+        let held = try channel.hold(request, range ?? 0..<0, thread: request.thread)
+        do throws(ErofsError) {
+            if let range {
+                let parts = try parts(of: request.node, in: range)
+                if !parts.isEmpty { return FuseRead(held, parts, thread: request.thread) }
+                answer(held.number, .allow)
+                return nil
+            }
+            switch try TreeAnswer(request, tree) {
+            case .bytes(let bytes): channel.answer(request.unique, bytes)
+            case .error(let error): channel.refuse(request.unique, error)
+            }
+        } catch { channel.refuse(request.unique, EIO) }
+        channel.release(held.number)
+        return nil
+    }
+
+    /// The parts of blobs that a read needs.
+    private func parts(of node: UInt64, in range: Range<UInt64>) throws(ErofsError) -> [FuseRead.Part] {
+        try tree.pieces(of: TreeAnswer.inode(node, tree), in: range).filter { $0.device > 0 }.map { piece in
+            // No blob has inode 0, so such a read is denied.
+            let inode = piece.device <= blobs.count ? blobs[piece.device - 1].inode : 0
+            return FuseRead.Part(inode: inode, range: piece.deviceOffset..<piece.deviceOffset + piece.count)
+        }
+    }
+
+    package func answer(_ number: Int32, _ verdict: ReadVerdict) {
+        // Readers get EIO, as from EROFS. "No space left" would make them look at their own files.
+        channel.end(number, verdict == .allow ? .allow : .deny(.io)) { read, buffer in
+            let node = TreeAnswer.inode(read.inode, tree)
+            guard let size = try? tree.node(node).size, read.range.count <= buffer.count,
+                let pieces = try? tree.pieces(of: node, in: read.range)
+            else { return nil }
+            // The kernel asks for whole pages. Fewer bytes are the end of the file.
+            let count = Int(max(min(size, read.range.upperBound), read.range.lowerBound) - read.range.lowerBound)
+            if pieces.count == 1, let piece = pieces.first, piece.count == count, let blob = blob(of: piece) {
+                return .part(blob.data, piece.deviceOffset..<piece.deviceOffset + piece.count)
+            }
+            // Holes have no piece.
+            let filled = pieces.reduce(0) { $0 + Int($1.count) }
+            if filled < count, let start = buffer.baseAddress { memset(start, 0, count) }
+            for piece in pieces {
+                let start = Int(piece.offset - read.range.lowerBound)
+                let room = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + Int(piece.count)])
+                guard fill(room, from: piece) else { return nil }
+            }
+            return .written(count)
+        }
+    }
+
+    private func blob(of piece: FilePiece) -> Blob? {
+        blobs.indices.contains(piece.device - 1) ? blobs[piece.device - 1] : nil
+    }
+
+    private func fill(_ room: UnsafeMutableRawBufferPointer, from piece: FilePiece) -> Bool {
+        if piece.device == 0 {
+            let start = Int(piece.deviceOffset)
+            guard start + room.count <= tree.image.count else { return false }
+            room.copyBytes(from: tree.image[start..<start + room.count])
+            return true
+        }
+        return (try? blob(of: piece)?.data.readAll(into: room, at: piece.deviceOffset)) == room.count
+    }
+
+    /// Takes over the requests that an earlier process has taken and not answered. Those that the kernel sends again are
+    /// not among the result.
+    package func takeOver(_ leftovers: JournalLeftovers, asksAgain: Bool = true) -> [FuseRead] {
+        var reads: [FuseRead] = []
+        for request in channel.takeOver(leftovers, asksAgain: asksAgain) {
+            if request.range.isEmpty {
+                // Its question is not known. With this error the kernel looks for the path again.
+                channel.refuse(request.device, ESTALE)
+                channel.release(request.descriptor)
+            } else if let parts = try? parts(of: request.inode, in: request.range), !parts.isEmpty {
+                reads.append(FuseRead((request.descriptor, request.since), parts, thread: request.pid))
+            } else {
+                answer(request.descriptor, .allow)
+            }
+        }
+        return reads
+    }
+}

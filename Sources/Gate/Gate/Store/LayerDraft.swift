@@ -1,0 +1,106 @@
+import ChunkModel
+import Glibc
+import ImageFormat
+import Integrity
+import LinuxSystem
+import Zstandard
+
+/// A layer of an ordinary image that is being written: from the bytes of its archive come the file data in chunks, and
+/// the headers.
+///
+/// chunkgate divides and hashes the archive itself, so it trusts no other process about the content. Nothing is visible
+/// before `finish`. One user at a time.
+package final class LayerDraft {
+    /// The digest that the archive must have.
+    package let layer: Digest
+    private let path: String
+    private let data: File
+    private let headers: File
+    private var splitter = LayerSplitter()
+    private var archive = SHA256()
+    private var chunks: [(end: UInt64, digest: Digest)] = []
+    private let compressor: FrameCompressor
+    /// Headers that are not written yet.
+    private var pending: [UInt8] = []
+    private var headersSize: UInt64 = 0
+    /// Bytes of the archive so far.
+    private var size: UInt64 = 0
+
+    private static let headersPiece = 1 << 20
+
+    /// Makes the files. `path` is a directory that does not exist.
+    init(_ layer: Digest, path: String) throws(StoreError) {
+        self.layer = layer
+        self.path = path
+        (data, headers) = try attempt("begin layer \(layer)") { () throws(SystemError) in
+            try Directory.removeFlat(path)
+            try Directory.create(path, mode: 0o700)
+            func file(_ name: String) throws(SystemError) -> File {
+                try File(path: "\(path)/\(name)", flags: O_RDWR | O_CREAT | O_EXCL)
+            }
+            return (try file("data"), try file("headers.zst"))
+        }
+        do throws(ZstandardError) { compressor = try FrameCompressor() } catch {
+            throw StoreError(.system, "\(error)", errno: ENOMEM)
+        }
+    }
+
+    deinit { try? Directory.removeFlat(path) }
+
+    /// Takes the next bytes of the archive. The caller's memory must not change meanwhile.
+    package func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
+        try DiskFloor.check(data, path, for: bytes.count)
+        archive.update(bytes)
+        size += UInt64(bytes.count)
+        try attempting {
+            try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try take(chunk: $0) })
+            // The entries are read again from the headers when an image is opened.
+            _ = splitter.takeEntries()
+        }
+    }
+
+    private func attempting(_ body: () throws -> Void) throws(StoreError) {
+        do { try body() } catch let error as LayerError {
+            throw StoreError(.invalidLayer, "layer \(layer): \(error.message)", errno: EINVAL)
+        } catch let error as SystemError {
+            throw DiskFloor.explain(error, data, path, "write layer \(layer)")
+        } catch { throw StoreError(.system, "write layer \(layer): \(error)", errno: EIO) }
+    }
+
+    private func take(headers bytes: UnsafeRawBufferPointer) throws {
+        pending.append(contentsOf: bytes)
+        if pending.count >= Self.headersPiece { try writeHeaders() }
+    }
+
+    private func writeHeaders() throws {
+        let frame = try pending.withUnsafeBytes { try compressor.compress($0) }
+        guard headersSize + UInt64(frame.count) <= UInt64(Limits.maxBootstrapSize) else {
+            throw LayerError(.limitExceeded, "more than \(Limits.maxBootstrapSize) bytes of compressed tar headers")
+        }
+        try headers.writeAll(frame, at: headersSize)
+        headersSize += UInt64(frame.count)
+        pending.removeAll(keepingCapacity: true)
+    }
+
+    private func take(chunk: UnsafeRawBufferPointer) throws {
+        let start = chunks.last?.end ?? 0
+        try data.writeAll(chunk, at: start)
+        chunks.append((start + UInt64(chunk.count), SHA256.hash(chunk)))
+    }
+
+    /// Ends the archive, and checks its digest. Returns the index of the file data.
+    func finish() throws(StoreError) -> ChunkIndex {
+        try attempting {
+            try splitter.finish { try take(chunk: $0) }
+            if !pending.isEmpty { try writeHeaders() }
+        }
+        let found = archive.finalize()
+        guard found == layer else {
+            throw StoreError(
+                .digestMismatch, "an archive of \(size) bytes hashes to \(found), expected \(layer)", errno: EIO)
+        }
+        do throws(ChunkIndex.Invalid) { return try ChunkIndex(chunks: chunks) } catch {
+            throw StoreError(.invalidIndex, "layer \(layer): \(error)", errno: EFBIG)
+        }
+    }
+}

@@ -1,0 +1,125 @@
+import AgentTelemetry
+import Glibc
+import LinuxSystem
+import Logging
+import NIOCore
+import Settings
+import Synchronization
+import Telemetry
+
+/// A port at which chunkd serves. If it cannot be opened, it is tried again while everything else goes on. Thread-safe.
+package final class ServedPort: Sendable {
+    package typealias Name = PortName
+
+    private struct State {
+        var task: Task<Void, Never>?
+        var isClosed = false
+        /// Whether it was logged that the port cannot be opened.
+        var isTold = false
+        var reservation: File?
+    }
+
+    /// Pauses between attempts. They double from the first to the last.
+    private static let pauses = (first: Duration.seconds(1), last: Duration.seconds(30))
+
+    let name: Name
+    private let address: AgentSettings.ListenAddress
+    private let metrics: AgentMetrics
+    private let logger: Logger
+    private let state = Mutex(State())
+
+    package init(_ name: Name, _ address: AgentSettings.ListenAddress, _ metrics: AgentMetrics, _ logger: Logger) {
+        self.name = name
+        self.address = address
+        self.metrics = metrics
+        self.logger = logger
+    }
+
+    /// A reservation that keeps the port for this user as long as a process holds it. chunkgate does so while chunkd
+    /// restarts.
+    package var reservation: File? { state.withLock { $0.reservation } }
+
+    /// Serves until `close`. `start` opens the listening socket. It is called until it succeeds, and again if that
+    /// socket fails. Returns after the first attempt.
+    package func open(_ start: @escaping @Sendable () async throws -> any Channel) async {
+        let first = await attempt(start)
+        let task = Task { [self] in
+            var channel = first
+            var pause = Self.pauses.first
+            while !Task.isCancelled {
+                if let open = channel {
+                    // The channel closes with its server, or when accept(2) fails for good.
+                    _ = try? await open.closeFuture.get()
+                    metrics.serving.listening[name.rawValue].set(0)
+                    pause = Self.pauses.first
+                }
+                guard (try? await Task.sleep(for: pause)) != nil else { return }
+                pause = min(pause * 2, Self.pauses.last)
+                channel = await attempt(start)
+            }
+        }
+        let isClosed = state.withLock { state in
+            state.task = task
+            return state.isClosed
+        }
+        if isClosed { task.cancel() }
+    }
+
+    /// Ends all attempts. The caller has to stop the server itself.
+    package func close() {
+        let task = state.withLock { state in
+            state.isClosed = true
+            return state.task
+        }
+        task?.cancel()
+    }
+
+    private func attempt(_ start: () async throws -> any Channel) async -> (any Channel)? {
+        do {
+            let channel = try await start()
+            guard !state.withLock({ $0.isClosed }) else {
+                try? await channel.close()
+                return nil
+            }
+            metrics.serving.listening[name.rawValue].set(1)
+            reserve(channel)
+            let wasAway = state.withLock { state in
+                defer { state.isTold = false }
+                return state.isTold
+            }
+            if wasAway { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
+            return channel
+        } catch {
+            metrics.serving.listenErrors[name.rawValue].increment()
+            let isTold = state.withLock { state in
+                defer { state.isTold = true }
+                return state.isTold
+            }
+            if !isTold { tell(error) }
+            return nil
+        }
+    }
+
+    private func reserve(_ channel: any Channel) {
+        do {
+            let file = try channel.localAddress?.withSockAddr { try PortReservation.make($0, length: $1) }
+            state.withLock { $0.reservation = file }
+        } catch {
+            logger.warning(
+                "another user could take the port while chunkd restarts",
+                metadata: ["address": "\(address)", "error": "\(error)"])
+        }
+    }
+
+    private func tell(_ error: any Error) {
+        let reason = (error as? IOError).map { String(cString: strerror($0.errnoCode)) } ?? "\(error)"
+        var metadata: Logger.Metadata = [
+            "address": "\(address)", "setting": "\(name.setting)", "error": "\(reason)",
+        ]
+        if name == .mirror {
+            metadata["risk"] =
+                "containerd sends registry passwords to whatever listens there: see chunkctl mirror remove"
+        }
+        logger.error("cannot listen on a port; retrying", metadata: metadata)
+    }
+}

@@ -1,0 +1,141 @@
+import ChunkModel
+import Glibc
+import PeerNetwork
+
+/// A certificate authority in a directory, for development and tests: `ca.crt` and `ca.key`, made by the openssl tool.
+/// Production has SPIRE or cert-manager.
+///
+/// Every method runs programs and blocks, so do not call it on the cooperative pool. Keys are P-256 with mode 0600.
+/// Nothing is overwritten without `force`, and each file appears complete.
+package struct DevelopmentAuthority: Sendable {
+    package let directory: String
+    package let trustDomain: TrustDomain
+
+    /// The period in which a certificate is valid, in seconds since 1970.
+    package struct Validity: Sendable {
+        package var from: Int64
+        package var to: Int64
+
+        /// From five minutes ago, for clocks that differ, until `days` from now.
+        package static func days(_ days: Int) -> Validity {
+            let now = Int64(time(nil))
+            return Validity(from: now - 300, to: now + Int64(days) * 86_400)
+        }
+    }
+
+    /// The paths of a node's files.
+    package struct Files: Sendable {
+        package let certificate: String
+        package let key: String
+    }
+
+    package var bundle: String { directory + "/ca.crt" }
+    private var key: String { directory + "/ca.key" }
+
+    /// Opens an existing authority. Its trust domain is read from its certificate.
+    package init(directory: String) throws(PKIError) {
+        self.directory = directory
+        let path = directory + "/ca.crt"
+        guard access(path, F_OK) == 0 else {
+            throw PKIError(.noAuthority, "no CA in \(directory): create one with chunkctl pki init")
+        }
+        let report: CertificateReport
+        do throws(IdentityError) { report = try CertificateReport.read(path)[0] } catch {
+            throw PKIError(.noAuthority, error.message)
+        }
+        guard let domain = report.trustDomain.flatMap({ TrustDomain($0) }) else {
+            throw PKIError(.noAuthority, "\(path) names no trust domain (URI spiffe://TRUST-DOMAIN)")
+        }
+        trustDomain = domain
+    }
+
+    /// Makes an authority in `directory`, which is created if need be.
+    package static func create(
+        directory: String, trustDomain: TrustDomain, validity: Validity, force: Bool = false
+    ) throws(PKIError) -> DevelopmentAuthority {
+        if mkdir(directory, 0o700) != 0, errno != EEXIST {
+            throw PKIError(.inputOutput, "mkdir \(directory): \(String(cString: strerror(errno)))")
+        }
+        try make(directory, trustDomain, signer: nil, validity, force: force)
+        return try DevelopmentAuthority(directory: directory)
+    }
+
+    /// Makes an authority beneath this one. Its certificates are verified against this one's bundle when its own
+    /// `ca.crt` follows the leaf in the certificate file.
+    package func intermediate(directory: String, validity: Validity) throws(PKIError) -> DevelopmentAuthority {
+        if mkdir(directory, 0o700) != 0, errno != EEXIST {
+            throw PKIError(.inputOutput, "mkdir \(directory): \(String(cString: strerror(errno)))")
+        }
+        try Self.make(directory, trustDomain, signer: self, validity, force: false)
+        return try DevelopmentAuthority(directory: directory)
+    }
+
+    private static func make(
+        _ directory: String, _ trustDomain: TrustDomain, signer: DevelopmentAuthority?, _ validity: Validity,
+        force: Bool
+    ) throws(PKIError) {
+        let place = try Workplace(in: directory)
+        defer { place.remove() }
+        let (certificate, key) = (directory + "/ca.crt", directory + "/ca.key")
+        if !force { try Workplace.refuse(existing: [certificate, key]) }
+        try place.write(
+            "conf", OpenSSLConfiguration.authority(trustDomain: trustDomain, directory: place.path))
+        try place.makeKey("key")
+        try place.openssl([
+            "req", "-new", "-key", place.at("key"), "-config", place.at("conf"), "-out", place.at("csr"),
+        ])
+        try place.sign(key: signer?.key ?? place.at("key"), certificate: signer?.bundle, validity)
+        try place.put("key", as: key, mode: 0o600, force: force)
+        try place.put("crt", as: certificate, mode: 0o644, force: force)
+    }
+
+    /// Issues `NAME.crt` and `NAME.key` for a node into `output`, by default the authority's directory. The name is
+    /// also a DNS name, so that curl(1) can check it. Peers look at the URI only.
+    package func issue(
+        _ name: NodeName, validity: Validity, output: String? = nil, force: Bool = false
+    ) throws(PKIError) -> Files {
+        try issue(
+            file: name.text, commonName: name.text, uris: [trustDomain.id(of: name)], dns: [name.text],
+            usages: Self.bothSides, validity: validity, output: output, force: force)
+    }
+
+    /// Issues `NAME.crt` and `NAME.key` for an indexer, which signs indexes and serves nothing.
+    package func issue(
+        indexer name: NodeName, validity: Validity, output: String? = nil, force: Bool = false
+    ) throws(PKIError) -> Files {
+        try issue(
+            file: name.text, commonName: name.text, uris: [trustDomain.id(ofIndexer: name)], usages: ["codeSigning"],
+            validity: validity, output: output, force: force)
+    }
+
+    package static let bothSides = ["serverAuth", "clientAuth"]
+
+    /// Issues a certificate with any URI names and usages, for tests of certificates that must be refused. `file` is
+    /// the files' name without its ending.
+    package func issue(
+        file: String, commonName: String, uris: [String], dns: [String] = [], usages: [String], validity: Validity,
+        output: String? = nil, force: Bool = false
+    ) throws(PKIError) -> Files {
+        guard access(key, R_OK) == 0 else { throw PKIError(.noAuthority, "no readable \(key)") }
+        let target = output ?? directory
+        let place = try Workplace(in: target)
+        defer { place.remove() }
+        let files = Files(certificate: "\(target)/\(file).crt", key: "\(target)/\(file).key")
+        if !force { try Workplace.refuse(existing: [files.certificate, files.key]) }
+        try place.write(
+            "conf",
+            OpenSSLConfiguration.node(
+                commonName: commonName, names: uris.map { "URI:" + $0 } + dns.map { "DNS:" + $0 }, usages: usages,
+                directory: place.path))
+        try place.makeKey("key")
+        try place.openssl([
+            "req", "-new", "-key", place.at("key"), "-config", place.at("conf"), "-out", place.at("csr"),
+        ])
+        try place.sign(key: key, certificate: bundle, validity)
+        // The key comes first. A process that watches both files sees a pair that does not fit, and waits for the
+        // certificate.
+        try place.put("key", as: files.key, mode: 0o600, force: force)
+        try place.put("crt", as: files.certificate, mode: 0o644, force: force)
+        return files
+    }
+}

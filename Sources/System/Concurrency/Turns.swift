@@ -1,0 +1,30 @@
+import Synchronization
+
+/// Lets a limited number of tasks run at once, and fewer for each registry, so that a slow one does not stop the others.
+/// All others wait.
+package final class Turns: Sendable {
+    private let taken = Mutex<[String: Int]>([:])
+    private let (each, all): (Int, Int)
+    private let news = Signal()
+
+    package init(each: Int, all: Int) { (self.each, self.all) = (each, all) }
+
+    package func run<Value: Sendable>(_ registry: String, _ body: () async throws -> Value) async throws -> Value {
+        while true {
+            let generation = news.generation
+            let isMine = taken.withLock { taken in
+                guard taken[registry] ?? 0 < each, taken.values.reduce(0, +) < all else { return false }
+                taken[registry, default: 0] += 1
+                return true
+            }
+            if isMine { break }
+            try Task.checkCancellation()
+            await news.wait(after: generation)
+        }
+        defer {
+            taken.withLock { taken in taken[registry] = taken[registry].flatMap { $0 > 1 ? $0 - 1 : nil } }
+            news.wake()
+        }
+        return try await body()
+    }
+}

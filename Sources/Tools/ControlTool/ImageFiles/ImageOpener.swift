@@ -1,0 +1,146 @@
+import AgentTelemetry
+import ChunkModel
+import Concurrency
+import Glibc
+import ImageBuild
+import ImageFormat
+import LinuxSystem
+import OCISpec
+import RegistryClient
+
+/// Opens images, so that their files can be read without a mount. Manifest, config and metadata are fetched.
+package struct ImageOpener: Sendable {
+    private let registry: RegistryClient
+    private let platform: Platform?
+    /// File with the authorities whose indexers may vouch for the layers of ordinary images.
+    private let indexers: String
+    /// The setting `indexer.repository`; empty without one.
+    private let indexRepository: String
+    private let temporaryDirectory: String?
+    /// Tells the user why an image has to come as a whole.
+    private let note: @Sendable (String) -> Void
+    private let progress: @Sendable (BuildProgress) -> Void
+
+    package init(
+        registry: RegistryClient, platform: Platform?, indexers: String, indexRepository: String,
+        temporaryDirectory: String?,
+        note: @escaping @Sendable (String) -> Void, progress: @escaping @Sendable (BuildProgress) -> Void
+    ) {
+        self.registry = registry
+        self.platform = platform
+        self.indexers = indexers
+        self.indexRepository = indexRepository
+        self.temporaryDirectory = temporaryDirectory
+        self.note = note
+        self.progress = progress
+    }
+
+    /// Opens an image for the time of `body`.
+    package func open<Value: Sendable>(
+        _ location: ImageDestination, _ body: @Sendable (ImageFiles) async throws -> Value
+    ) async throws -> Value {
+        let reader = try location.reader(registry)
+        let work = try WorkQueue("image-files", threads: max(2, min(8, sysconf(Int32(_SC_NPROCESSORS_ONLN)))))
+        defer { work.stop() }
+        let (descriptor, manifest, bytes) = try await reader.manifest(platform ?? .current)
+        if manifest.layers.first?.mediaType == MediaTypes.bootstrap {
+            return try await body(try await files(location, reader, descriptor.digest, manifest, bytes, work))
+        }
+        let reason: String
+        switch location {
+        case .registry(let reference):
+            let indexed = IndexedImage(
+                finder: IndexFinder(client: registry, repository: indexRepository, note: note), reference: reference,
+                digest: descriptor.digest, manifest: manifest,
+                reader: reader, work: work)
+            switch try await indexed.open(trusting: indexers) {
+            case .success(let files): return try await body(files)
+            case .failure(let missing): reason = missing.reason
+            }
+        case .layout: reason = "an OCI layout has no lazy indexes"
+        }
+        return try await unpacked(location, descriptor.digest, because: reason, work, body)
+    }
+
+    private func files(
+        _ location: ImageDestination, _ reader: any ImageReader, _ digest: Digest, _ manifest: Manifest,
+        _ bytes: [UInt8], _ work: WorkQueue
+    ) async throws -> ImageFiles {
+        let image: ChunkdImage
+        do throws(OCISpecError) {
+            image = try ChunkdImage(manifest: manifest, bytes: bytes)
+        } catch { throw ImageBuildError(.badSource, location.description, cause: error) }
+        let bootstrap = try await reader.content(image.bootstrap, limit: Limits.maxBootstrapSize)
+        let tree: BootstrapTree
+        do {
+            tree = try await work.run { () throws(ErofsError) in
+                try BootstrapTree(bootstrap, devices: image.blobs.map(\.rawSize))
+            }
+        } catch { throw ImageBuildError(.invalidImage, "\(location): the bootstrap", cause: error) }
+        return ImageFiles(
+            location.description, digest, tree,
+            blobs: image.blobs.map { BlobDevice(blob: $0, reader: reader, work: work) }, work: work)
+    }
+
+    // MARK: - Whole images
+
+    /// Fetches all layers of an ordinary image, and packs them into a temporary OCI layout.
+    private func unpacked<Value: Sendable>(
+        _ location: ImageDestination, _ digest: Digest, because reason: String, _ work: WorkQueue,
+        _ body: @Sendable (ImageFiles) async throws -> Value
+    ) async throws -> Value {
+        note("\(location) is downloaded in full first: \(reason)")
+        let layout = try await work.run { try TemporaryLayout(in: temporaryDirectory) }
+        let result: Result<Value, any Error>
+        do {
+            var options = BuildOptions()
+            options.format = .raw
+            options.temporaryDirectory = temporaryDirectory
+            let source: ImageSource
+            switch location {
+            case .registry(let reference): source = .registry(reference.pinned(to: digest))
+            case .layout(let path, let tag):
+                source = .layout(path: path, tag: tag)
+                options.platforms = try await location.reader(registry).index() == nil ? [] : [platform ?? .current]
+            }
+            let packed = ImageDestination.layout(path: layout.path + "/oci", tag: nil)
+            _ = try await ImageBuilder(options: options, registry: registry)
+                .build(source: source, destination: packed, progress: progress)
+            let reader = try packed.reader(nil)
+            let (_, manifest, bytes) = try await reader.manifest(.current)
+            let packedFiles = try await files(packed, reader, digest, manifest, bytes, work)
+            result = .success(
+                try await body(
+                    ImageFiles(
+                        location.description, digest, packedFiles.tree, blobs: Array(packedFiles.devices.dropFirst()),
+                        work: work)))
+        } catch { result = .failure(error) }
+        // The work is not cancelled with the task, so that temporary files are always removed.
+        await work.run { layout.remove() }
+        return try result.get()
+    }
+}
+
+/// A directory for an OCI layout of our own.
+private struct TemporaryLayout {
+    let path: String
+
+    init(in parent: String?) throws {
+        let variable = Environment.all["TMPDIR"] ?? ""
+        let parent = parent ?? (variable.isEmpty ? "/var/tmp" : variable)
+        var template = Array("\(parent)/chunkd-files-XXXXXX".utf8CString)
+        let made = template.withUnsafeMutableBufferPointer { buffer in
+            buffer.baseAddress.flatMap { mkdtemp($0) }.map { String(cString: $0) }
+        }
+        guard let made else {
+            throw ImageBuildError(
+                .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
+                cause: SystemError(errno, "mkdtemp", parent))
+        }
+        path = made
+    }
+
+    func remove() {
+        for directory in ["/oci/blobs/sha256", "/oci/blobs", "/oci", ""] { try? Directory.removeFlat(path + directory) }
+    }
+}

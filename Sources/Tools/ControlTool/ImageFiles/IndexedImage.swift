@@ -1,0 +1,129 @@
+import AgentTelemetry
+import ChunkModel
+import Concurrency
+import Glibc
+import ImageBuild
+import ImageFormat
+import Integrity
+import LazyIndex
+import LinuxSystem
+import OCISpec
+import Zstandard
+
+/// An ordinary image in a registry, which is opened through its lazy index.
+struct IndexedImage {
+    /// The reason why an image has no index that can be used.
+    struct Unusable: Error {
+        let reason: String
+    }
+
+    /// The metadata of one layer.
+    private struct Layer: Sendable {
+        let layer: OrdinaryImage.Layer
+        let headers: [UInt8]
+        /// Nil for a layer without file data.
+        let index: ChunkIndex?
+        let places: LayerDevice.Places?
+    }
+
+    let finder: IndexFinder
+    let reference: Reference
+    let digest: Digest
+    let manifest: Manifest
+    let reader: any ImageReader
+    let work: WorkQueue
+
+    /// Opens the image if an indexer of `authorities`, a file with certificates, vouches for all its layers. Merging the
+    /// layers gives the tree that chunkgate would mount.
+    func open(trusting authorities: String) async throws -> Result<ImageFiles, Unusable> {
+        let config = try await reader.content(manifest.config, limit: OCILimits.maxConfigSize)
+        let image: OrdinaryImage
+        do throws(OCISpecError) { image = try OrdinaryImage(manifest: manifest, config: config) } catch {
+            throw ImageBuildError(.badSource, reference.description, cause: error)
+        }
+        let pem = (try? File(path: authorities, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
+        let found: IndexFinder.Found?
+        do { found = try await finder.index(of: digest, at: .registry(reference), trusting: pem) } catch {
+            return .failure(Unusable(reason: "its lazy index cannot be read: \(error)"))
+        }
+        guard let found, image.layers.allSatisfy({ found.index.layers[$0.archive] != nil }) else {
+            return .failure(Unusable(reason: "it has no lazy index; chunkctl image index creates one"))
+        }
+        let trusted = VoucherAuthorities(pem: pem)
+        var layers: [Layer] = []
+        for layer in image.layers {
+            if let known = layers.first(where: { $0.layer.archive == layer.archive }) {
+                layers.append(known)
+                continue
+            }
+            guard let parts = found.index.layers[layer.archive],
+                let known = try await read(layer, parts, trusted, found.read)
+            else {
+                return .failure(Unusable(reason: "its lazy index is not signed by an indexer of \(authorities)"))
+            }
+            layers.append(known)
+        }
+        return .success(try await files(of: layers))
+    }
+
+    /// Nil when no trusted indexer vouches for the parts.
+    private func read(
+        _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ trusted: VoucherAuthorities,
+        _ part: @escaping IndexFinder.PartReader
+    ) async throws -> Layer? {
+        let bytes = try await part(parts.voucher, LayerVoucher.maxBytes)
+        guard let voucher = LayerVoucher(decoding: bytes), voucher.archive == layer.archive,
+            voucher.headers == parts.headers.digest, voucher.index == parts.chunks?.digest,
+            trusted.signer(of: voucher) != nil
+        else { return nil }
+        let headers = try await part(parts.headers, Limits.maxBootstrapSize)
+        guard let chunks = parts.chunks else { return Layer(layer: layer, headers: headers, index: nil, places: nil) }
+        let file = try await part(chunks, Limits.maxChunkIndexSize)
+        do throws(ChunkIndex.Invalid) {
+            let places = parts.places.map { places -> LayerDevice.Places in
+                { try await part(places, LazyIndex.maxPlacesSize) }
+            }
+            return Layer(layer: layer, headers: headers, index: try ChunkIndex(caibx: file), places: places)
+        } catch { throw ImageBuildError(.invalidImage, "\(reference), layer \(layer.archive)", cause: error) }
+    }
+
+    private func files(of layers: [Layer]) async throws -> ImageFiles {
+        var devices: [Layer] = []
+        for layer in layers where layer.index != nil {
+            if !devices.contains(where: { $0.layer.archive == layer.layer.archive }) { devices.append(layer) }
+        }
+        let tree = try await work.run { [devices] in
+            do { return try Self.merged(layers, devices) } catch {
+                throw ImageBuildError(.invalidImage, "\(reference): the layers cannot be merged", cause: error)
+            }
+        }
+        return ImageFiles(
+            reference.description, digest, tree,
+            blobs: devices.compactMap { device in
+                device.index.map {
+                    LayerDevice(
+                        layer: device.layer, index: $0, headers: device.headers, places: device.places, reader: reader,
+                        work: work)
+                }
+            }, work: work)
+    }
+
+    private static func merged(_ layers: [Layer], _ devices: [Layer]) throws -> BootstrapTree {
+        var tree = LayerTree()
+        for layer in layers {
+            let device = devices.firstIndex { $0.layer.archive == layer.layer.archive }
+            tree.begin(device: UInt16((device ?? -1) + 1))
+            var parser = TarParser()
+            var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
+            try layer.headers.withUnsafeBytes { raw in
+                try decompressor.feed(raw) { piece in
+                    try parser.read(headers: piece) { entry throws(LayerError) in try tree.apply(entry) }
+                }
+            }
+            try parser.checkEnd()
+        }
+        let sizes = devices.map { $0.index?.rawSize ?? 0 }
+        let image = try BootstrapWriter.write(tree.fileTree(), devices: sizes.map { .init(size: $0) })
+        return try BootstrapTree(image, devices: sizes)
+    }
+}

@@ -1,0 +1,59 @@
+import ArgumentParser
+import ControlAPI
+import Settings
+
+package struct DoctorCommand: AsyncParsableCommand {
+    package init() {}
+
+    package static let configuration = CommandConfiguration(
+        commandName: "doctor", abstract: "Check this node, and suggest a fix for each problem.",
+        discussion: """
+            EXAMPLES:
+              chunkctl doctor
+              chunkctl doctor -o json | jq '.checks[] | select(.status != "ok")'
+
+            Run it as root: some checks need it. Each registry that is configured, or has images on this node, is tested
+            with chunkd's credentials. Exits 1 when a check fails.
+            """)
+
+    /// For the chart's privileged container: the directory at which it has the node's root.
+    @Option(help: .private) var serveNode: String?
+
+    @OptionGroup var common: CommonOptions
+
+    package func run() async throws {
+        let settings = try common.settings()
+        if let serveNode {
+            return try await OwnThread.run { try NodeCheckRelay.serve(root: serveNode, settings: settings) }
+        }
+        async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
+        let own: [DoctorCheck] =
+            try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) }
+            + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) }
+        let remote: [DoctorCheck] = await agent
+        let checks: [DoctorCheck] = own + remote
+        try Console.show(DoctorReply(checks: own + [Self.buildTools] + remote), as: common.output) { Self.text(checks) }
+        if checks.contains(where: { $0.status == .fail }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
+    }
+
+    /// Scripts may select this check by its name before they build an image. It cannot fail, so the table leaves it out.
+    private static let buildTools: DoctorCheck = DoctorCheck(
+        name: "build tools", status: .ok, found: "none needed: chunkctl builds images itself")
+
+    static func agentChecks(_ client: ControlClient) async -> [DoctorCheck] {
+        do throws(ControlError) {
+            let version = try await client.version()
+            let reached = DoctorCheck(name: "chunkd", status: .ok, found: "version \(version.version)")
+            return [reached] + (try await client.doctor().checks)
+        } catch {
+            return [DoctorCheck(name: "chunkd", status: .fail, found: error.message, advice: error.hint)]
+        }
+    }
+
+    static func text(_ checks: [DoctorCheck]) -> String {
+        let rows = checks.map { [$0.status.rawValue, $0.name, $0.found] }
+        let table = Table.render(header: ["STATUS", "CHECK", "FOUND"], rows: rows)
+        let advice = checks.filter { $0.status != .ok && !$0.advice.isEmpty }.map { "\($0.name): \($0.advice)" }
+        return advice.isEmpty ? table : table + "\n\nWhat to do:\n" + advice.map { "  " + $0 }.joined(separator: "\n")
+    }
+}
