@@ -55,11 +55,12 @@ package struct MountPoints: Sendable {
         guard Self.gateImage(at: path) == manifest, top(at: path)?.isOfImage == true else { return false }
         let names: [Substring] = path.split(separator: "/")
         return names.indices.allSatisfy { depth in
-            var status: stat = stat()
-            guard lstat("/" + names[..<depth].joined(separator: "/"), &status) == 0 else { return false }
+            guard let status: FileMode = FileMode(path: "/" + names[..<depth].joined(separator: "/")) else {
+                return false
+            }
             // In a sticky directory such as /var/tmp, users can rename only what they own.
-            let isShared: Bool = status.st_mode & (S_IWGRP | S_IWOTH) != 0 && status.st_mode & S_ISVTX == 0
-            return status.st_mode & S_IFMT == S_IFDIR && status.st_uid == 0 && !isShared
+            let isShared: Bool = status.mode & (S_IWGRP | S_IWOTH) != 0 && status.mode & S_ISVTX == 0
+            return status.mode & S_IFMT == S_IFDIR && status.owner == 0 && !isShared
         }
     }
 
@@ -114,9 +115,9 @@ package struct MountPoints: Sendable {
                 hint: code == ENOENT ? "mkdir -p \(path)" : "")
         }
         defer { free(resolved) }
-        var status = stat()
         // ENOTCONN: an image is mounted there whose chunkgate was killed.
-        guard stat(resolved, &status) == 0 ? status.st_mode & S_IFMT == S_IFDIR : errno == ENOTCONN else {
+        guard FileMode(path: String(cString: resolved)).map({ $0.mode & S_IFMT == S_IFDIR }) ?? (errno == ENOTCONN)
+        else {
             throw ToolError("conflict", "\(path) is not a directory", hint: "specify a directory to mount on")
         }
         return String(cString: resolved)

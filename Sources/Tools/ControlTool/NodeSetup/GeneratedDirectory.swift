@@ -75,8 +75,8 @@ struct GeneratedDirectory {
         case .link(let target): return NodeRoot.linkTarget(path) == target
         case .file(let bytes):
             guard let file = try? File(path: path, flags: O_RDONLY | O_NOFOLLOW | O_NONBLOCK),
-                let status = try? file.status(), status.st_mode & 0o7777 == fileMode,
-                status.st_gid == group ?? status.st_gid
+                let status = try? FileMode(of: file), status.mode & 0o7777 == fileMode,
+                status.group == group ?? status.group
             else { return false }
             return (try? file.contents(limit: bytes.count)) == bytes
         }
