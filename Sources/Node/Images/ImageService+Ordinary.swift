@@ -182,37 +182,10 @@ extension ImageService {
         return manifest
     }
 
-    /// Time that a request for containers waits for layers. It has to be shorter than chunksnap's patience.
-    private static let pullPatience = Duration.seconds(20)
-    /// Limit of requests that wait. Each holds a connection, and chunkctl needs some of the 32.
-    private static let maxWaiting = 16
-
-    /// Pulls an image for containers, or goes on with that. False when the caller has to ask again.
-    private func pull(
-        _ manifest: ImageManifest, upTo chain: Digest? = nil, _ body: @escaping @Sendable () async throws -> Void
-    ) async throws -> Bool {
-        let reference = manifest.reference
-        // Another repository may be slower, or not give the image.
-        let name = "\(reference.registry)/\(reference.repository)@\(manifest.digest) \(chain?.description ?? "")"
-        let (pull, _) = containerPulls.begin(name, body)
-        let patience = waitingForPulls < Self.maxWaiting ? Self.pullPatience : .zero
-        waitingForPulls += 1
-        defer { waitingForPulls -= 1 }
-        return try await pull.wait(atMost: patience) != nil
-    }
-
-    /// Mounts an ordinary image for containers, or throws `LeftToContainerd`. False when its layers are still being
-    /// pulled, and the caller has to ask again.
-    package func openForContainers(
-        _ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts
-    ) async throws -> Bool {
-        let work: @Sendable () async throws -> Void = { [self] in
-            try await holding(manifest.digest) { try await self.openAsPlanned(manifest, name: name, facts) }
-        }
+    /// Mounts an ordinary image for containers, or throws `LeftToContainerd`.
+    package func openForContainers(_ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts) async throws {
         do {
-            if facts.mayWait { return try await pull(manifest, work) }
-            try await work()
-            return true
+            try await holding(manifest.digest) { try await self.openAsPlanned(manifest, name: name, facts) }
         } catch {
             await forgetDocuments(of: manifest.digest)
             throw error
@@ -249,19 +222,8 @@ extension ImageService {
         }
     }
 
-    /// Mounts the lower layers of an ordinary image, as an image of their own, for containers of its base image. False
-    /// when they are still being pulled.
-    /// - Parameter mayPull: the caller asks again after `false`.
-    package func openBeginning(of manifest: ImageManifest, upTo chain: Digest, mayPull: Bool) async throws -> Bool {
-        if mayPull {
-            return try await pull(manifest, upTo: chain) { [self] in try await openBeginning(of: manifest, upTo: chain)
-            }
-        }
-        try await openBeginning(of: manifest, upTo: chain)
-        return true
-    }
-
-    private func openBeginning(of manifest: ImageManifest, upTo chain: Digest) async throws {
+    /// Mounts the lower layers of an ordinary image, as an image of their own, for containers of its base image.
+    package func openBeginning(of manifest: ImageManifest, upTo chain: Digest) async throws {
         guard let documents = try manifest.beginning(upTo: chain) else {
             throw AgentError(.notFound, "image \(manifest.digest) has no layers \(chain)")
         }

@@ -83,13 +83,9 @@ package actor ImageService {
     var states: [Digest: State] = [:]
     /// Access traces being looked for or replayed.
     var replays: [Digest: Task<Void, Never>] = [:]
-    /// Ordinary images that are on their way to containers.
-    let containerPulls: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     /// The images that were last requested for containers.
     var askedForContainers: [Digest] = []
     static let maxAskedForContainers: Int = 256
-    /// Number of requests that wait for pulls.
-    var waitingForPulls = 0
     /// Images with an operation under way. Other operations on them wait.
     private var busy: Set<Digest> = []
     private var waiters: [Digest: [CheckedContinuation<Void, Never>]] = [:]

@@ -57,11 +57,20 @@ extension AgentService {
             return true
         }
         // containerd cannot unpack a layer that it has a snapshot of.
-        if let chain = request.chain {
-            return try await images.openBeginning(of: manifest, upTo: chain, mayPull: facts.mayWait)
+        if request.chain == nil { result = .ordinary }
+        let work: @Sendable () async throws -> Void = { [images, facts] in
+            if let chain = request.chain { return try await images.openBeginning(of: manifest, upTo: chain) }
+            try await images.openForContainers(manifest, name: name, facts)
         }
-        result = .ordinary
-        return try await images.openForContainers(manifest, name: name, facts)
+        guard facts.mayWait else {
+            try await work()
+            return true
+        }
+        // Another repository may be slower, or not give the image.
+        let key: String = "\(manifest.reference.name)@\(manifest.digest) \(request.chain?.description ?? "")"
+        let isCrowded: Bool = waitingForPulls.add(1, ordering: .relaxed).newValue > 16
+        defer { waitingForPulls.subtract(1, ordering: .relaxed) }
+        return try await containerPulls.begin(key, work).flight.wait(atMost: isCrowded ? .zero : .seconds(20)) != nil
     }
 
     /// The image's manifest: as it passed through the mirror, from disk, or else from the registry. Throws

@@ -1,6 +1,7 @@
 import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import ControlAPI
 import Fetching
 import Images
@@ -35,6 +36,8 @@ package final class AgentService: ControlService {
     let manifests: ManifestNotes
     /// The end of the pause after Docker Hub's last 429.
     let dockerHubLimitedUntil: Mutex<ContinuousClock.Instant?> = Mutex(nil)
+    let containerPulls: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
+    let waitingForPulls: Atomic<Int> = Atomic(0)
     /// Access traces being recorded, by image.
     let recordings = Mutex<[Digest: Recording]>([:])
 
