@@ -4,7 +4,7 @@ import PKI
 import PeerNetwork
 import TestSupport
 
-/// A certificate authority in a temporary directory, with the nodes that a test needs. Methods that run openssl are
+/// A certificate authority in a temporary directory, with the nodes that a test needs. Methods that write files are
 /// asynchronous: they wait on a thread of their own.
 package final class TestAuthority: Sendable {
     package let directory: TemporaryDirectory

@@ -1,11 +1,12 @@
 import ChunkModel
 import Glibc
 import PeerNetwork
+import X509
 
-/// A certificate authority in a directory, for development and tests: `ca.crt` and `ca.key`, made by the openssl tool.
-/// Production has SPIRE or cert-manager.
+/// A certificate authority in a directory, for development and tests: `ca.crt` and `ca.key`. Production has SPIRE or
+/// cert-manager.
 ///
-/// Every method runs programs and blocks, so do not call it on the cooperative pool. Keys are P-256 with mode 0600.
+/// Every method blocks on file I/O, so do not call it on the cooperative pool. Keys are P-256 with mode 0600.
 /// Nothing is overwritten without `force`, and each file appears complete.
 package struct DevelopmentAuthority: Sendable {
     package let directory: String
@@ -53,40 +54,28 @@ package struct DevelopmentAuthority: Sendable {
     package static func create(
         directory: String, trustDomain: TrustDomain, validity: Validity, force: Bool = false
     ) throws(PKIError) -> DevelopmentAuthority {
-        if mkdir(directory, 0o700) != 0, errno != EEXIST {
-            throw PKIError(.inputOutput, "mkdir \(directory): \(String(cString: strerror(errno)))")
-        }
         try make(directory, trustDomain, signer: nil, validity, force: force)
-        return try DevelopmentAuthority(directory: directory)
     }
 
     /// Makes an authority beneath this one. Its certificates are verified against this one's bundle when its own
     /// `ca.crt` follows the leaf in the certificate file.
     package func intermediate(directory: String, validity: Validity) throws(PKIError) -> DevelopmentAuthority {
-        if mkdir(directory, 0o700) != 0, errno != EEXIST {
-            throw PKIError(.inputOutput, "mkdir \(directory): \(String(cString: strerror(errno)))")
-        }
         try Self.make(directory, trustDomain, signer: self, validity, force: false)
-        return try DevelopmentAuthority(directory: directory)
     }
 
     private static func make(
         _ directory: String, _ trustDomain: TrustDomain, signer: DevelopmentAuthority?, _ validity: Validity,
         force: Bool
-    ) throws(PKIError) {
-        let place = try Workplace(in: directory)
-        defer { place.remove() }
-        let (certificate, key) = (directory + "/ca.crt", directory + "/ca.key")
-        if !force { try Workplace.refuse(existing: [certificate, key]) }
-        try place.write(
-            "conf", OpenSSLConfiguration.authority(trustDomain: trustDomain, directory: place.path))
-        try place.makeKey("key")
-        try place.openssl([
-            "req", "-new", "-key", place.at("key"), "-config", place.at("conf"), "-out", place.at("csr"),
-        ])
-        try place.sign(key: signer?.key ?? place.at("key"), certificate: signer?.bundle, validity)
-        try place.put("key", as: key, mode: 0o600, force: force)
-        try place.put("crt", as: certificate, mode: 0o644, force: force)
+    ) throws(PKIError) -> DevelopmentAuthority {
+        if mkdir(directory, 0o700) != 0, errno != EEXIST {
+            throw PKIError(.inputOutput, "mkdir \(directory): \(String(cString: strerror(errno)))")
+        }
+        let template: CertificateTemplate = CertificateTemplate(
+            role: .authority(maxPathLength: 1), commonName: "chunkd development CA",
+            names: [.uniformResourceIdentifier("spiffe://\(trustDomain)")], notBefore: validity.from,
+            notAfter: validity.to)
+        _ = try write(template, signer: signer, file: "ca", in: directory, force: force)
+        return try DevelopmentAuthority(directory: directory)
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a node into `output`, by default the authority's directory. The name is
@@ -109,6 +98,9 @@ package struct DevelopmentAuthority: Sendable {
     }
 
     package static let bothSides = ["serverAuth", "clientAuth"]
+    private static let usages: [String: ExtendedKeyUsage.Usage] = [
+        "serverAuth": .serverAuth, "clientAuth": .clientAuth, "codeSigning": .codeSigning,
+    ]
 
     /// Issues a certificate with any URI names and usages, for tests of certificates that must be refused. `file` is
     /// the files' name without its ending.
@@ -117,25 +109,38 @@ package struct DevelopmentAuthority: Sendable {
         output: String? = nil, force: Bool = false
     ) throws(PKIError) -> Files {
         guard access(key, R_OK) == 0 else { throw PKIError(.noAuthority, "no readable \(key)") }
-        let target = output ?? directory
-        let place = try Workplace(in: target)
+        let template: CertificateTemplate = CertificateTemplate(
+            role: .leaf(usages.compactMap { Self.usages[$0] }, identifiesKey: true), commonName: commonName,
+            names: uris.map { .uniformResourceIdentifier($0) } + dns.map { .dnsName($0) }, notBefore: validity.from,
+            notAfter: validity.to)
+        return try Self.write(template, signer: self, file: file, in: output ?? directory, force: force)
+    }
+
+    /// Writes a new key and its certificate, which is self-signed if there is no `signer`.
+    private static func write(
+        _ template: CertificateTemplate, signer: DevelopmentAuthority?, file: String, in directory: String, force: Bool
+    ) throws(PKIError) -> Files {
+        let place: Workplace = try Workplace(in: directory)
         defer { place.remove() }
-        let files = Files(certificate: "\(target)/\(file).crt", key: "\(target)/\(file).key")
+        let files: Files = Files(certificate: "\(directory)/\(file).crt", key: "\(directory)/\(file).key")
         if !force { try Workplace.refuse(existing: [files.certificate, files.key]) }
-        try place.write(
-            "conf",
-            OpenSSLConfiguration.node(
-                commonName: commonName, names: uris.map { "URI:" + $0 } + dns.map { "DNS:" + $0 }, usages: usages,
-                directory: place.path))
-        try place.makeKey("key")
-        try place.openssl([
-            "req", "-new", "-key", place.at("key"), "-config", place.at("conf"), "-out", place.at("csr"),
-        ])
-        try place.sign(key: key, certificate: bundle, validity)
+        let pair: KeyPair = KeyPair()
+        let certificate: String
+        do {
+            certificate =
+                try signer?.load().sign(template, for: pair.privateKey.publicKey)
+                ?? template.sign(pair.privateKey.publicKey, with: pair.privateKey, of: nil)
+        } catch { throw PKIError(.signing, "cannot sign with the CA in \(signer?.directory ?? directory): \(error)") }
         // The key comes first. A process that watches both files sees a pair that does not fit, and waits for the
         // certificate.
-        try place.put("key", as: files.key, mode: 0o600, force: force)
-        try place.put("crt", as: files.certificate, mode: 0o644, force: force)
+        try place.put(pair.pem, as: files.key, mode: 0o600, force: force)
+        try place.put(certificate, as: files.certificate, mode: 0o644, force: force)
         return files
+    }
+
+    private func load() throws(IssuerError) -> CertificateAuthority {
+        try CertificateAuthority(
+            bundle: String(decoding: SmallFile.read(bundle), as: UTF8.self),
+            keyPEM: String(decoding: SmallFile.read(key), as: UTF8.self))
     }
 }

@@ -7,8 +7,8 @@ package struct PKIError: Error, Sendable, CustomStringConvertible {
         case exists
         /// There is no CA in that directory.
         case noAuthority = "no_authority"
-        /// The openssl tool is missing or has failed.
-        case tool
+        /// The CA's key is unusable, or signing has failed.
+        case signing = "tool"
         case inputOutput = "input_output"
     }
 

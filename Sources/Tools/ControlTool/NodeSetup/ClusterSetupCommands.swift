@@ -39,7 +39,7 @@ struct ClusterInitCommand: AsyncParsableCommand {
               chunkctl cluster init --name host-a --trust-domain lab.example
 
             Writes ca/ and cluster/ beside the configuration file, appends the cluster settings to that file, and
-            restarts chunkd through systemd. Run it again to renew this host's certificate; the CA stays. Needs openssl.
+            restarts chunkd through systemd. Run it again to renew this host's certificate; the CA stays.
             """)
 
     @Option(help: "Name of this node: 1 to 63 of a-z 0-9 . - (default: the host name).")
@@ -87,7 +87,7 @@ struct ClusterInviteCommand: AsyncParsableCommand {
               chunkctl cluster invite host-b --out - | ssh host-b chunkctl cluster join -
 
             The bundle has the new host's private key and certificate, the CA's certificate and the seeds. Whoever has
-            it can join the cluster: copy it over a secure channel, and delete it afterwards. Needs openssl.
+            it can join the cluster: copy it over a secure channel, and delete it afterwards.
             """)
 
     @Argument(help: "Name of the new node: 1 to 63 of a-z 0-9 . -")

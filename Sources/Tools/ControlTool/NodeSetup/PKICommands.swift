@@ -16,7 +16,6 @@ package struct PKICommand: AsyncParsableCommand {
               chunkctl pki inspect /etc/chunkd/pki/node-1.crt --ca ./pki/ca.crt
 
             For development: the CA's key is stored in a file. In production, use SPIRE or cert-manager.
-            Requires openssl.
             """,
         subcommands: [PKIInitCommand.self, PKIIssueCommand.self, PKIInspectCommand.self])
 }
@@ -210,7 +209,7 @@ func validateDays(_ days: Int) throws {
     guard (1...36_500).contains(days) else { throw ValidationError("--days: expected 1 to 36500, found \(days)") }
 }
 
-/// Runs blocking work on a thread of its own, since it starts programs and reads files. Errors are converted to
+/// Runs blocking work on a thread of its own, since it reads and writes files. Errors are converted to
 /// `ToolError`.
 func onPKIThread<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) async throws -> Value {
     do { return try await OwnThread.run(body) } catch let error as PKIError {

@@ -3,7 +3,7 @@ import PeerNetwork
 import SwiftASN1
 import X509
 
-/// The cluster's CA. Times are seconds since 1970.
+/// A CA's certificate and key, in memory. Times are seconds since 1970.
 struct CertificateAuthority: Sendable {
     /// Twenty years: replacing the CA interrupts peer traffic unless the operator overlaps the old and the new one.
     static let lifetimeSeconds: Int64 = 20 * 365 * 86_400
@@ -42,23 +42,15 @@ struct CertificateAuthority: Sendable {
     /// Creates a self-signed CA with a new key.
     static func generate(for domain: TrustDomain, now: Int64) throws(IssuerError) -> CertificateAuthority {
         let pair: KeyPair = KeyPair()
-        let key: Certificate.PrivateKey = pair.privateKey
+        let template: CertificateTemplate = CertificateTemplate(
+            role: .authority(maxPathLength: 0), commonName: "chunkd CA",
+            names: [.uniformResourceIdentifier("spiffe://\(domain)")],
+            notBefore: now - IssuerProtocol.backdateSeconds, notAfter: now + lifetimeSeconds)
         let pem: String
-        do {
-            let name: DistinguishedName = try DistinguishedName { CommonName("chunkd CA") }
-            let extensions: Certificate.Extensions = try Certificate.Extensions {
-                Critical(BasicConstraints.isCertificateAuthority(maxPathLength: 0))
-                Critical(KeyUsage(keyCertSign: true, cRLSign: true))
-                SubjectKeyIdentifier(hash: key.publicKey)
-                SubjectAlternativeNames([.uniformResourceIdentifier("spiffe://\(domain)")])
-            }
-            pem = try Certificate(
-                version: .v3, serialNumber: Certificate.SerialNumber(), publicKey: key.publicKey,
-                notValidBefore: date(now - IssuerProtocol.backdateSeconds), notValidAfter: date(now + lifetimeSeconds),
-                issuer: name, subject: name, extensions: extensions, issuerPrivateKey: key
-            ).serializeAsPEM().pemString
-        } catch { throw IssuerError(.unavailable, "cannot create a CA: \(error)") }
-        return try CertificateAuthority(bundle: pem + "\n", keyPEM: pair.pem)
+        do { pem = try template.sign(pair.privateKey.publicKey, with: pair.privateKey, of: nil) } catch {
+            throw IssuerError(.unavailable, "cannot create a CA: \(error)")
+        }
+        return try CertificateAuthority(bundle: pem, keyPEM: pair.pem)
     }
 
     /// What a certificate may be used for.
@@ -79,30 +71,17 @@ struct CertificateAuthority: Sendable {
         _ purpose: Purpose, uri: String, to publicKey: Certificate.PublicKey, now: Int64, seconds: Int64
     ) throws(IssuerError) -> String {
         guard now < notAfter else { throw IssuerError(.unavailable, "the CA certificate has expired") }
-        do {
-            let subject: DistinguishedName = try DistinguishedName {
-                CommonName(String(uri.split(separator: "/").last ?? ""))
-            }
-            let usage: ExtendedKeyUsage = try ExtendedKeyUsage(purpose.usages)
-            let signer: SubjectKeyIdentifier? = try certificate.extensions.subjectKeyIdentifier
-            var extensions: Certificate.Extensions = try Certificate.Extensions {
-                Critical(BasicConstraints.notCertificateAuthority)
-                Critical(KeyUsage(digitalSignature: true))
-                usage
-                SubjectAlternativeNames([.uniformResourceIdentifier(uri)])
-            }
-            if let signer {
-                try extensions.append(
-                    Certificate.Extension(AuthorityKeyIdentifier(keyIdentifier: signer.keyIdentifier), critical: false))
-            }
-            return try Certificate(
-                version: .v3, serialNumber: Certificate.SerialNumber(), publicKey: publicKey,
-                notValidBefore: Self.date(now - IssuerProtocol.backdateSeconds),
-                notValidAfter: Self.date(min(now + seconds, notAfter)), issuer: certificate.subject, subject: subject,
-                extensions: extensions, issuerPrivateKey: key
-            ).serializeAsPEM().pemString + "\n"
-        } catch { throw IssuerError(.unavailable, "cannot sign a certificate: \(error)") }
+        let template: CertificateTemplate = CertificateTemplate(
+            role: .leaf(purpose.usages, identifiesKey: false), commonName: String(uri.split(separator: "/").last ?? ""),
+            names: [.uniformResourceIdentifier(uri)], notBefore: now - IssuerProtocol.backdateSeconds,
+            notAfter: min(now + seconds, notAfter))
+        do { return try sign(template, for: publicKey) } catch {
+            throw IssuerError(.unavailable, "cannot sign a certificate: \(error)")
+        }
     }
 
-    private static func date(_ seconds: Int64) -> Date { Date(timeIntervalSince1970: Double(seconds)) }
+    /// Signs a certificate with any content and validity. Returns it in PEM.
+    func sign(_ template: CertificateTemplate, for publicKey: Certificate.PublicKey) throws -> String {
+        try template.sign(publicKey, with: key, of: certificate)
+    }
 }
