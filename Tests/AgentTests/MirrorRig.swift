@@ -100,8 +100,8 @@ final class MirrorRig: Sendable {
             let disk = try WorkQueue("test", threads: 2)
             self.disk = disk
             let gate = try GateClient(
-                path: directory + "/none.sock", arena: try Arena(slotSize: 4096, slotCount: 1), logger: logger
-            ) { _ in }
+                path: directory + "/none.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
+                pipeline: FetchPipeline(), logger: logger)
             let cluster = try ClusterNode(
                 ClusterNode.Dependencies(
                     settings: settings, pipeline: FetchPipeline(), gate: gate, metrics: metrics,

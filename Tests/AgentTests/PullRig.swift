@@ -115,8 +115,7 @@ final class PullRig: Sendable {
         work = try WorkQueue("test", threads: 2)
         gate = try LayerGate(path: directory + "/gate.sock")
         client = try GateClient(
-            path: gate.path, arena: try Arena(slotSize: 4096, slotCount: 1), logger: logger
-        ) { _ in }
+            path: gate.path, arena: try Arena(slotSize: 4096, slotCount: 1), pipeline: FetchPipeline(), logger: logger)
         try client.start()
         var configuration = RegistryConfiguration(
             hosts: [host: HostConfiguration(usesPlainHTTP: true, credential: credential)])

@@ -56,7 +56,6 @@ package final class AgentRuntime: Sendable {
     private let decoders: DecodePool
     let disk: WorkQueue
     private let logger: Logger
-    private let notices: AsyncStream<GateClient.Notice>
     private let cluster: ClusterNode?
     /// Nil when scrubbing is off.
     private let scrubber: Scrubber?
@@ -96,24 +95,11 @@ package final class AgentRuntime: Sendable {
         registry = RegistryClient(
             configuration: configuration.registry, spoolDirectory: directory, observer: metrics.observe)
         pipeline = FetchPipeline()
-        let (stream, continuation) = AsyncStream.makeStream(of: GateClient.Notice.self)
-        notices = stream
         let (requests, end) = AsyncStream.makeStream(of: Never.self)
         stopping = (requests, end)
         let pipeline = self.pipeline
         let spans = SpanRecorder()
-        gate = try GateClient(path: settings.gateSocket, arena: arena, logger: logger) { notice in
-            switch notice {
-            case .up(let connection, _, _): pipeline.post(.gateUp(connection))
-            case .down: pipeline.post(.gateDown)
-            // chunksnap had an image mounted or unmounted: `follow` handles it.
-            case .event(_, .image): break
-            case .event(let connection, let event):
-                return pipeline.post(.gate(connection: connection.number, event))
-            case .refused: break
-            }
-            continuation.yield(notice)
-        }
+        gate = try GateClient(path: settings.gateSocket, arena: arena, pipeline: pipeline, logger: logger)
         // These metrics are on the metrics page even when cluster or mirror is off.
         let (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         cluster =
@@ -174,7 +160,7 @@ package final class AgentRuntime: Sendable {
                 gateSocket: settings.gateSocket, mirrored: settings.mirror.enabled ? settings.mirror.registries : []),
             mirror: mirror, scrubber: scrubber, spans: spans, cluster: cluster)
         let unpacked = { (source: any ChunkSource) in
-            LayerSource(source, layers: layers, work: layerWork, pipeline: pipeline)
+            LayerSource(source, layers: layers, work: layerWork)
         }
         try startPipeline(
             arena, catalogue, limits, spans, registries: unpacked(RegistrySource(registry)),
@@ -203,7 +189,6 @@ package final class AgentRuntime: Sendable {
         _ arena: Arena, _ catalogue: Catalogue, _ limits: FetchLimits, _ spans: SpanRecorder,
         registries: any ChunkSource, stores: [(name: String, source: any ChunkSource)]
     ) throws {
-        let images = self.images
         var readAhead: ReadAheadDetector.Limits? = ReadAheadDetector.Limits()
         readAhead?.maxWindowBytes = Int(clamping: settings.readAheadWindowMaxBytes)
         if settings.readAheadWindowMaxBytes == 0 { readAhead = nil }
@@ -215,8 +200,7 @@ package final class AgentRuntime: Sendable {
                 slots: Slots(SlotPool.Limits()),
                 decoders: decoders, limits: limits, readAhead: readAhead,
                 hydrationRate: settings.hydrate.rateBytesPerSecond,
-                makeRoom: { [registry] in registry.dropTemporaryCopies() ? true : await images.makeRoom() },
-                findDescription: { await images.findDescription(of: $0) }, peers: cluster, spans: spans))
+                peers: cluster, spans: spans))
     }
 
     private static func stores(
@@ -267,6 +251,7 @@ package final class AgentRuntime: Sendable {
             ])
         let result: Result<Void, any Error> = await withTaskGroup(of: Result<Void, any Error>.self) { tasks in
             tasks.addTask { await Self.result { try await self.follow() } }
+            tasks.addTask { await Self.result { await self.answerEngine() } }
             tasks.addTask { await self.maintain() }
             if let scrubber = self.scrubber {
                 tasks.addTask {
@@ -340,9 +325,9 @@ package final class AgentRuntime: Sendable {
 
     /// Keeps the images in step with the gate's connections. Notices are handled one after the other.
     private func follow() async throws {
-        for await notice in notices {
+        for await notice in gate.notices {
             switch notice {
-            case .up(let connection, let gap, _):
+            case .up(let connection, let gap):
                 metrics.gateConnected.set(1)
                 metrics.events.note(.gateConnected, settings.gateSocket)
                 service.integrityGap.withLock { $0 = gap }
@@ -358,10 +343,20 @@ package final class AgentRuntime: Sendable {
                 metrics.events.note(.gateLost, settings.gateSocket)
                 await images.noteGateDown()
             case .refused(let error): throw error
-            case .event(let connection, .image(let info)):
+            case .image(let connection, let info):
                 // This runs outside the loop, since it may have to fetch.
                 Task { await images.noteContainerImage(info, connection.number) }
-            case .event: break
+            }
+        }
+    }
+
+    /// Resolves the fetch engine's notices. Each has its own task, since it may have to wait for the gate or a registry.
+    private func answerEngine() async {
+        for await notice in pipeline.notices {
+            switch notice {
+            case .diskFull:
+                Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.makeRoom())) }
+            case .undescribed(let blob): Task { await images.findDescription(of: blob) }
             }
         }
     }

@@ -20,6 +20,8 @@ package struct SourceRequest: Sendable {
     package let reference: Reference
     /// The trace of a reader that waits for the range.
     package let trace: TraceContext?
+    /// Set for a range that is longer than the download limits allow at once. Only an archive has such ranges.
+    package let allowance: DownloadAllowance?
 
     /// Digest and size of the blob as registries and stores have it.
     package var stored: Descriptor { description.stored }
@@ -71,15 +73,18 @@ package struct RangeEnd: Sendable {
     package var message: String?
     /// Bytes that came over the network; nil when they are those of the delivered chunks.
     package var carried: UInt64?
+    /// Whether later requests should enter this layer at its checkpoints or read it from the start; nil for no change.
+    package var usesPlaces: Bool?
 
     package init(
         _ source: String, failure: FetchFailure? = nil, word: String? = nil, isError: Bool = false,
-        message: String? = nil
+        message: String? = nil, usesPlaces: Bool? = nil
     ) {
         self.source = source
         self.failure = failure
         self.word = word
         self.isError = isError
         self.message = message
+        self.usesPlaces = usesPlaces
     }
 }

@@ -178,9 +178,7 @@ extension FetchEngine {
     private func makeRoom() {
         guard !isMakingRoom else { return }
         isMakingRoom = true
-        let makeRoom = parts.makeRoom
-        let post = self.post
-        Task { post(.roomMade(await makeRoom())) }
+        notices.yield(.diskFull)
     }
 
     // MARK: - Ranges
@@ -192,9 +190,11 @@ extension FetchEngine {
             let description = plan.source.origin.flatMap({ blob.description(at: $0) }) ?? blob.description
         else { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .permanent)) }
         let trace = spans.fetch(plan, source: name(of: plan.source, plan.blob), now: SpanRecorder.now)
+        let payments: Installments? = Installments(bytes: plan.stored.count, unpaid: plan.unpaid)
         let request = SourceRequest(
             plan: plan, blob: blob.key, description: description,
-            reference: reference(of: plan.source, plan.blob) ?? description.reference, trace: trace)
+            reference: reference(of: plan.source, plan.blob) ?? description.reference, trace: trace,
+            allowance: payments?.allowance)
         let source: (any ChunkSource)? =
             plan.source.peer == nil
             ? plan.source.origin.flatMap { stores[$0]?.source } ?? parts.registries : parts.peers
@@ -208,7 +208,8 @@ extension FetchEngine {
                 arena: parts.arena, slots: parts.slots, gate: gate, handle: handle, layout: description.layout,
                 decoders: description.layout.hasFrames && plan.source.peer == nil ? parts.decoders : nil,
                 control: exchange.control, onUndecodable: { post(.undecodable($0, of: plan)) }))
-        ranges[plan.id] = (range, Self.run(exchange, range, request, parts, post))
+        installments[plan.id] = payments
+        ranges[plan.id] = (request, range, Self.run(exchange, range, request, parts, post))
     }
 
     /// Streams a range, and reports its end when every chunk of it is handed on.
@@ -232,11 +233,7 @@ extension FetchEngine {
                 parts.metrics.noteRange(
                     end.source, chunks: delivered, bytes: end.carried ?? bytes,
                     elapsed: .nanoseconds(Int64(Monotonic.now.nanoseconds - begin.nanoseconds)))
-                let plan = request.plan
-                if end.isDamaged, delivered < plan.chunks.count {
-                    post(.undecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), of: plan))
-                }
-                post(.rangeEnded(id: plan.id, delivered: delivered, end))
+                post(.rangeEnded(id: request.plan.id, delivered: delivered, end))
             }
         }
     }

@@ -10,6 +10,7 @@ import Telemetry
 final class FetchEngine {
     let parts: FetchPipeline.Dependencies
     let post: @Sendable (FetchPipeline.Input) -> Void
+    let notices: AsyncStream<FetchPipeline.Notice>.Continuation
     let start = Monotonic.now
     var scheduler: FetchScheduler
     var book = BlobBook()
@@ -27,7 +28,8 @@ final class FetchEngine {
     var orphans: [UInt32: [Int]] = [:]
     var orphanCount = 0
     /// Running ranges, to cancel them.
-    var ranges: [UInt64: (range: RangeFetch, task: Task<Void, Never>)] = [:]
+    var ranges: [UInt64: (request: SourceRequest, range: RangeFetch, task: Task<Void, Never>)] = [:]
+    var installments: [UInt64: Installments] = [:]
     /// The times at which readers' misses came.
     var missTimes: [ChunkKey: Duration] = [:]
     var spans = SpanTracker(seed: SpanRecorder.seed())
@@ -60,9 +62,13 @@ final class FetchEngine {
     /// Interval at which waiting bulk jobs are looked at.
     static let bulkInterval = Duration.milliseconds(20)
 
-    init(_ parts: FetchPipeline.Dependencies, post: @escaping @Sendable (FetchPipeline.Input) -> Void) {
+    init(
+        _ parts: FetchPipeline.Dependencies, notices: AsyncStream<FetchPipeline.Notice>.Continuation,
+        post: @escaping @Sendable (FetchPipeline.Input) -> Void
+    ) {
         self.parts = parts
         self.post = post
+        self.notices = notices
         var table = RepositoryTable()
         stores = Dictionary(uniqueKeysWithValues: parts.stores.map { (table.addStore($0.name), $0) })
         repositories = table
@@ -92,6 +98,10 @@ final class FetchEngine {
             flushLocates()
             extendDeadline()
             runBulk()
+            for id in installments.keys {
+                let time: Duration = now
+                installments[id]?.advance(now: time) { scheduler.pay($0, isRegistry: true, range: id, now: time) }
+            }
             restArena()
         }
     }
@@ -103,6 +113,9 @@ final class FetchEngine {
         if parts.limits.outage != nil, !missTimes.isEmpty { wake = min(wake ?? nextExtension, nextExtension) }
         for job in jobs where !job.isAtEnd && gate != nil {
             wake = min(wake ?? .seconds(1 << 30), max(job.notBefore, now + Self.bulkInterval))
+        }
+        for due in installments.values.lazy.map(\.due) {
+            wake = min(wake ?? .seconds(1 << 30), max(due, now + Self.bulkInterval))
         }
         return wake
     }
@@ -129,7 +142,6 @@ final class FetchEngine {
         case .gateDown: noteGateDown()
         case .gate(let number, let event): if number == gate?.number { noteGate(event) }
         case .attach(let number, let attachments): if let gate, number == gate.number { attach(attachments, gate) }
-        case .usePlaces(let isUsed, let key, let manifest): usePlaces(isUsed, of: key, in: manifest)
         case .describe(let key, let description, let isMounted): describe(key, description, isMounted: isMounted)
         case .files(let key, let files):
             let id = book.id(of: key)
@@ -142,7 +154,16 @@ final class FetchEngine {
         case .detach(let keys): for key in keys { detach(key) }
         case .located(let answers): noteLocated(answers)
         case .rangeEnded(let id, let delivered, let end):
-            ranges[id] = nil
+            installments[id] = nil
+            if let request: SourceRequest = ranges.removeValue(forKey: id)?.request {
+                if let isUsed: Bool = end.usesPlaces {
+                    usePlaces(isUsed, of: request.blob, in: request.description.manifest)
+                }
+                let plan: RangePlan = request.plan
+                if end.isDamaged, delivered < plan.chunks.count {
+                    handle(.undecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), of: plan))
+                }
+            }
             spans.ended(
                 range: id, delivered: delivered, result: end.word, isError: end.isError, now: SpanRecorder.now)
             perform(.rangeEnded(id: id, delivered: delivered, failure: end.failure))
@@ -160,8 +181,8 @@ final class FetchEngine {
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
-        case .pay(let bytes, let isRegistry, let range, let answer):
-            answer(scheduler.pay(bytes, isRegistry: isRegistry, range: range, now: now))
+        case .pay(let bytes, let isRegistry, let answer):
+            answer(scheduler.pay(bytes, isRegistry: isRegistry, range: nil, now: now))
         case .hydrationRate(let rate):
             pacer = HydrationPacer(bytesPerSecond: rate, largestChunk: Limits.maxChunkSize)
         case .startBulk(let request): startBulk(request)
@@ -254,7 +275,7 @@ final class FetchEngine {
         if entry.isRefused { return fail(ChunkKey(id, chunk), .unknownBlob) }
         guard entry.description != nil else {
             book[id].waiting.append(chunk)
-            if entry.waiting.isEmpty { Task { [parts] in await parts.findDescription(entry.key) } }
+            if entry.waiting.isEmpty { notices.yield(.undescribed(entry.key)) }
             return
         }
         let key = ChunkKey(id, chunk)

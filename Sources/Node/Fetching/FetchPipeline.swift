@@ -21,8 +21,6 @@ package final class FetchPipeline: Sendable {
         /// for one.
         case attach(connection: UInt64, [BlobAttachment])
         case describe(BlobKey, BlobDescription, isMounted: Bool)
-        /// Whether the layer of the image with this manifest is entered at its places, or read from its beginning.
-        case usePlaces(Bool, BlobKey, manifest: Digest)
         /// The chunks of each file of a blob that has several, in order.
         case files(BlobKey, [Range<Int>])
         /// An image with these blobs was unmounted, or was removed. Repositories that only this image names are then
@@ -37,6 +35,7 @@ package final class FetchPipeline: Sendable {
         case located([(ChunkKey, [ChunkPlace])])
         case rangeEnded(id: UInt64, delivered: Int, RangeEnd)
         case undecodable(ChunkKey, of: RangePlan)
+        /// The answer to `Notice.diskFull`: whether space was freed.
         case roomMade(Bool)
         /// Pauses all other hydration jobs, since the disk is nearly full; nil pauses none. Chunks that a reader or an
         /// operator asks for are still fetched.
@@ -51,7 +50,7 @@ package final class FetchPipeline: Sendable {
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
         case hydrationRate(UInt64?)
-        case pay(Int, isRegistry: Bool, range: UInt64?, @Sendable ((left: Int, wait: Duration)) -> Void)
+        case pay(Int, isRegistry: Bool, @Sendable ((left: Int, wait: Duration)) -> Void)
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
         /// Records the first accesses to chunks of these blobs. Meanwhile none of their chunks is fetched ahead.
@@ -67,6 +66,14 @@ package final class FetchPipeline: Sendable {
         case handle(BlobKey, @Sendable (UInt32?) -> Void)
         case waits([GateProtocol.ChunkAddress], @Sendable ([GateProtocol.ChunkAddress: ChunkWait]) -> Void)
         case stop
+    }
+
+    /// A condition that only the owner of the images can resolve. It answers with an `Input`.
+    package enum Notice: Sendable {
+        /// The gate could not write a chunk for lack of space. Answer with `roomMade`.
+        case diskFull
+        /// Readers wait for a blob that has no description. Answer with `describe` or `refuse`.
+        case undescribed(BlobKey)
     }
 
     /// A request for a `BulkJob`.
@@ -133,10 +140,6 @@ package final class FetchPipeline: Sendable {
         let limits: FetchLimits
         let readAhead: ReadAheadDetector.Limits?
         let hydrationRate: UInt64?
-        /// Evicts unmounted images. True when this made room.
-        let makeRoom: @Sendable () async -> Bool
-        /// Finds the description of a blob. It is called when readers miss chunks of a blob that has none.
-        let findDescription: @Sendable (BlobKey) async -> Void
         /// Nil when this node has no peers.
         var peers: (any PeerFetcher)?
         let spans: SpanRecorder
@@ -145,8 +148,7 @@ package final class FetchPipeline: Sendable {
             registries: any ChunkSource, stores: [(name: String, source: any ChunkSource)] = [], catalogue: Catalogue,
             metrics: AgentMetrics, logger: Logger, arena: Arena,
             slots: Slots, decoders: DecodePool, limits: FetchLimits, readAhead: ReadAheadDetector.Limits? = nil,
-            hydrationRate: UInt64? = nil, makeRoom: @escaping @Sendable () async -> Bool,
-            findDescription: @escaping @Sendable (BlobKey) async -> Void, peers: (any PeerFetcher)? = nil,
+            hydrationRate: UInt64? = nil, peers: (any PeerFetcher)? = nil,
             spans: SpanRecorder
         ) {
             self.registries = registries
@@ -160,8 +162,6 @@ package final class FetchPipeline: Sendable {
             self.limits = limits
             self.readAhead = readAhead
             self.hydrationRate = hydrationRate
-            self.makeRoom = makeRoom
-            self.findDescription = findDescription
             self.peers = peers
             self.spans = spans
         }
@@ -175,12 +175,16 @@ package final class FetchPipeline: Sendable {
         var isStopped = false
     }
 
-    package init() {}
+    /// The engine's notices, for one consumer.
+    package let notices: AsyncStream<Notice>
+    private let publisher: AsyncStream<Notice>.Continuation
+
+    package init() { (notices, publisher) = AsyncStream.makeStream(of: Notice.self) }
 
     /// Starts the thread.
     package func start(_ parts: Dependencies) throws(SystemError) {
         try Thread.start("fetch", stackSize: 512 << 10) { [self] in
-            FetchEngine(parts, post: { [weak self] in self?.post($0) }).run(inbox)
+            FetchEngine(parts, notices: publisher, post: { [weak self] in self?.post($0) }).run(inbox)
         }
     }
 
@@ -194,10 +198,10 @@ package final class FetchPipeline: Sendable {
     }
 
     /// Waits until the download limits allow these bytes of a layer.
-    package func pay(_ bytes: Int, isRegistry: Bool = true, range: UInt64? = nil) async throws {
+    package func pay(_ bytes: Int, isRegistry: Bool = true) async throws {
         var due = (left: bytes, wait: Duration.zero)
         while due.left > 0 {
-            due = await ask(otherwise: (0, .zero)) { .pay(due.left, isRegistry: isRegistry, range: range, $0) }
+            due = await ask(otherwise: (0, .zero)) { .pay(due.left, isRegistry: isRegistry, $0) }
             if due.wait > .zero { try await Task.sleep(for: due.wait) }
         }
     }

@@ -10,13 +10,15 @@ import Synchronization
 
 /// Keeps a connection to chunkgate. One thread connects, reads, and connects again.
 ///
-/// Thread-safe. Notices come on that thread, in order: `up`, then events, then `down`.
+/// Thread-safe. That thread posts misses and fill results straight to the fetch engine, and publishes the rest as
+/// notices, in order: `up`, then images, then `down`.
 package final class GateClient: Sendable {
     /// A notice to the owner.
     package enum Notice: Sendable {
-        case up(GateConnection, integrityGap: Bool, epoch: UInt64)
-        case event(GateConnection, GateProtocol.Event)
-        case down(GateConnection)
+        case up(GateConnection, integrityGap: Bool)
+        /// chunksnap had an image mounted or unmounted.
+        case image(GateConnection, GateProtocol.ImageInfo)
+        case down
         /// The gate refuses this agent because it has another. Further attempts are useless.
         case refused(AgentError)
     }
@@ -27,23 +29,25 @@ package final class GateClient: Sendable {
     /// Time to wait for a killed predecessor that still holds the gate.
     static let takenPatienceMilliseconds = 3000
 
+    /// For one consumer.
+    package let notices: AsyncStream<Notice>
+    private let publisher: AsyncStream<Notice>.Continuation
     private let path: String
     private let arena: Arena
     private let logger: Logger
     private let sending: WorkQueue
-    private let onNotice: @Sendable (Notice) -> Void
+    private let pipeline: FetchPipeline
     private let isStopped = Monitor(false)
     private let connection = Mutex<GateConnection?>(nil)
     private let refusal = Mutex(false)
 
     /// Makes the client. `start` begins to connect.
-    package init(
-        path: String, arena: Arena, logger: Logger, onNotice: @escaping @Sendable (Notice) -> Void
-    ) throws(SystemError) {
+    package init(path: String, arena: Arena, pipeline: FetchPipeline, logger: Logger) throws(SystemError) {
         self.path = path
         self.arena = arena
         self.logger = logger
-        self.onNotice = onNotice
+        self.pipeline = pipeline
+        (notices, publisher) = AsyncStream.makeStream(of: Notice.self)
         sending = try WorkQueue("gate-send", threads: 1)
     }
 
@@ -96,10 +100,9 @@ package final class GateClient: Sendable {
                 if let since = takenSince {
                     if Monotonic.now.milliseconds(since: since) >= Self.takenPatienceMilliseconds {
                         refusal.withLock { $0 = true }
-                        return onNotice(
-                            .refused(
-                                AgentError(
-                                    .gateTaken, "chunkgate at \(path) refuses this agent: another one is connected")))
+                        let message: String = "chunkgate at \(path) refuses this agent: another one is connected"
+                        publisher.yield(.refused(AgentError(.gateTaken, message)))
+                        return
                     }
                     wait = Self.backoffMilliseconds.lowerBound
                 }
@@ -124,9 +127,10 @@ package final class GateClient: Sendable {
             try connection.sendHello(arena)
         } catch { throw AgentError(.gateAway, "\(error)", errno: error.errno) }
         switch try connection.receiveOne() {
-        case .helloReply(let gap, let epoch):
+        case .helloReply(let gap, _):
             self.connection.withLock { $0 = connection }
-            onNotice(.up(connection, integrityGap: gap, epoch: epoch))
+            pipeline.post(.gateUp(connection))
+            publisher.yield(.up(connection, integrityGap: gap))
             return connection
         case .reply(let errno, _, let message):
             connection.close()
@@ -140,13 +144,20 @@ package final class GateClient: Sendable {
     }
 
     private func serve(_ connection: GateConnection) {
-        let end = connection.receiveAll { event in onNotice(.event(connection, event)) }
+        let end = connection.receiveAll { event in
+            if case .image(let info) = event {
+                publisher.yield(.image(connection, info))
+            } else {
+                pipeline.post(.gate(connection: connection.number, event))
+            }
+        }
         connection.close()
         self.connection.withLock { $0 = nil }
         if !isStopped.withLock({ $0 }) {
             logger.warning("connection to chunkgate ended", metadata: ["error": "\(end)"])
         }
-        onNotice(.down(connection))
+        pipeline.post(.gateDown)
+        publisher.yield(.down)
     }
 
     // MARK: - Requests

@@ -15,11 +15,8 @@ package struct LayerSource: ChunkSource {
     private let layers: KnownLayers
     /// Threads that decompress.
     private let work: WorkQueue
-    /// Keeps the download limits.
-    private let pipeline: FetchPipeline
 
-    package init(_ source: any ChunkSource, layers: KnownLayers, work: WorkQueue, pipeline: FetchPipeline) {
-        self.pipeline = pipeline
+    package init(_ source: any ChunkSource, layers: KnownLayers, work: WorkQueue) {
         self.source = source
         self.layers = layers
         self.work = work
@@ -29,12 +26,14 @@ package struct LayerSource: ChunkSource {
         guard case .archive = request.description.form else { return source.begin(request) }
         let resumed = Signal()
         return SourceExchange(resume: { resumed.wake() }) { sink in
-            do { return try await read(request, resumed, sink) } catch {
-                return RangeEnd(
-                    "layer", failure: .transient(retryAfter: nil), word: "layer_unreadable", isError: true,
-                    message: "\(error)")
-            }
+            do { return try await read(request, resumed, sink) } catch { return Self.unreadable(error) }
         }
+    }
+
+    private static func unreadable(_ error: any Error, usesPlaces: Bool? = nil) -> RangeEnd {
+        RangeEnd(
+            "layer", failure: .transient(retryAfter: nil), word: "layer_unreadable", isError: true, message: "\(error)",
+            usesPlaces: usesPlaces)
     }
 
     private func read(
@@ -45,8 +44,7 @@ package struct LayerSource: ChunkSource {
         let entrance = isWhole ? nil : await entrance(request)
         guard isWhole || entrance != nil else {
             // The range is planned anew, as one read for all chunks.
-            usePlaces(false, of: request)
-            return RangeEnd("layer", failure: .transient(retryAfter: nil), word: "absent")
+            return RangeEnd("layer", failure: .transient(retryAfter: nil), word: "absent", usesPlaces: false)
         }
         guard let exchange = source.begin(request) else { return RangeEnd("layer", failure: .absent, word: "absent") }
         let pieces = TransferBuffer(exchange.control)
@@ -58,16 +56,11 @@ package struct LayerSource: ChunkSource {
         let reader: LayerReader
         do { reader = try await work.run { try Self.reader(request, data, at: entrance) } } catch {
             pieces.stop()
-            usePlaces(false, of: request)
-            throw error
+            return Self.unreadable(error, usesPlaces: false)
         }
         var damage: (any Error)?
-        var paid = request.plan.stored.count - request.plan.unpaid
         reading: while !reader.isComplete, let bytes = await pieces.next() {
-            paid -= bytes.count
-            if request.plan.unpaid > 0, paid < 0 {
-                try? await pipeline.pay(min(-paid, bytes.count), range: request.plan.id)
-            }
+            await request.allowance?.spend(bytes.count)
             reader.decoder.add(bytes)
             while !Task.isCancelled {
                 let generation = resumed.generation
@@ -96,7 +89,7 @@ package struct LayerSource: ChunkSource {
         // Either the bytes are wrong, or the place where reading began. The first try blames a cache, the second one the
         // place, and only a read from the beginning the registry. Then the places lead past the damage again.
         let isOfPlace = isSecondTry && !isWhole
-        if isSecondTry { usePlaces(!isOfPlace, of: request) }
+        if isSecondTry { end.usesPlaces = !isOfPlace }
         end.failure = .transient(retryAfter: nil)
         end.word = "undecodable"
         end.isDamaged = !isOfPlace
@@ -123,10 +116,5 @@ package struct LayerSource: ChunkSource {
             try decoder ?? LayerDecoder(compression),
             .init(layout.rawRange(of: plan.chunks), of: data, from: entrance?.1.archive ?? 0),
             checking: plan.bypassCaches ? plan.chunks.map { layout.index[$0] } : nil)
-    }
-
-    /// Without places a layer is read from its beginning to its end, and all that passes is kept.
-    private func usePlaces(_ isUsed: Bool, of request: SourceRequest) {
-        pipeline.post(.usePlaces(isUsed, request.blob, manifest: request.description.manifest))
     }
 }
