@@ -121,7 +121,9 @@ let package = Package(
 
         // Node: the agent, the issuer and the indexer, from the bottom up.
         ours("Catalogue", ["ChunkModel", "LinuxSystem", grdb]),
-        ours("RegistryClient", ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", toml, yams]),
+        ours(
+            "RegistryClient",
+            ["ChunkModel", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", toml, yams]),
         ours("Settings", ["ChunkModel", "HTTPTransfer", "OCISpec", "RegistryClient", yams]),
         ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(

@@ -1,3 +1,4 @@
+import Concurrency
 import FoundationEssentials
 import HTTPTransfer
 import OCISpec
@@ -61,13 +62,13 @@ final class Authenticator: Sendable {
     private struct State {
         var schemes: [Endpoint: Scheme] = [:]
         var tokens: [TokenKey: BearerToken] = [:]
-        var flights: [TokenKey: Task<Result<BearerToken, RegistryError>, Never>] = [:]
     }
 
     /// Limit of kept tokens. An agent with 100 images uses about 100.
     private static let maxTokens = 1024
 
     private let state = Mutex(State())
+    private let requests: SingleFlight<TokenKey, BearerToken> = SingleFlight()
     private let store: CredentialStore
     private let logins: Logins
 
@@ -204,42 +205,31 @@ final class Authenticator: Sendable {
     private func newToken(
         _ key: TokenKey, realm: String, service: String?, fetch: @escaping Fetch
     ) async throws(RegistryError) -> BearerToken {
-        let flight = state.withLock { state in
-            if let flight = state.flights[key] { return flight }
-            let flight = Task { await self.requestToken(key, realm: realm, service: service, fetch: fetch) }
-            state.flights[key] = flight
-            return flight
-        }
-        return try await flight.value.get()
+        try await requests.begin(key) { try await self.requestToken(key, realm: realm, service: service, fetch: fetch) }
+            .flight.finish()
     }
 
     private func requestToken(
         _ key: TokenKey, realm: String, service: String?, fetch: Fetch
-    ) async -> Result<BearerToken, RegistryError> {
-        var result: Result<BearerToken, RegistryError>
-        do throws(RegistryError) {
-            let login = try await self.login(key)
-            result = await token(key, realm, service, login, fetch)
-            // The password may have changed since it was read.
-            if Self.isRefusal(result), let login {
-                let other = try await self.login(key, isRefused: true)
-                if let other, other != login { result = await token(key, realm, service, other, fetch) }
-                if Self.isRefusal(result) { throw refuse(other ?? login, key) }
-            }
-            if case .success = result, let login { accept(login, key) }
-        } catch {
-            result = .failure(error)
+    ) async throws(RegistryError) -> BearerToken {
+        let login = try await self.login(key)
+        var result = await self.token(key, realm, service, login, fetch)
+        // The password may have changed since it was read.
+        if Self.isRefusal(result), let login {
+            let other = try await self.login(key, isRefused: true)
+            if let other, other != login { result = await self.token(key, realm, service, other, fetch) }
+            if Self.isRefusal(result) { throw refuse(other ?? login, key) }
         }
+        let token: BearerToken = try result.get()
+        if let login { accept(login, key) }
         state.withLock { state in
-            state.flights[key] = nil
-            guard case .success(let token) = result else { return }
             if state.tokens.count >= Self.maxTokens {
                 state.tokens = state.tokens.filter { $0.value.expiresAt > .now }
                 if state.tokens.count >= Self.maxTokens { state.tokens = [:] }
             }
             state.tokens[key] = token
         }
-        return result
+        return token
     }
 
     /// Whether a token server refused the login. It does so by a 401; a 403 means that a valid login does not permit

@@ -1,3 +1,4 @@
+import Concurrency
 import HTTPTransfer
 import OCISpec
 import Synchronization
@@ -28,7 +29,7 @@ private final class PendingRequest: Sendable {
     }
 
     let state: Mutex<State> = Mutex(State())
-    let changed: Notifier = Notifier()
+    let changed: Signal = Signal()
 
     var written: BlobSpool? { state.withLock { $0.isWriting ? $0.spool : nil } }
 }
@@ -64,7 +65,7 @@ extension RegistryClient {
         defer {
             if isProbe {
                 blobs.withLock { $0.endProbe(target.key) }
-                blobsChanged.notify()
+                blobsChanged.wake()
             }
         }
         if let spool = spools?.find(target.key, for: wanted, bypassingCaches: target.bypassesCaches) {
@@ -95,11 +96,11 @@ extension RegistryClient {
                 if call.range != nil {
                     let isPrompt: Bool = ContinuousClock.now < prompt
                     blobs.withLock { $0.noteAnswer(target.key, isSpooled: begun != nil, isPrompt: isPrompt) }
-                    blobsChanged.notify()
+                    blobsChanged.wake()
                 }
                 guard let (spool, isNew) = begun else { return sink.head(head) }
                 pending.state.withLock { $0 = PendingRequest.State(spool: spool, isWriting: isNew) }
-                pending.changed.notify()
+                pending.changed.wake()
                 return isNew ? .deliver(limit: spool.size) : .stop
             },
             body: { piece in
@@ -110,7 +111,7 @@ extension RegistryClient {
         let task: Task<Result<CallResult, CallFailure>, Never> = Task {
             defer {
                 pending.state.withLock { $0.isOver = true }
-                pending.changed.notify()
+                pending.changed.wake()
             }
             do throws(CallFailure) {
                 let result: CallResult = try await perform(call, sink: diverting)
@@ -161,7 +162,7 @@ extension RegistryClient {
             }
             let delay: Duration? = isAnswered ? ContinuousClock.now - started : nil
             blobs.withLock { $0.endWarming(target.key, after: delay) }
-            blobsChanged.notify()
+            blobsChanged.wake()
         }
     }
 

@@ -1,3 +1,4 @@
+import Concurrency
 import HTTPTransfer
 import LinuxSystem
 import Synchronization
@@ -26,7 +27,7 @@ final class BlobSpool: Sendable {
     let bypassedCaches: Bool
     private let file: File
     private let state: Mutex<State> = Mutex(State())
-    private let changed: Notifier = Notifier()
+    private let changed: Signal = Signal()
 
     init(_ file: File, size: UInt64, bypassedCaches: Bool) {
         self.file = file
@@ -66,7 +67,7 @@ final class BlobSpool: Sendable {
             state.written += UInt64(piece.count)
             state.lastUse = .now
         }
-        changed.notify()
+        changed.wake()
         return true
     }
 
@@ -80,7 +81,7 @@ final class BlobSpool: Sendable {
                 error?.code == .localFile ? .localFile : .unreachable,
                 "the download of a whole blob ended at byte \(state.written) of \(size)\(reason)")
         }
-        changed.notify()
+        changed.wake()
     }
 
     // MARK: Reading
@@ -128,14 +129,14 @@ final class BlobSpool: Sendable {
 
     /// Counts how often a paused sink was resumed.
     private final class Resumes: Sendable {
-        let changed: Notifier = Notifier()
+        let changed: Signal = Signal()
         private let value: Mutex<Int> = Mutex(0)
 
         var count: Int { value.withLock { $0 } }
 
         func add() {
             value.withLock { $0 += 1 }
-            changed.notify()
+            changed.wake()
         }
     }
 }

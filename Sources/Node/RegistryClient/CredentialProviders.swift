@@ -1,3 +1,4 @@
+import Concurrency
 import LinuxSystem
 
 /// Runs the kubelet's credential provider plugins and caches their answers: docs/use/registries.md. The configuration may
@@ -35,12 +36,12 @@ package actor CredentialProviders {
     private let timeout: Duration
     private var configuration: Configuration = Configuration()
     private var checked: ContinuousClock.Instant?
-    private var reading: Task<Void, Never>?
+    private let reads: SingleFlight<String, Void> = SingleFlight()
     private var cache: [CacheKey: Cached] = [:]
     /// The last failure of a plugin for a repository.
     private var failures: [CacheKey: (message: String, at: ContinuousClock.Instant)] = [:]
     /// Each plugin runs once at a time, since its answer usually covers the other waiting repositories too.
-    private var running: [String: Task<Void, Never>] = [:]
+    private let runs: SingleFlight<String, Void> = SingleFlight()
 
     /// `configPath` is a file or a directory of files. `timeout` limits each run of a plugin.
     package init(configPath: String, binDirectory: String, timeout: Duration = .seconds(20)) {
@@ -92,13 +93,10 @@ package actor CredentialProviders {
             if let failure = failures[key], ContinuousClock.now - failure.at < Self.minLifetime {
                 return known?.response
             }
-            guard let other = running[provider.name] else { break }
-            await other.value
+            let (flight, isOwn) = runs.begin(provider.name) { await self.run(provider, for: name) }
+            try? await flight.finish()
+            if isOwn { return cached(provider, name)?.response }
         }
-        let task: Task<Void, Never> = Task { await self.run(provider, for: name) }
-        running[provider.name] = task
-        await task.value
-        return cached(provider, name)?.response
     }
 
     private func cached(_ provider: CredentialProvider, _ name: String) -> Cached? {
@@ -113,7 +111,6 @@ package actor CredentialProviders {
                 try ProviderResponse(running: provider, in: binDirectory, for: name, timeout: timeout)
             }
         }
-        running[provider.name] = nil
         if cache.count >= Self.maxCached { cache = [:] }
         if failures.count >= Self.maxCached { failures = [:] }
         let key: CacheKey = CacheKey(provider: provider.name, images: name)
@@ -130,9 +127,7 @@ package actor CredentialProviders {
 
     private func refreshConfiguration() async {
         if let checked, ContinuousClock.now - checked < Self.checkInterval { return }
-        let task: Task<Void, Never> = reading ?? Task { await self.readConfiguration() }
-        reading = task
-        await task.value
+        try? await reads.begin(configPath) { await self.readConfiguration() }.flight.finish()
     }
 
     private func readConfiguration() async {
@@ -141,7 +136,7 @@ package actor CredentialProviders {
             Self.read(configPath, previous: configuration)
         }
         if latest.providers != configuration.providers { (cache, failures) = ([:], [:]) }
-        (configuration, checked, reading) = (latest, .now, nil)
+        (configuration, checked) = (latest, .now)
     }
 
     /// Reads the files if they have changed. If one is invalid or half-written, the previous plugins stay in use.

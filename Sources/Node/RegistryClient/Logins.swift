@@ -1,3 +1,4 @@
+import Concurrency
 import LinuxSystem
 import Synchronization
 
@@ -26,10 +27,10 @@ final class Logins: Sendable {
         var checked: ContinuousClock.Instant
     }
 
-    /// A login that is being read, for all calls that need it.
-    private struct Flight {
+    /// Calls with the same one share a read. `isAnew`: the kept login must not be used.
+    private struct Read: Hashable {
+        let key: Key
         let isAnew: Bool
-        let task: Task<Result<Login?, RegistryError>, Never>
     }
 
     private struct Refused: Hashable {
@@ -45,7 +46,6 @@ final class Logins: Sendable {
 
     private struct State {
         var kept: [Key: Kept] = [:]
-        var reading: [Key: Flight] = [:]
         var refusals: [Refused: Refusal] = [:]
         var accepted: Set<Refused> = []
     }
@@ -62,6 +62,7 @@ final class Logins: Sendable {
     private static let maxKept = 1024
 
     private let state = Mutex(State())
+    private let reads: SingleFlight<Read, Login?> = SingleFlight()
     private let store: CredentialStore
 
     init(_ store: CredentialStore) { self.store = store }
@@ -82,22 +83,21 @@ final class Logins: Sendable {
         // A given login is not read from a file and cannot change.
         if let given = store.given(for: key.routedFrom ?? key.registry) { return given.login }
         guard key.usesConfigured else { return nil }
-        let (kept, flight) = state.withLock { state -> (Kept?, Flight?) in
+        // Reads begin under the lock, so an ordinary one never overtakes one that follows a refusal.
+        let (kept, flight) = state.withLock { state -> (Kept?, SingleFlight<Read, Login?>.Flight?) in
             let kept = state.kept[key]
             if let kept, !anew, ContinuousClock.now - kept.checked < Self.checkInterval { return (kept, nil) }
-            let before = state.reading[key]
-            if let before, before.isAnew || !anew { return (nil, before) }
-            let task = Task { () -> Result<Login?, RegistryError> in
+            let other = reads.running[Read(key: key, isAnew: !anew)]
+            if let other, !anew { return (nil, other) }
+            let begun = reads.begin(Read(key: key, isAnew: anew)) {
                 // The previous read may have returned the login that has just been refused.
-                _ = await before?.task.value
-                return await self.look(key, kept: anew ? nil : kept)
+                _ = try? await other?.wait()
+                return try await self.look(key, kept: anew ? nil : kept).get()
             }
-            let flight = Flight(isAnew: anew, task: task)
-            state.reading[key] = flight
-            return (nil, flight)
+            return (nil, begun.flight)
         }
         guard let flight else { return kept?.login }
-        return try await flight.task.value.get()
+        return try await flight.finish()
     }
 
     /// Reads the login, unless the kept one is still valid.
@@ -122,7 +122,6 @@ final class Logins: Sendable {
             }
         }
         state.withLock { state in
-            state.reading[key] = nil
             if state.kept.count >= Self.maxKept { state.kept = [:] }
             state.kept[key] = found
         }

@@ -1,3 +1,4 @@
+import Concurrency
 import HTTPTransfer
 import OCISpec
 import Synchronization
@@ -28,7 +29,7 @@ package final class RegistryClient: Sendable {
     let redirects = Mutex(RedirectCache())
     let delegatedAuthorities: DelegatedAuthorities = DelegatedAuthorities()
     let blobs: Mutex<BlobHistory> = Mutex(BlobHistory())
-    let blobsChanged: Notifier = Notifier()
+    let blobsChanged: Signal = Signal()
     /// Nil when whole blobs that answer a range request are not kept.
     let spools: BlobSpools?
     let health = Mutex<[HealthKey: HostHealth]>([:])

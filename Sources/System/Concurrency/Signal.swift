@@ -55,6 +55,24 @@ package final class Signal: Sendable {
         state.withLock { _ = $0.cancelled.remove(id) }
     }
 
+    /// Waits until `condition` holds, which is checked after each change. False when `limit` has passed, or the task is
+    /// cancelled.
+    @discardableResult
+    package func wait(atMost limit: Duration? = nil, until condition: () -> Bool) async -> Bool {
+        let deadline: ContinuousClock.Instant? = limit.map { .now + $0 }
+        while true {
+            let seen: UInt64 = generation
+            if condition() { return true }
+            if Task.isCancelled { return false }
+            if let deadline {
+                guard deadline > .now else { return false }
+                await wait(after: seen, atMost: deadline - .now)
+            } else {
+                await wait(after: seen)
+            }
+        }
+    }
+
     /// Waits like `wait(after:)`, for `limit` at most.
     package func wait(after generation: UInt64, atMost limit: Duration) async {
         await withTaskGroup(of: Void.self) { group in

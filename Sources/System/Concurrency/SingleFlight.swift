@@ -38,18 +38,10 @@ package final class SingleFlight<Key: Hashable & Sendable, Value: Sendable>: Sen
         package func wait(atMost limit: Duration?) async throws -> Value? {
             state.withLock { $0.waiting += 1 }
             defer { depart() }
-            let deadline: ContinuousClock.Instant? = limit.map { .now + $0 }
-            while true {
-                let generation: UInt64 = done.generation
-                if let result = state.withLock({ $0.result }) { return try result.get() }
-                try Task.checkCancellation()
-                if let deadline {
-                    guard deadline > .now else { return nil }
-                    await done.wait(after: generation, atMost: deadline - .now)
-                } else {
-                    await done.wait(after: generation)
-                }
-            }
+            await done.wait(atMost: limit) { state.withLock { $0.result != nil } }
+            if let result = state.withLock({ $0.result }) { return try result.get() }
+            try Task.checkCancellation()
+            return nil
         }
 
         /// Cancels the operation. Its callers get whatever it then returns or throws.

@@ -10,17 +10,14 @@ package final class Turns: Sendable {
     package init(each: Int, all: Int) { (self.each, self.all) = (each, all) }
 
     package func run<Value: Sendable>(_ registry: String, _ body: () async throws -> Value) async throws -> Value {
-        while true {
-            let generation = news.generation
-            let isMine = taken.withLock { taken in
+        let isMine = await news.wait {
+            taken.withLock { taken in
                 guard taken[registry] ?? 0 < each, taken.values.reduce(0, +) < all else { return false }
                 taken[registry, default: 0] += 1
                 return true
             }
-            if isMine { break }
-            try Task.checkCancellation()
-            await news.wait(after: generation)
         }
+        guard isMine else { throw CancellationError() }
         defer {
             taken.withLock { taken in taken[registry] = taken[registry].flatMap { $0 > 1 ? $0 - 1 : nil } }
             news.wake()
