@@ -17,7 +17,7 @@ package struct GateOptions: Equatable, Sendable {
     /// The socket that containerd calls. If empty, it is `snapshotter.sock` in the run directory.
     package var snapshotterSocket = ""
     /// How reads are made to wait.
-    package var engine = Engine.auto
+    package var engine = EngineName.auto
     /// Number of fanotify groups. Every answer wakes all waiting readers of its group (docs/internals/kernel.md, law 14: 1,000
     /// readers are released in 0.27 s, 4,000 in 7.4 s).
     package var shards = 4
@@ -32,11 +32,6 @@ package struct GateOptions: Equatable, Sendable {
     package var indexers = "/etc/chunkd/indexers.pem"
     /// `text` or `json`. If nil, it depends on whether standard error is a terminal.
     package var logFormat: LogFormat?
-
-    /// `fanotify` needs Linux 6.14, and `fuse` Linux 5.12. `loop` is `fuse` with loop devices, which `fuse` uses by itself
-    /// before Linux 6.12. `tree` serves whole images without EROFS, as `fuse` does where the kernel has none. `auto` takes
-    /// the first that works.
-    package enum Engine: String, Sendable { case auto, fanotify, fuse, loop, tree }
 
     /// The format of log lines.
     package enum LogFormat: String, Sendable { case text, json }
@@ -86,8 +81,8 @@ package struct GateOptions: Equatable, Sendable {
             $0.snapshotterSocket = $1
             return $1.isEmpty || $1.hasPrefix("/")
         },
-        Option(flag: "--engine", help: "NAME read engine: auto, fanotify, fuse, loop or tree (default auto)") {
-            assign(&$0.engine, Engine(rawValue: $1.lowercased()))
+        Option(flag: "--engine", help: "NAME read engine: \(EngineName.list) (default auto)") {
+            assign(&$0.engine, EngineName(rawValue: $1.lowercased()))
         },
         Option(flag: "--shards", help: "N fanotify groups, 1-32 (default 4)") {
             assign(&$0.shards, Int($1).flatMap { (1...32).contains($0) ? $0 : nil })

@@ -1,3 +1,4 @@
+import ChunkModel
 import OCISpec
 
 /// All settings of a node, typed. For names, defaults and meanings see `SettingsTable` and docs/reference/configuration.md.
@@ -37,8 +38,6 @@ package struct AgentSettings: Equatable, Sendable {
     package enum LogLevel: String, CaseIterable, Sendable { case trace, debug, info, notice, warning, error, critical }
     /// `auto`: text when standard error is a terminal, JSON otherwise.
     package enum LogFormat: String, CaseIterable, Sendable { case auto, text, json }
-    /// chunkgate's way of making reads wait.
-    package enum GateEngine: String, CaseIterable, Sendable { case auto, fanotify, fuse, loop, tree }
 
     /// Fetching the rest of mounted images in the background.
     package struct Hydrate: Equatable, Sendable {
@@ -138,7 +137,7 @@ package struct AgentSettings: Equatable, Sendable {
     package struct Gate: Equatable, Sendable {
         /// The user of chunkd, which may connect to the gate.
         package var agentUser = ""
-        package var engine = GateEngine.auto
+        package var engine = EngineName.auto
         package var shards = 0
         package var deadline = Duration.zero
         package var isDeadlineAutomatic: Bool = false

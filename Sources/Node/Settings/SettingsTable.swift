@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// All settings. File keys, environment names, flags, defaults, checks and the documentation come from this table.
 package enum SettingsTable {
     /// The settings in the order of the documentation.

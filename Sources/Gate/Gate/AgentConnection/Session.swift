@@ -166,7 +166,7 @@ final class AgentServer: Sendable {
         gate.deadlines.agentArrived()
         let gap = gate.images.taints.count() > 0
         gate.outbox.send(.helloReply(integrityGap: gap, epoch: gate.epoch), number: session.caller(number, gate.outbox))
-        for shard in gate.shards { gate.outbox.misses(shard.outstanding) }
+        for shard in gate.engine.shards { gate.outbox.misses(shard.outstanding) }
         return session
     }
 

@@ -1,101 +1,90 @@
-import Glibc
+import ChunkModel
 import LinuxSystem
 import PreContent
 
-/// How the kernel makes readers wait for this process.
-package enum Engine {
-    /// Pre-content events of fanotify (Linux 6.14).
-    case events([Group])
-    /// Reads of device files on a file system in user space.
-    case requests(DeviceFiles)
+/// How the kernel makes readers wait for this process, and how images are mounted so that it does. To add an engine,
+/// implement this protocol or `FuseBased`, and register the type in `EngineChoice`.
+protocol Engine: Sendable {
+    /// Whether mounts read the backing files themselves, and get zeros for absent data unless the file has a mark.
+    static var needsMarks: Bool { get }
+    /// Adopts the descriptors of an earlier worker, or opens new ones.
+    init(_ context: EngineContext) throws(SystemError)
+    /// Hands the descriptors to the supervisor, which relies on them from the last one on: it has all or none.
+    func keep(_ keeper: KeeperClient) throws(SystemError)
 
-    /// The engine of an earlier process, or a new one. While images are in use the engine does not change, since their
-    /// mounts belong to it.
-    package static func open(
-        _ options: GateOptions, kept: [String: File], journal: AccessJournal, log: GateLog
-    ) throws -> Engine {
-        var groups: [Group] = []
-        while let file = kept[KeptName.group(groups.count)] { groups.append(Group(adopting: file)) }
-        // A running node keeps its number of groups, since the marks belong to them.
-        if !groups.isEmpty { return .events(groups) }
-        if let requests = kept[KeptName.requests], let root = kept[KeptName.requestsRoot] {
-            return .requests(DeviceFiles(adopting: requests, root: root, slots: RequestSlots(journal)))
-        }
-        // This file is there if images were last mounted with device files. Living mounts need the engine that they have.
-        let note = options.stateDirectory + "/gate/device-files"
-        let hadFiles = Directory.exists(note)
-        var usesFiles = options.engine != .fanotify
-        if options.engine == .auto { usesFiles = try !hasEvents(options.stateDirectory, hadFiles: hadFiles) }
-        if usesFiles != hadFiles, mayHaveMounts(options),
-            try hadFiles || hasEvents(options.stateDirectory, hadFiles: hadFiles)
-        {
-            log.log(
-                .warning, "images may be in use: --engine takes effect at the next start with none in use",
-                ["note": note])
-            usesFiles = hadFiles
-        }
-        guard usesFiles else {
-            if hadFiles { unlink(note) }
-            return .events(try (0..<options.shards).map { _ throws(SystemError) in try Group() })
-        }
-        do throws(SystemError) {
-            let files = try DeviceFiles(slots: RequestSlots(journal))
-            if Directory.exists(options.stateDirectory + "/gate") { try? Directory.replaceFile(note, []) }
-            return .requests(files)
-        } catch {
-            throw SystemError(
-                error.errno, error.call, "\(error.subject): neither fanotify events (Linux 6.14) nor FUSE can be used")
-        }
+    /// The kernel interface, for the log.
+    var name: String { get }
+    /// The slowest path that reads take, as reported to chunkd.
+    var way: GateProtocol.ReadWay { get }
+    var shards: [Shard] { get }
+    var loops: [any ReaderLoop] { get }
+
+    /// Routes reads of a blob to its shard, until `forget`.
+    func serve(_ open: OpenBlob)
+    func forget(_ open: OpenBlob)
+    /// Guards a backing file. This must precede any mount that opens it (docs/internals/kernel.md, law 1).
+    func mark(_ data: File, in shard: Shard) throws(SystemError)
+    func unmark(_ data: File, in shard: Shard) throws(SystemError)
+    /// Makes reads of live mounts come to this process.
+    func intercept(_ blob: Blob) throws(SystemError)
+    /// Lets reads of live mounts go straight to the backing file, where that is possible.
+    func bypass(_ blob: Blob) throws(SystemError)
+    /// Reconnects live mounts to a blob after all earlier processes were killed.
+    func renew(_ blob: Blob) throws(SystemError)
+
+    /// Whether mounting, unmounting and inspecting a mount may wait for answers of this process (law 24).
+    var blocksMounts: Bool { get }
+    /// Mounts an image at its `mountPath`. `bootstrap` has its verified bytes.
+    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError)
+    /// Takes over the file systems that an earlier worker served itself, without EROFS.
+    func adopt(_ kept: [String: File], _ images: ImageAdmin)
+    /// Whether the kernel has such a file system of the image.
+    func hasFileSystem(of image: Digest) -> Bool
+    /// Whether a complete image can be read when this process is gone. `mounts` are those at its `mountPath`.
+    func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool
+    /// Whether an image's mount died with an earlier process. `isFresh`: no descriptor was kept.
+    func hasLost(_ image: Digest, mounts: [MountEntry], isFresh: Bool) -> Bool
+}
+
+extension Engine {
+    var needsMarks: Bool { Self.needsMarks }
+
+    /// The shard of a file. The inode decides, not Hasher: after a restart the file must have the same group, which has
+    /// its mark.
+    func shard(for identity: FileIdentity) -> Shard { shards[Int(identity.inode % UInt64(shards.count))] }
+
+    /// Does what may have to wait for reads, as a mount and an unmount do (docs/internals/kernel.md, law 24).
+    func aside<Value: Sendable>(_ body: @escaping @Sendable () throws(SystemError) -> Value) throws(SystemError)
+        -> Value
+    {
+        blocksMounts ? try Thread.aside(body) : try body()
     }
+}
 
-    /// Whether images of an earlier gate may be in use.
-    private static func mayHaveMounts(_ options: GateOptions) -> Bool {
-        guard Directory.exists(options.stateDirectory + "/gate/FORMAT") else { return false }
-        return Store.hasFileSystems() || (try? MountEntry.all())?.contains { $0.isOfImage } ?? true
+/// What an engine is made from. An engine must not store it, since `kept` would hold removed blobs on the disk.
+struct EngineContext {
+    let options: GateOptions
+    /// The descriptors that the supervisor held for this worker.
+    var kept: [String: File]
+    let journal: AccessJournal
+    let keeper: KeeperClient
+    let log: GateLog
+    let counters: GateCounters = GateCounters()
+    let outbox: Outbox = Outbox()
+
+    func makeShards(_ count: Int) -> [Shard] {
+        (0..<count).map { Shard(number: $0, counters: counters, outbox: outbox, readAheadKiB: options.readAheadKiB) }
     }
+}
 
-    /// Whether the kernel has pre-content events, EROFS takes files, and the file system of the state directory carries
-    /// marks. Throws when that is so and something else is wrong: a slower engine would hide it.
-    private static func hasEvents(_ stateDirectory: String, hadFiles: Bool) throws(SystemError) -> Bool {
-        let path = stateDirectory + "/.events"
-        defer { unlink(path) }
-        do throws(SystemError) {
-            let group = try Group()
-            // On a full disk the file cannot be made, and any other will do.
-            let file =
-                (try? File(path: path, flags: O_RDWR | O_CREAT | O_NOFOLLOW))
-                ?? (try? File(path: stateDirectory + "/gate/FORMAT", flags: O_RDONLY | O_NOFOLLOW))
-            guard let file else { return !hadFiles }
-            try group.mark(file)
-        } catch  where [EINVAL, ENOSYS, EOPNOTSUPP, ENODEV].contains(error.errno) { return false }
-        // The file is no image. A kernel that takes files says so; one that wants a block device says ENOTBLK.
-        do throws(SystemError) { try Mount.erofs(image: path, devices: [], at: "/dev/null") } catch {
-            return error.errno != ENOTBLK && Mount.hasErofs()
-        }
-        return true
-    }
+/// Takes reads from the kernel and gives them to the shards.
+protocol ReaderLoop: Sendable {
+    func start(log: GateLog) throws(SystemError)
 
-    /// The name for people.
-    package var name: String {
-        switch self {
-        case .events: "fanotify"
-        case .requests: "fuse"
-        }
-    }
+    /// Makes its threads end before they take another read, since the next working process denies reads that were taken
+    /// and not recorded. Returns whether they have ended: call this until they have.
+    func stop() -> Bool
 
-    package var deviceFiles: DeviceFiles? { if case .requests(let files) = self { files } else { nil } }
-
-    /// Hands everything to the keeper. The keeper counts on the engine from the last descriptor on, so it has all of it
-    /// or nothing.
-    package func keep(_ keeper: KeeperClient) throws(SystemError) {
-        switch self {
-        case .events(let groups):
-            for (number, group) in groups.enumerated().reversed() {
-                try keeper.store(KeptName.group(number), group.file)
-            }
-        case .requests(let files):
-            try keeper.store(KeptName.requestsRoot, files.root)
-            try keeper.store(KeptName.requests, files.channel.requests)
-        }
-    }
+    /// Takes over the reads that a predecessor has taken and not answered. Call before `start`.
+    func takeOver(_ leftovers: JournalLeftovers)
 }

@@ -11,8 +11,12 @@ extension ImageAdmin {
     }
 
     func isMounted(_ digest: Digest, in entries: [MountEntry]) -> Bool {
+        mounts(of: digest, in: entries).contains { $0.isOfImage }
+    }
+
+    private func mounts(of digest: Digest, in entries: [MountEntry]) -> [MountEntry] {
         let path = store.imageDirectory(digest) + "/mnt"
-        return entries.contains { $0.mountPoint == path && $0.isOfImage }
+        return entries.filter { $0.mountPoint == path }
     }
 
     func users() throws(StoreError) -> ImageUsers {
@@ -40,9 +44,11 @@ extension ImageAdmin {
                 // raise events (law 1).
                 let marks = try BlobMark.hold(open.map(\.mark))
                 defer { marks.release() }
-                try mountFiles(of: image, bootstrap)
+                try engine.mount(image, bootstrap: bootstrap)
             } catch { throw StoreError(error, "mount \(image.digest)") }
-            do throws(StoreError) { try MountProof.require(image, open, bootstrap: bootstrap) } catch {
+            do throws(StoreError) {
+                try MountProof.require(image, open, bootstrap: bootstrap, hasEvents: engine.needsMarks)
+            } catch {
                 try? unmountFiles(of: image.digest, lazily: true)  // only the refusal is reported
                 counters.add(.unguardedMounts)
                 log.log(.error, "mount refused", ["image": "\(image.digest)", "error": "\(error)"])
@@ -69,7 +75,7 @@ extension ImageAdmin {
         do throws(StoreError) {
             guard let used = try store.blobsInUse() else { return }
             for blob in try load(digest).blobs where !used.contains(blob.key) {
-                do throws(SystemError) { try blobs.open(blob).shard.group?.unmark(blob.data) } catch {
+                do throws(SystemError) { try engine.unmark(blob.data, in: blobs.open(blob).shard) } catch {
                     throw StoreError(error, "unmark blob \(blob.key.blob)")
                 }
             }
@@ -93,7 +99,9 @@ extension ImageAdmin {
                 guard image.blobs.contains(where: { $0.key == key }) else { continue }
                 do throws(StoreError) {
                     try store.withBootstrap(of: image) { bootstrap throws(StoreError) in
-                        try MountProof.require(image, image.blobs.map { blobs.open($0) }, bootstrap: bootstrap)
+                        try MountProof.require(
+                            image, image.blobs.map { blobs.open($0) }, bootstrap: bootstrap,
+                            hasEvents: engine.needsMarks)
                     }
                 } catch { taint(digest, "its reads cannot be intercepted, and part of it is damaged on disk") }
             }
@@ -120,6 +128,56 @@ extension ImageAdmin {
         }
     }
 
+    /// Unmounts an image that has no users.
+    func unmountFiles(of digest: Digest, lazily: Bool = false) throws(SystemError) {
+        let target = store.imageDirectory(digest) + "/mnt"
+        if engine.blocksMounts { failReadsAhead(of: digest) }
+        try engine.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
+    }
+
+    /// Ends what was read ahead for readers that are gone, since an unmount waits for it. Blobs that other images share are
+    /// left alone, and wait for their deadline.
+    private func failReadsAhead(of digest: Digest) {
+        do throws(StoreError) {
+            var shared: Set<ResidencyMap.Key> = []
+            for other in try store.livingImages() where other != digest {
+                shared.formUnion(try load(other).blobs.map(\.key))
+            }
+            for blob in try load(digest).blobs where !shared.contains(blob.key) {
+                let open = blobs.open(blob)
+                open.shard.failAll(of: open)
+            }
+        } catch { log.log(.warning, "an unmount may wait for reads", ["image": "\(digest)", "error": "\(error)"]) }
+    }
+
+    /// Brings mounts back whose device files went when all of our processes were killed. Loop devices get the new files.
+    /// Other mounts are made again: containers that stand on the old one get errors until they are started again.
+    func reviveMounts(isFresh: Bool) {
+        turn.withLock { _ in
+            for open in blobs.all {
+                // A predecessor may have ended before it let go of a complete blob.
+                do throws(SystemError) {
+                    if isFresh { try open.mark.renew() } else { try? open.mark.removeIfComplete() }
+                } catch {
+                    log.log(
+                        .error, "a loop device has no file", ["blob": "\(open.blob.key.blob)", "error": "\(error)"])
+                }
+            }
+            let entries: [MountEntry] = (try? entries()) ?? []
+            for digest in mountedImages(in: entries)
+            where engine.hasLost(digest, mounts: mounts(of: digest, in: entries), isFresh: isFresh) { revive(digest) }
+        }
+    }
+
+    private func revive(_ digest: Digest) {
+        do throws(SystemError) {
+            try unmountFiles(of: digest, lazily: true)
+            counters.add(.lostMounts)
+            log.log(.warning, "image mounted again: restart its containers", ["image": "\(digest)"])
+            mountAgain(digest)
+        } catch { log.log(.error, "cannot remove a dead mount", ["image": "\(digest)", "error": "\(error)"]) }
+    }
+
     // MARK: Stopping
 
     /// Unmounts everything, so that this process may end, and refuses all requests from then on. If a partly fetched
@@ -140,7 +198,7 @@ extension ImageAdmin {
         // Mounted images are added to those on disk, since a failing disk may not list them.
         let onDisk = (try? store.imageDigests()) ?? []
         let mounted = mountedImages(in: entries)
-        let guarded = Set(onDisk + mounted).filter { !isComplete($0) }
+        let guarded = Set(onDisk + mounted).filter { !isComplete($0, entries) }
         let users = try users()
         for digest in guarded.sorted() {
             if let user = users[digest] {
@@ -173,9 +231,10 @@ extension ImageAdmin {
             .compactMap { Digest(hex: $0.mountPoint.dropFirst(parent.count).prefix { $0 != "/" }) }
     }
 
-    private func isComplete(_ digest: Digest) -> Bool {
+    private func isComplete(_ digest: Digest, _ entries: [MountEntry]) -> Bool {
         guard let image = try? load(digest) else { return false }
-        return image.blobs.allSatisfy { $0.isGraduated } && isIndependent(image)
+        return image.blobs.allSatisfy { $0.isGraduated }
+            && engine.isIndependent(image, mounts: mounts(of: digest, in: entries))
     }
 
     func mountAgain(_ digest: Digest) {

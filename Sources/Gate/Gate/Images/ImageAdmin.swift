@@ -12,11 +12,7 @@ final class ImageAdmin: Sendable {
     let blobs: BlobTable
     let counters: GateCounters
     let log: GateLog
-    let readAheadKiB: Int
-    /// The engine that was asked for.
-    let engine: GateOptions.Engine
-    /// Serves images where the kernel has no EROFS; nil with fanotify.
-    let trees: ImageTrees?
+    let engine: any Engine
     let taints: Taints
     /// The uses of an image that no mount table shows. For containers in user namespaces, containerd leaves out the
     /// names of the file systems below them.
@@ -38,8 +34,7 @@ final class ImageAdmin: Sendable {
 
     init(
         store: Store, blobs: BlobTable, counters: GateCounters, outbox: Outbox, keeper: KeeperClient,
-        verification: Verification, syncer: Syncer, log: GateLog, readAheadKiB: Int, engine: GateOptions.Engine,
-        trees: ImageTrees?
+        verification: Verification, syncer: Syncer, log: GateLog, engine: any Engine
     ) {
         taints = Taints(store: store)
         self.store = store
@@ -50,8 +45,7 @@ final class ImageAdmin: Sendable {
         self.verification = verification
         self.syncer = syncer
         self.log = log
-        self.readAheadKiB = readAheadKiB
-        (self.engine, self.trees) = (engine, trees)
+        self.engine = engine
     }
 
     /// Carries out one request and replies.
@@ -251,7 +245,7 @@ final class ImageAdmin: Sendable {
 
     private func release(_ blob: Store.RemovedBlob) throws(StoreError) {
         do throws(SystemError) {
-            if let open = blob.open, let served = blobs.close(open) { try served.shard.group?.unmark(open.data) }
+            if let open = blob.open, let served = blobs.close(open) { try engine.unmark(open.data, in: served.shard) }
             // The file's disk space and its mark go when the last descriptor is closed.
             for name in blob.keptNames { try keeper.drop(name) }
         } catch { throw StoreError(error, "release a removed blob") }

@@ -38,10 +38,9 @@ enum MountProof {
     /// Reads an absent page of each partly fetched blob through the mount. The shard denies these reads, so that no
     /// page is cached. Throws for the first blob whose file raises no event.
     static func require(
-        _ image: StoredImage, _ blobs: [OpenBlob], bootstrap: UnsafeRawBufferPointer
+        _ image: StoredImage, _ blobs: [OpenBlob], bootstrap: UnsafeRawBufferPointer, hasEvents: Bool
     ) throws(StoreError) {
         // If reads raise no event, the file must be the one that this process has open.
-        let hasEvents = blobs.contains { $0.shard.group != nil }
         for blob in image.blobs where (blob.isGraduated || !hasEvents) && !blob.isInPlace {
             throw StoreError(
                 .unguarded,

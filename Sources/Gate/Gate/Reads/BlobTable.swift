@@ -1,7 +1,6 @@
 import ChunkModel
 import Glibc
 import LinuxSystem
-import PreContent
 import Synchronization
 
 /// The blobs that the gate serves, by handle and by key. Thread-safe.
@@ -9,7 +8,6 @@ package final class BlobTable: Sendable {
     private struct State {
         var byHandle: [OpenBlob?] = []
         var byKey: [ResidencyMap.Key: OpenBlob] = [:]
-        var byInode: [UInt64: OpenBlob] = [:]
     }
 
     /// Limit of images on disk. Each takes one frame of the answer to `list`, and all frames must fit in the outbox.
@@ -24,39 +22,9 @@ package final class BlobTable: Sendable {
     private static let indexEntrySize = 40
 
     private let state = Mutex(State())
-    private let shards: [Shard]
-    /// The device files of the blobs, with the engine that has them.
-    private let files: DeviceFiles?
+    private let engine: any Engine
 
-    init(shards: [Shard], files: DeviceFiles?) {
-        (self.shards, self.files) = (shards, files)
-        // Mounts of an earlier process.
-        if files != nil, (try? LoopDevice.all())?.contains(where: { $0.backing.hasPrefix("/chunkd-") }) ?? true {
-            noteLoopDevices()
-        }
-    }
-
-    func noteLoopDevices() { files?.noteLoopDevices() }
-
-    var hasNoDeviceFiles: Bool { files == nil }
-
-    var hasLoopDevices: Bool { files?.isUnderLoopDevices == true }
-
-    /// Does what may have to wait for reads of device files, as a mount and an unmount do (docs/internals/kernel.md, law 24).
-    func aside<Value: Sendable>(_ body: @escaping @Sendable () throws(SystemError) -> Value) throws(SystemError)
-        -> Value
-    {
-        hasNoDeviceFiles ? try body() : try Thread.aside(body)
-    }
-
-    /// The path that a mount is given for a blob. A complete blob needs no process of ours, so its own file may be given.
-    func devicePath(_ blob: Blob, asItself: Bool) -> String {
-        guard let files, !asItself else { return blob.path }
-        return files.path(blob.deviceName)
-    }
-
-    /// The blob whose file has this number.
-    subscript(inode inode: UInt64) -> OpenBlob? { state.withLock { $0.byInode[inode] } }
+    init(engine: any Engine) { self.engine = engine }
 
     /// The blob that an address names; nil when the handle is unknown or the chunk is past the end.
     subscript(address: GateProtocol.ChunkAddress) -> OpenBlob? {
@@ -70,10 +38,6 @@ package final class BlobTable: Sendable {
 
     /// All open blobs, in handle order.
     var all: [OpenBlob] { state.withLock { $0.byHandle.compactMap { $0 } } }
-
-    /// The shard of a file. The inode decides, not Hasher: after a restart the file must have the same group, which has
-    /// its mark.
-    func shard(for identity: FileIdentity) -> Shard { shards[Int(identity.inode % UInt64(shards.count))] }
 
     /// Refuses a new image when its chunk indexes would make this process hold too much. ENOSPC makes chunkd remove
     /// unused images.
@@ -93,26 +57,14 @@ package final class BlobTable: Sendable {
         }
     }
 
-    private func means(for shard: Shard) -> BlobGuard {
-        if let files { return .devices(files) }
-        guard let group = shard.group else { preconditionFailure("a gate without an engine") }
-        return .mark(group)
-    }
-
     /// The open blob for `blob`, made and served by its shard when it is new.
     func open(_ blob: Blob) -> OpenBlob {
         state.withLock { state in
             if let open = state.byKey[blob.key] { return open }
-            let shard = shard(for: blob.inode)
-            let open = OpenBlob(
-                handle: UInt32(state.byHandle.count), blob: blob, shard: shard, means: means(for: shard))
+            let open = OpenBlob(handle: UInt32(state.byHandle.count), blob: blob, engine: engine)
             state.byHandle.append(open)
             state.byKey[blob.key] = open
-            state.byInode[blob.inode.inode] = open
-            files?.serve(
-                blob.deviceName, inode: blob.inode.inode,
-                size: Blob.backingSize(blob.boundaries.rawSize), data: blob.reader)
-            shard.serve(open)
+            engine.serve(open)
             return open
         }
     }
@@ -122,9 +74,7 @@ package final class BlobTable: Sendable {
         state.withLock { state in
             guard let open = state.byKey.removeValue(forKey: blob.key) else { return nil }
             state.byHandle[Int(open.handle)] = nil
-            state.byInode[open.blob.inode.inode] = nil
-            files?.forget(inode: open.blob.inode.inode)
-            open.shard.forget(open)
+            engine.forget(open)
             return open
         }
     }

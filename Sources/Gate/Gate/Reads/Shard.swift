@@ -13,11 +13,11 @@ package final class OpenBlob: Sendable {
     let proof = ProofCounter()
     let mark: BlobMark
 
-    init(handle: UInt32, blob: Blob, shard: Shard, means: BlobGuard) {
+    init(handle: UInt32, blob: Blob, engine: any Engine) {
         self.handle = handle
         self.blob = blob
-        self.shard = shard
-        mark = BlobMark(means, blob)
+        shard = engine.shard(for: blob.inode)
+        mark = BlobMark(engine, blob)
     }
 
     /// The address by which chunkd knows a chunk.
@@ -30,8 +30,6 @@ package final class OpenBlob: Sendable {
 /// disk cannot delay a hit.
 package final class Shard: Sendable {
     package let number: Int
-    /// The fanotify group that has the marks of the blobs; nil for the engine that needs none.
-    package let group: Group?
     private let counters: GateCounters
     private let outbox: Outbox
     private let blobs = Mutex<[FileIdentity: OpenBlob]>([:])
@@ -40,9 +38,8 @@ package final class Shard: Sendable {
     private let longestRead: Int
 
     /// `readAheadKiB`: the read-ahead of the mounts.
-    init(number: Int, group: Group?, counters: GateCounters, outbox: Outbox, readAheadKiB: Int) {
+    init(number: Int, counters: GateCounters, outbox: Outbox, readAheadKiB: Int) {
         self.number = number
-        self.group = group
         self.counters = counters
         self.outbox = outbox
         longestRead = Self.longestRead(readAhead: readAheadKiB << 10, pageSize: sysconf(Int32(_SC_PAGESIZE)))

@@ -15,18 +15,14 @@ package final class SnapshotDirectories: Sendable {
     private let store: Store
     private let counters: GateCounters
     private let log: GateLog
-    private let aside: Aside
+    private let engine: any Engine
     private let quick = JobThread("snapshots", capacity: 256)
     /// Measurements may take minutes. When this many wait, further requests are refused with EAGAIN.
     private let slow = JobThread("snapshot-usage", capacity: 64)
 
-    /// Asks the mount of an image, whose answer may have to come from this process (docs/internals/kernel.md, law 24).
-    package typealias Aside =
-        @Sendable (@escaping @Sendable () throws(SystemError) -> stat) throws(SystemError) -> stat
-
     /// A disk that cannot be written or read is no error here: only the requests that need it fail.
-    package init(store: Store, counters: GateCounters, log: GateLog, aside: @escaping Aside) {
-        self.aside = aside
+    init(store: Store, counters: GateCounters, log: GateLog, engine: any Engine) {
+        self.engine = engine
         (self.store, self.counters, self.log) = (store, counters, log)
         path = store.root + "/snapshots"
         trash = SnapshotTrash(store.root + "/trash", counters: counters, log: log)
@@ -197,7 +193,7 @@ package final class SnapshotDirectories: Sendable {
         case .snapshot(let id): return try Directory.open("\(id)/fs", beneath: opened()).status()
         case .image(let digest):
             let path = store.imageDirectory(digest) + "/mnt"
-            return try aside { () throws(SystemError) in
+            return try engine.aside { () throws(SystemError) in
                 let root = try Directory.open(path)
                 guard try root.fileSystem().isOfImage else { throw SystemError(ENOENT, "image mount", path) }
                 return try root.status()

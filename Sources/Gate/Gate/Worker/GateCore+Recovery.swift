@@ -1,7 +1,5 @@
 import ChunkModel
-import Glibc
 import LinuxSystem
-import PreContent
 
 // The part of a start that comes before any event is read.
 extension GateCore {
@@ -16,7 +14,7 @@ extension GateCore {
         do throws(StoreError) { living = try store.livingImages() } catch {
             return log.log(.error, "images cannot be listed: their reads are denied", ["error": "\(error)"])
         }
-        if fresh && !living.isEmpty && shards.contains(where: { $0.group != nil }) {
+        if fresh && !living.isEmpty && engine.needsMarks {
             for image in living { guardAgain(image) }
             dropCaches()
         }
@@ -33,7 +31,7 @@ extension GateCore {
             for name in try store.blobDirectories(of: image) {
                 do throws(SystemError) {
                     let data = try store.openData(inDirectory: name)
-                    try blobs.shard(for: try FileIdentity(descriptor: data.descriptor)).group?.mark(data)
+                    try engine.mark(data, in: engine.shard(for: try FileIdentity(descriptor: data.descriptor)))
                 } catch { reportUnguarded(image, error) }
             }
         } catch { reportUnguarded(image, error) }
@@ -61,10 +59,10 @@ extension GateCore {
                 do throws(SystemError) {
                     if blob.isGraduated {
                         // The mark may have outlived the process that was about to remove it.
-                        try open.shard.group?.unmark(blob.data)
+                        try engine.unmark(blob.data, in: open.shard)
                     } else {
-                        try open.shard.group?.mark(blob.data)
-                        isHarmed = isHarmed || (fresh && open.shard.group != nil)
+                        try engine.mark(blob.data, in: open.shard)
+                        isHarmed = isHarmed || (fresh && engine.needsMarks)
                     }
                 } catch { throw StoreError(error, "mark blob \(blob.key.blob)") }
                 isHarmed = isHarmed || blob.missingChunks > 0

@@ -8,12 +8,9 @@ import PreContent
 final class GateCore: Sendable {
     let options: GateOptions
     let log: GateLog
-    let counters = GateCounters()
-    let outbox = Outbox()
-    let shards: [Shard]
-    let loops: [any ReaderLoop]
-    /// With the engine for kernels that may lack EROFS.
-    let trees: ImageTrees?
+    let counters: GateCounters
+    let outbox: Outbox
+    let engine: any Engine
     let blobs: BlobTable
     let fills: FillPool
     let images: ImageAdmin
@@ -33,54 +30,34 @@ final class GateCore: Sendable {
     /// with its next container, and can then use the chunks that are still here.
     private static let leftoverDelay = 600_000
 
-    init(
-        options: GateOptions, log: GateLog, engine: Engine, journal: AccessJournal, kept: [String: File],
-        keeper: KeeperClient, fresh: Bool
-    ) throws {
-        self.options = options
-        self.log = log
+    init(_ context: EngineContext, engine: any Engine, fresh: Bool) throws {
+        (options, log, counters, outbox) = (context.options, context.log, context.counters, context.outbox)
+        self.engine = engine
+        let keeper: KeeperClient = context.keeper
+        // The core gets no listener. A listener that is replaced must not stay open, or chunkd would wait in its queue.
+        let kept: [String: File] = context.kept.filter {
+            !KeptName.ofStart.contains($0.key) && !KeptName.isTree($0.key)
+        }
         let root = options.stateDirectory + "/gate"
-        store = try Store(root: root, kept: kept, needsMarks: engine.deviceFiles == nil) {
+        store = try Store(root: root, kept: kept, needsMarks: engine.needsMarks) {
             name, file throws(SystemError) in try keeper.store(name, file)
         }
         epoch = Epoch.current(root: root) + (fresh ? 1 : 0)
-        let (counters, outbox) = (counters, outbox)
-        var groups = [Group?](repeating: nil, count: options.shards)
-        if case .events(let open) = engine { groups = open }
-        shards = groups.enumerated().map {
-            Shard(
-                number: $0.offset, group: $0.element, counters: counters, outbox: outbox,
-                readAheadKiB: options.readAheadKiB)
-        }
+        store.askForTrees(engine.hasFileSystem)
         deadlines = DeadlineWatch(
             ReaderDeadline(
                 connectedMilliseconds: options.deadlineMilliseconds,
                 awayMilliseconds: options.agentAwayDeadlineMilliseconds),
-            kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: shards, log: log)
-        blobs = BlobTable(shards: shards, files: engine.deviceFiles)
-        switch engine {
-        case .events(let groups):
-            loops = zip(shards, groups).map { EventLoop($0, $1, journal: journal, counters: counters) }
-            trees = nil
-        case .requests(let files):
-            let router = ReadRouter(blobs: blobs, counters: counters)
-            let trees = ImageTrees(router: router, slots: files.channel.slots, keeper: keeper, log: log)
-            loops = [RequestLoop(files, router: router), trees]
-            self.trees = trees
-            store.askForTrees(trees.isAlive)
-        }
+            kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: engine.shards, log: log)
+        blobs = BlobTable(engine: engine)
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
         fills = FillPool(blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log)
         images = ImageAdmin(
             store: store, blobs: blobs, counters: counters, outbox: outbox, keeper: keeper,
             verification: Verification(
                 blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log),
-            syncer: syncer, log: log, readAheadKiB: options.readAheadKiB,
-            engine: options.engine, trees: trees)
-        snapshots = SnapshotDirectories(store: store, counters: counters, log: log) {
-            [blobs] body throws(SystemError) in
-            try blobs.aside(body)
-        }
+            syncer: syncer, log: log, engine: engine)
+        snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         layers = LayerAdmin(
             images: images, authorities: options.indexers, syncer: syncer, outbox: outbox, log: log)
         ports = KeptPorts(keeper: keeper)
@@ -95,7 +72,7 @@ final class GateCore: Sendable {
         try snapshots.start()
         try admin.start()
         try layers.start()
-        for loop in loops { try loop.start(log: log) }
+        for loop in engine.loops { try loop.start(log: log) }
         try deadlines.start()
         try Thread.start("leftovers") { [images] in
             let never = Monitor(())
@@ -116,7 +93,7 @@ final class GateCore: Sendable {
         var out = counters.all
         var blocked = 0
         var oldest: Monotonic?
-        for shard in shards {
+        for shard in engine.shards {
             let (count, since) = shard.blocked
             blocked += count
             if let since, oldest.map({ since < $0 }) ?? true { oldest = since }
@@ -124,7 +101,7 @@ final class GateCore: Sendable {
         out[.blockedReaders] = UInt64(blocked)
         out[.oldestBlockedMilliseconds] = UInt64(oldest.map { Monotonic.now.milliseconds(since: $0) } ?? 0)
         out[.taintedImages] = UInt64(images.taints.count())
-        out[.deviceFiles] = images.way.rawValue
+        out[.deviceFiles] = engine.way.rawValue
         out[.indexerAuthorities] = UInt64(layers.authorityCount)
         out[.snapshotTrash] = UInt64(snapshots.waitingForDeletion)
         out[.residentBytes] = blobs.all.reduce(0) { $0 + $1.blob.residentBytes }
@@ -142,7 +119,7 @@ final class GateCore: Sendable {
     /// The readers that have waited longest, and the chunks that they wait for.
     func blockedReaders() -> [GateProtocol.BlockedReader] {
         let now = Monotonic.now
-        return shards.flatMap(\.waits).sorted { $0.since < $1.since }.prefix(GateProtocol.maxListedBlocked).map {
+        return engine.shards.flatMap(\.waits).sorted { $0.since < $1.since }.prefix(GateProtocol.maxListedBlocked).map {
             .init(
                 pid: UInt32(clamping: Self.process(of: $0.pid)), at: $0.at,
                 milliseconds: UInt32(clamping: now.milliseconds(since: $0.since)))
@@ -158,7 +135,7 @@ final class GateCore: Sendable {
     /// them over. Call right before this process ends.
     func stopReading() {
         let end = Monotonic.now.adding(milliseconds: Self.stopMilliseconds)
-        while !loops.reduce(true, { $1.stop() && $0 }), Monotonic.now < end { usleep(200) }
+        while !engine.loops.reduce(true, { $1.stop() && $0 }), Monotonic.now < end { usleep(200) }
     }
 
     /// Makes all written chunks durable.

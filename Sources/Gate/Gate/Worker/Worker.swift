@@ -35,24 +35,22 @@ enum Worker {
             ["version": chunkdVersion, "kept": "\(kept.count)", "pending": "\(reserved.count)"])
         let directories = RunDirectories(options: options, log: log, isTakeover: isTakeover)
         let agent = try directories.prepare()
-        let engine = try Engine.open(options, kept: kept, journal: journal, log: log)
-        // The core gets no listener. A listener that is replaced must not stay open, or chunkd would wait in its queue.
-        let core = try GateCore(
-            options: options, log: log, engine: engine, journal: journal,
-            kept: kept.filter { !KeptName.ofStart.contains($0.key) && !KeptName.isTree($0.key) }, keeper: keeper,
-            fresh: fresh)
+        var context: EngineContext = EngineContext(
+            options: options, kept: kept, journal: journal, keeper: keeper, log: log)
+        let engine = try EngineChoice.open(context)
+        let core = try GateCore(context, engine: engine, fresh: fresh)
         // The engine is handed over only now: without one the keeper ends when a first start fails, and its exit status
         // says so.
         if kept[KeptName.group(0)] == nil && kept[KeptName.requests] == nil { try engine.keep(keeper) }
         if !fresh { core.counters.add(.restarts) }
-        core.trees?.adopt(kept, core.images)
+        engine.adopt(kept, core.images)
         core.recover(fresh: fresh)
-        let isRecovered = engine.deviceFiles == nil
+        let isRecovered = engine.needsMarks
         if fresh && isRecovered { try keeper.drop(KeptName.recovering) }
         let listener = try directories.listen(agent: agent, kept: kept, keeper: keeper)
         let (lock, containerd) = (kept[KeptName.lock], kept[KeptName.containerd])
         // Every part has its own descriptors by now. Copies here would keep removed blobs on the disk.
-        kept = [:]
+        (kept, context.kept) = ([:], [:])
         try keeper.sayReady()
         if isTakeover { try settle(core, journal, reserved) }
         try core.start(isFresh: fresh, listener: listener, allowed: Set([0] + (agent.map { [$0.uid] } ?? [])))
@@ -66,8 +64,8 @@ enum Worker {
 
     /// Settles the events of an earlier worker. Events that the keeper has denied meanwhile are not pending any more.
     private static func settle(_ core: GateCore, _ journal: AccessJournal, _ reserved: [Int32]) throws(SystemError) {
-        let leftovers = try JournalLeftovers(journal, hasRequests: !core.blobs.hasNoDeviceFiles)
-        for loop in core.loops { loop.takeOver(leftovers) }
+        let leftovers = try JournalLeftovers(journal, hasRequests: !core.engine.needsMarks)
+        for loop in core.engine.loops { loop.takeOver(leftovers) }
         let left = Set(leftovers.pending.map(\.descriptor))
         for number in reserved where !left.contains(number) { close(number) }
     }

@@ -1,15 +1,21 @@
 import ChunkModel
 import LinuxSystem
 import PreContent
+import Synchronization
 
 /// Gives reads that came through FUSE to the shards of their blobs.
-struct ReadRouter {
-    let blobs: BlobTable
+final class ReadRouter: Sendable {
+    /// The blobs by the inode numbers of their files.
+    let blobs: Mutex<[UInt64: OpenBlob]> = Mutex([:])
     let counters: GateCounters
+
+    init(counters: GateCounters) { self.counters = counters }
 
     func settle(_ read: FuseRead, of answers: any ReaderAnswers) {
         let access = PendingAccess(read.number, of: answers)
-        let found = read.parts.compactMap { part in blobs[inode: part.inode].map { (open: $0, range: part.range) } }
+        let found = read.parts.compactMap { part in
+            blobs.withLock { $0[part.inode] }.map { (open: $0, range: part.range) }
+        }
         guard found.count == read.parts.count else {
             counters.add(.strayEvents)
             counters.add(.denied)

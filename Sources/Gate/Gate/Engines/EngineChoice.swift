@@ -1,0 +1,77 @@
+import ChunkModel
+import Glibc
+import LinuxSystem
+import PreContent
+
+/// Chooses the engine of a worker.
+enum EngineChoice {
+    private static func type(_ name: EngineName) -> any Engine.Type {
+        switch name {
+        case .auto, .fanotify: FanotifyEngine.self
+        case .fuse: FuseEngine.self
+        case .loop: LoopEngine.self
+        case .tree: TreeEngine.self
+        }
+    }
+
+    /// The engine with this name. If the mounts or the kernel rule out its interface, the default of the other one.
+    static func type(_ name: EngineName, needsMarks: Bool) -> any Engine.Type {
+        if type(name).needsMarks == needsMarks { return type(name) }
+        return needsMarks ? FanotifyEngine.self : FuseEngine.self
+    }
+
+    /// The engine of an earlier process, or a new one. While images are in use the kernel interface does not change,
+    /// since their mounts belong to it.
+    static func open(_ context: EngineContext) throws -> any Engine {
+        let (options, kept): (GateOptions, [String: File]) = (context.options, context.kept)
+        if kept[KeptName.group(0)] != nil { return try type(options.engine, needsMarks: true).init(context) }
+        if kept[KeptName.requests] != nil, kept[KeptName.requestsRoot] != nil {
+            return try type(options.engine, needsMarks: false).init(context)
+        }
+        // This file is there if images were last mounted with device files. Living mounts need the engine that they have.
+        let note = options.stateDirectory + "/gate/device-files"
+        let hadFiles = Directory.exists(note)
+        var usesFiles = !type(options.engine).needsMarks
+        if options.engine == .auto { usesFiles = try !hasEvents(options.stateDirectory, hadFiles: hadFiles) }
+        if usesFiles != hadFiles, mayHaveMounts(options),
+            try hadFiles || hasEvents(options.stateDirectory, hadFiles: hadFiles)
+        {
+            context.log.log(
+                .warning, "images may be in use: --engine takes effect at the next start with none in use",
+                ["note": note])
+            usesFiles = hadFiles
+        }
+        if hadFiles, !usesFiles { unlink(note) }
+        let engine: any Engine = try type(options.engine, needsMarks: !usesFiles).init(context)
+        if usesFiles, Directory.exists(options.stateDirectory + "/gate") { try? Directory.replaceFile(note, []) }
+        return engine
+    }
+
+    /// Whether images of an earlier gate may be in use.
+    private static func mayHaveMounts(_ options: GateOptions) -> Bool {
+        guard Directory.exists(options.stateDirectory + "/gate/FORMAT") else { return false }
+        return Store.hasFileSystems() || (try? MountEntry.all())?.contains { $0.isOfImage } ?? true
+    }
+
+    /// Whether the kernel has pre-content events, EROFS takes files, and the file system of the state directory carries
+    /// marks. Throws when that is so and something else is wrong: a slower engine would hide it.
+    private static func hasEvents(_ stateDirectory: String, hadFiles: Bool) throws(SystemError) -> Bool {
+        let path = stateDirectory + "/.events"
+        defer { unlink(path) }
+        do throws(SystemError) {
+            let group = try Group()
+            // On a full disk the file cannot be made, and any other will do.
+            let file =
+                (try? File(path: path, flags: O_RDWR | O_CREAT | O_NOFOLLOW))
+                ?? (try? File(path: stateDirectory + "/gate/FORMAT", flags: O_RDONLY | O_NOFOLLOW))
+            guard let file else { return !hadFiles }
+            try group.mark(file)
+        } catch  where [EINVAL, ENOSYS, EOPNOTSUPP, ENODEV].contains(error.errno) { return false }
+        // The file is no image. A kernel that takes files says so; one that wants a block device says ENOTBLK.
+        do throws(SystemError) { try Mount.erofs(image: path, devices: [], at: "/dev/null") } catch {
+            return error.errno != ENOTBLK && Mount.hasErofs()
+        }
+        return true
+    }
+
+}

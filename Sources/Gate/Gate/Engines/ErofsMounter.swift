@@ -1,0 +1,64 @@
+import Glibc
+import LinuxSystem
+
+/// Mounts images as EROFS, and sets their read-ahead. One mount at a time: the number in /sys/class/bdi/erofs-N of a new
+/// mount is found by looking before and after it.
+struct ErofsMounter {
+    let readAheadKiB: Int
+    let log: GateLog
+
+    /// A failed mount on loop devices.
+    struct LoopFailure: Error {
+        let cause: SystemError
+        /// Whether a loop device could not be set up. Otherwise the files or the mount itself failed.
+        let hasNoDevice: Bool
+    }
+
+    /// Gives EROFS the files as its devices. ENOTBLK if it takes no files (before Linux 6.12).
+    func mount(_ image: StoredImage, files: [String], for engine: some Engine) throws(SystemError) {
+        let before = Set(try Self.bdiNames())
+        let (bootstrap, target) = (image.bootstrapPath, image.mountPath)
+        try engine.aside { () throws(SystemError) in try Mount.erofs(image: bootstrap, devices: files, at: target) }
+        let new = try Self.bdiNames().filter { !before.contains($0) }
+        if new.count == 1 { setReadAhead("/sys/class/bdi/\(new[0])/read_ahead_kb") }
+    }
+
+    /// Gives EROFS a loop device for each file.
+    func mount(_ image: StoredImage, loopsOn paths: [String], for engine: some Engine) throws(LoopFailure) {
+        let (path, target) = (image.bootstrapPath, image.mountPath)
+        let hasNoDevice: Monitor<Bool> = Monitor(false)
+        @Sendable func device(on file: File, isDirect: Bool) throws(SystemError) -> LoopDevice {
+            do throws(SystemError) { return try LoopDevice(on: file, isDirect: isDirect) } catch {
+                hasNoDevice.withLock { $0 = true }
+                throw error
+            }
+        }
+        do throws(SystemError) {
+            let number = try engine.aside { () throws(SystemError) -> Int in
+                let first = try device(on: try File(path: path, flags: O_RDONLY | O_NOFOLLOW), isDirect: false)
+                var loops: [LoopDevice] = []
+                for path in paths {
+                    loops.append(try device(on: try File(path: path, flags: O_RDONLY), isDirect: true))
+                }
+                try Mount.erofs(image: first.path, devices: loops.map(\.path), at: target)
+                return first.number
+            }
+            // EROFS reads ahead as its first device says.
+            setReadAhead("/sys/block/loop\(number)/queue/read_ahead_kb")
+        } catch { throw LoopFailure(cause: error, hasNoDevice: hasNoDevice.withLock { $0 }) }
+    }
+
+    private static func bdiNames() throws(SystemError) -> [String] {
+        try Directory.names("/sys/class/bdi").filter { $0.hasPrefix("erofs-") }
+    }
+
+    private func setReadAhead(_ path: String) {
+        do throws(SystemError) {
+            try File(path: path, flags: O_WRONLY).writeAll(Array("\(readAheadKiB)\n".utf8), at: 0)
+        } catch {
+            // With a read-only /sys, reads are slower but their bytes are right.
+            log.log(.warning, "read-ahead not set", ["error": "\(error)"])
+        }
+    }
+
+}

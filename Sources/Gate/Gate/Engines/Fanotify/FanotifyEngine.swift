@@ -1,0 +1,49 @@
+import ChunkModel
+import LinuxSystem
+import PreContent
+
+/// EROFS reads the backing files themselves, and their marks raise pre-content events (Linux 6.14).
+struct FanotifyEngine: Engine {
+    static let needsMarks: Bool = true
+    let name: String = "fanotify"
+    let way: GateProtocol.ReadWay = .events
+    let blocksMounts: Bool = false
+    let shards: [Shard]
+    let loops: [any ReaderLoop]
+    /// One group per shard. It has the marks of the shard's blobs.
+    private let groups: [Group]
+    private let erofs: ErofsMounter
+
+    init(_ context: EngineContext) throws(SystemError) {
+        var groups: [Group] = []
+        while let file = context.kept[KeptName.group(groups.count)] { groups.append(Group(adopting: file)) }
+        // A running node keeps its number of groups, since the marks belong to them.
+        if groups.isEmpty { groups = try (0..<context.options.shards).map { _ throws(SystemError) in try Group() } }
+        self.groups = groups
+        shards = context.makeShards(groups.count)
+        loops = zip(shards, groups).map { EventLoop($0, $1, journal: context.journal, counters: context.counters) }
+        erofs = ErofsMounter(readAheadKiB: context.options.readAheadKiB, log: context.log)
+    }
+
+    func keep(_ keeper: KeeperClient) throws(SystemError) {
+        for (number, group) in groups.enumerated().reversed() { try keeper.store(KeptName.group(number), group.file) }
+    }
+
+    func serve(_ open: OpenBlob) { open.shard.serve(open) }
+    func forget(_ open: OpenBlob) { open.shard.forget(open) }
+    func mark(_ data: File, in shard: Shard) throws(SystemError) { try groups[shard.number].mark(data) }
+    func unmark(_ data: File, in shard: Shard) throws(SystemError) { try groups[shard.number].unmark(data) }
+    func intercept(_ blob: Blob) throws(SystemError) { try mark(blob.data, in: shard(for: blob.inode)) }
+    func bypass(_ blob: Blob) throws(SystemError) { try unmark(blob.data, in: shard(for: blob.inode)) }
+
+    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        try erofs.mount(image, files: image.blobs.map(\.path), for: self)
+    }
+
+    // Mounts depend on no process. They need only their marks, which `GateCore.recover` restores.
+    func renew(_ blob: Blob) {}
+    func adopt(_ kept: [String: File], _ images: ImageAdmin) {}
+    func hasFileSystem(of image: Digest) -> Bool { false }
+    func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool { true }
+    func hasLost(_ image: Digest, mounts: [MountEntry], isFresh: Bool) -> Bool { false }
+}

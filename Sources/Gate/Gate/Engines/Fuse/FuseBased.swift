@@ -1,0 +1,159 @@
+import ChunkModel
+import Glibc
+import LinuxSystem
+import PreContent
+import Synchronization
+
+/// An engine whose reads arrive through FUSE. These engines differ only in how they mount an image. Each serves the
+/// mounts of all others, since a worker may be started with another engine than its predecessor.
+protocol FuseBased: Engine {
+    init(server: FuseServer)
+    var server: FuseServer { get }
+}
+
+/// The file systems in user space that all FUSE engines share.
+struct FuseServer {
+    let files: DeviceFiles
+    let trees: ImageTrees
+    let router: ReadRouter
+    let requests: RequestLoop
+    let shards: [Shard]
+    let erofs: ErofsMounter
+    let log: GateLog
+
+    init(_ context: EngineContext) throws(SystemError) {
+        let slots: RequestSlots = RequestSlots(context.journal)
+        if let requests = context.kept[KeptName.requests], let root = context.kept[KeptName.requestsRoot] {
+            files = DeviceFiles(adopting: requests, root: root, slots: slots)
+        } else {
+            do throws(SystemError) { files = try DeviceFiles(slots: slots) } catch {
+                throw SystemError(
+                    error.errno, error.call,
+                    "\(error.subject): neither fanotify events (Linux 6.14) nor FUSE can be used")
+            }
+        }
+        // Mounts of an earlier process.
+        if (try? LoopDevice.all())?.contains(where: { $0.backing.hasPrefix("/chunkd-") }) ?? true {
+            files.noteLoopDevices()
+        }
+        log = context.log
+        erofs = ErofsMounter(readAheadKiB: context.options.readAheadKiB, log: log)
+        shards = context.makeShards(context.options.shards)
+        router = ReadRouter(counters: context.counters)
+        requests = RequestLoop(files, router: router)
+        trees = ImageTrees(router: router, slots: slots, keeper: context.keeper, log: log)
+    }
+}
+
+extension FuseBased {
+    static var needsMarks: Bool { false }
+    var name: String { "fuse" }
+    var blocksMounts: Bool { true }
+    var shards: [Shard] { server.shards }
+    var loops: [any ReaderLoop] { [server.requests, server.trees] }
+
+    init(_ context: EngineContext) throws(SystemError) { self.init(server: try FuseServer(context)) }
+
+    func keep(_ keeper: KeeperClient) throws(SystemError) {
+        try keeper.store(KeptName.requestsRoot, server.files.root)
+        try keeper.store(KeptName.requests, server.files.channel.requests)
+    }
+
+    // MARK: Blobs
+
+    func serve(_ open: OpenBlob) {
+        let blob: Blob = open.blob
+        open.shard.serve(open)
+        server.router.blobs.withLock { $0[blob.inode.inode] = open }
+        server.files.serve(
+            blob.deviceName, inode: blob.inode.inode, size: Blob.backingSize(blob.boundaries.rawSize), data: blob.reader
+        )
+    }
+
+    func forget(_ open: OpenBlob) {
+        server.router.blobs.withLock { $0[open.blob.inode.inode] = nil }
+        server.files.forget(inode: open.blob.inode.inode)
+        open.shard.forget(open)
+    }
+
+    // No mount reads the backing file of an incomplete blob, so it needs no mark.
+    func mark(_ data: File, in shard: Shard) {}
+    func unmark(_ data: File, in shard: Shard) {}
+
+    func intercept(_ blob: Blob) throws(SystemError) {
+        // The kernel has another name for a file that was moved or deleted.
+        try move(blob, from: [blob.path, try blob.reader.path()], toItself: false)
+    }
+
+    func bypass(_ blob: Blob) throws(SystemError) { try move(blob, from: ["/" + blob.deviceName], toItself: true) }
+
+    /// Gives loop devices the files of this process, in place of those that went with an earlier one.
+    func renew(_ blob: Blob) throws(SystemError) {
+        try move(blob, from: ["/" + blob.deviceName], toItself: blob.isGraduated)
+    }
+
+    /// Gives the loop devices on the files `old` the blob's own file, or its device file.
+    private func move(_ blob: Blob, from old: [String], toItself: Bool) throws(SystemError) {
+        // The blob's file is opened by its descriptor, since another file may have its name by now.
+        let new = toItself ? "/proc/self/fd/\(blob.reader.descriptor)" : server.files.path(blob.deviceName)
+        for (number, path) in try LoopDevice.all() where old.contains(path) {
+            if !toItself { server.files.noteLoopDevices() }
+            try Thread.aside { () throws(SystemError) in
+                try LoopDevice.change(number, to: try File(path: new, flags: O_RDONLY))
+            }
+        }
+    }
+
+    // MARK: Mounts
+
+    /// Complete blobs get device files as well: reads can be held back only there when damage is found.
+    func mountOnDeviceFiles(_ image: StoredImage) throws(SystemError) {
+        try server.erofs.mount(image, files: image.blobs.map { server.files.path($0.deviceName) }, for: self)
+    }
+
+    /// Loop devices can read the blobs themselves, and be given device files when damage is found. So no complete image
+    /// needs this process. If they fail, a complete image is mounted on device files, and `fallback` decides otherwise.
+    func mountOnLoopDevices(
+        _ image: StoredImage, fallback: (ErofsMounter.LoopFailure) throws(SystemError) -> Void
+    ) throws(SystemError) {
+        let paths: [String] = image.blobs.map { $0.isGraduated ? $0.path : server.files.path($0.deviceName) }
+        let isComplete: Bool = paths == image.blobs.map(\.path)
+        if !isComplete { server.files.noteLoopDevices() }
+        do throws(ErofsMounter.LoopFailure) { try server.erofs.mount(image, loopsOn: paths, for: self) } catch {
+            if !isComplete || (try? mountOnDeviceFiles(image)) == nil { try fallback(error) }
+            server.log.log(
+                .warning, "an image is read through chunkgate: no loop devices were available",
+                ["image": "\(image.digest)", "error": "\(error.cause)"])
+        }
+    }
+
+    func mountTree(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        try server.trees.mount(image, bootstrap: bootstrap, readAheadKiB: server.erofs.readAheadKiB)
+    }
+
+    func adopt(_ kept: [String: File], _ images: ImageAdmin) { server.trees.adopt(kept, images) }
+
+    func hasFileSystem(of image: Digest) -> Bool { server.trees.isAlive(image) }
+
+    func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool {
+        guard mounts.contains(where: \.isOnLoopDevice), let loops = try? LoopDevice.all() else { return false }
+        let names = image.blobs.map(\.deviceName)
+        return !loops.contains { loop in names.contains { loop.backing == "/" + $0 } }
+    }
+
+    func hasLost(_ image: Digest, mounts: [MountEntry], isFresh: Bool) -> Bool {
+        // Only loop devices can be given the device files of a new gate.
+        if isFresh { return !mounts.contains(where: \.isOnLoopDevice) }
+        // A tree that could not be taken over has no requests any more.
+        return mounts.contains { $0.type == MountEntry.treeType } && !server.trees.serves(image)
+    }
+}
+
+extension MountEntry {
+    fileprivate var isOnLoopDevice: Bool { device.hasPrefix("7:") }
+}
+
+extension Blob {
+    /// The name of the blob's device file. No other blob on this machine has it.
+    var deviceName: String { "chunkd-\(inode.device)-\(inode.inode)" }
+}

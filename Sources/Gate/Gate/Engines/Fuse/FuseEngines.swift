@@ -1,0 +1,46 @@
+import ChunkModel
+import Glibc
+import LinuxSystem
+import PreContent
+
+/// EROFS reads device files. Complete images, and kernels whose EROFS needs block devices, get loop devices. Where there
+/// is no EROFS or no loop device, the image is served as a tree.
+struct FuseEngine: FuseBased {
+    let server: FuseServer
+
+    var way: GateProtocol.ReadWay {
+        !server.trees.isEmpty ? .trees : server.files.isUnderLoopDevices ? .loopDevices : .deviceFiles
+    }
+
+    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        guard Mount.hasErofs() else { return try mountTree(image, bootstrap) }
+        if !image.blobs.allSatisfy(\.isGraduated) {
+            do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
+        }
+        try mountOnLoopDevices(image) { failure throws(SystemError) in
+            guard failure.hasNoDevice else { throw failure.cause }
+            try mountTree(image, bootstrap)
+        }
+    }
+}
+
+/// EROFS reads loop devices, so a blob bypasses this process as soon as it is complete (docs/internals/kernel.md, law 23).
+struct LoopEngine: FuseBased {
+    let server: FuseServer
+    var way: GateProtocol.ReadWay { server.trees.isEmpty ? .loopDevices : .trees }
+
+    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        guard Mount.hasErofs() else { return try mountTree(image, bootstrap) }
+        try mountOnLoopDevices(image) { failure throws(SystemError) in throw failure.cause }
+    }
+}
+
+/// This process serves the whole tree of an image, without EROFS.
+struct TreeEngine: FuseBased {
+    let server: FuseServer
+    let way: GateProtocol.ReadWay = .trees
+
+    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        try mountTree(image, bootstrap)
+    }
+}
