@@ -19,11 +19,4 @@ final class OpenFile: Sendable {
         byte ^= 1
         _ = pwrite(number, &byte, 1, offset)
     }
-
-    func contents() -> [UInt8] {
-        var size = stat()
-        guard fstat(number, &size) == 0 else { return [] }
-        var out = [UInt8](repeating: 0, count: Int(size.st_size))
-        return pread(number, &out, out.count, 0) == out.count ? out : []
-    }
 }

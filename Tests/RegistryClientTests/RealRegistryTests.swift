@@ -1,6 +1,7 @@
 import ChunkModel
 import HTTPTransfer
 import Integrity
+import LinuxSystem
 import OCISpec
 import Synchronization
 import TestSupport
@@ -323,12 +324,14 @@ struct SampleImage {
         let source = try OpenFile(try directory.write("blob", image.blob))
         let body = BlobSource.file(descriptor: source.number, offset: 0, length: Int64(image.blob.count))
         #expect(try await client.push(body, digest: image.descriptor.digest, to: reference))
-        let target = try OpenFile(try directory.write("copy", "before"), writable: true)
-        try await client.download(image.descriptor, of: reference, to: target.number, offset: 6)
-        #expect(target.contents() == Array("before".utf8) + image.blob)
-        // A descriptor that cannot be written is the caller's fault and says so.
+        let target = try File.memory(name: "copy")
+        try await LayerFetcher(client).fetch(image.descriptor, of: reference, into: target)
+        #expect(try target.contents(limit: 1 << 30) == image.blob)
+        // A file that cannot be written is the caller's fault and says so.
+        let sealed = try [UInt8]().withUnsafeBytes { try File.sealed(name: "sealed", $0) }
         #expect(
-            await code { try await client.download(image.descriptor, of: reference, to: source.number) } == .localFile)
+            await code { try await LayerFetcher(client).fetch(image.descriptor, of: reference, into: sealed) }
+                == .localFile)
         // Bytes that are not what the digest says are refused by the registry.
         #expect(
             await code {

@@ -289,7 +289,7 @@ package struct PartsLoader: Sendable {
         do {
             let file = try await asking(manifest.origins) { reference in
                 let file = try File.memory(name: "bootstrap")
-                try await registry.download(part, of: reference, to: file.descriptor)
+                try await LayerFetcher(registry).fetch(part, of: reference, into: file)
                 return file
             }
             metrics.imageParts["registry"].increment(by: part.size)

@@ -218,7 +218,7 @@ package struct IndexMaker: Sendable {
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
         // The file is gone when it is closed, however this ends.
         unlink(path)
-        try await registry.download(layer.descriptor, of: reference, to: file.descriptor)
+        try await LayerFetcher(registry).fetch(layer.descriptor, of: reference, into: file)
         return try await work.run { try LayerParts(layer, file, progress) }
     }
 

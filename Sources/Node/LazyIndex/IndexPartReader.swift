@@ -1,5 +1,5 @@
 import ChunkModel
-import HTTPTransfer
+import Concurrency
 import ImageFormat
 import Integrity
 import OCISpec
@@ -26,7 +26,9 @@ package final class IndexPartReader: Sendable {
     private let spans: [Digest: Range<UInt64>]
     private let blob: BlobSource
     private let range: RangeSource
-    private let downloads: Mutex<[Download: Task<[UInt8], any Error>]> = Mutex([:])
+    private let flights: SingleFlight<Download, [UInt8]> = SingleFlight(idleTimeout: .zero)
+    /// The outcome of each download. A failed one is not repeated for the other parts of its pack.
+    private let results: Mutex<[Download: Result<[UInt8], any Error>]> = Mutex([:])
 
     /// Reads from a repository. `wanted` are the parts that will be read; nil stands for all.
     package convenience init(
@@ -34,16 +36,7 @@ package final class IndexPartReader: Sendable {
     ) {
         self.init(
             index, wanted: wanted, blob: { try await registry.blob($0, of: repository, limit: $1) },
-            range: { pack, range, bypassingCaches in
-                let bytes: Mutex<[UInt8]> = Mutex([])
-                _ = try await registry.blobRange(
-                    pack.digest, of: repository, range: range, totalSize: pack.size, bypassingCaches: bypassingCaches
-                ) { piece in
-                    bytes.withLock { $0.append(contentsOf: piece) }
-                    return .continue
-                }
-                return bytes.withLock { $0 }
-            })
+            range: { try await registry.blob($0, range: $1, of: repository, bypassingCaches: $2) })
     }
 
     /// Reads from a store of whole blobs, such as an OCI layout.
@@ -86,16 +79,12 @@ package final class IndexPartReader: Sendable {
 
     private func download(_ pack: Descriptor, _ span: Range<UInt64>, bypassesCaches: Bool) async throws -> [UInt8] {
         let key: Download = Download(pack: pack.digest, range: span, bypassesCaches: bypassesCaches)
-        let task: Task<[UInt8], any Error> = downloads.withLock { [range] downloads in
-            if let running = downloads[key] { return running }
-            let task: Task<[UInt8], any Error> = Task { try await range(pack, span, bypassesCaches) }
-            downloads[key] = task
-            return task
-        }
-        return try await withTaskCancellationHandler {
-            try await task.value
-        } onCancel: {
-            task.cancel()
+        return try await flights.run(key) { [self] in
+            if let result = results.withLock({ $0[key] }) { return try result.get() }
+            let result: Result<[UInt8], any Error>
+            do { result = .success(try await range(pack, span, bypassesCaches)) } catch { result = .failure(error) }
+            results.withLock { $0[key] = result }
+            return try result.get()
         }
     }
 }

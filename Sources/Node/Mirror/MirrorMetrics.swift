@@ -7,7 +7,7 @@ package struct MirrorMetrics: Sendable {
     /// The kind of a request.
     enum Kind: String, CaseIterable { case base, manifest, blob, other }
 
-    /// The outcome of a request, in addition to refusals of the request itself and failures of a flight.
+    /// The outcome of a request, in addition to refusals of the request itself and failures of a download.
     enum Outcome: String, CaseIterable {
         case ok
         /// containerd was asked for credentials.
@@ -23,7 +23,7 @@ package struct MirrorMetrics: Sendable {
     }
 
     private static let failureReasons =
-        MirrorFlight.Failure.allCases.map(\.rawValue) + BlobCache.NoRoom.allCases.map(\.rawValue)
+        MirrorDownload.Failure.allCases.map(\.rawValue) + BlobCache.NoRoom.allCases.map(\.rawValue)
 
     let requests: MetricFamily<Counter>
     let bytes: MetricFamily<Counter>

@@ -32,11 +32,11 @@ final class MirrorService: MirrorResponder {
     /// The part of `parts.registries` that callers may name.
     let served: Mutex<Set<String>> = Mutex([])
     let book = Mutex(MirrorBook())
-    let flights = Mutex(MirrorFlights())
+    let downloads: MirrorDownloads = MirrorDownloads()
     /// Notes on manifests, for the container images that chunksnap asks for.
     let manifests = ManifestNotes()
     /// Blobs that are being hashed.
-    private let openings = Mutex<[Digest: Task<BlobCache.Lease?, Never>]>([:])
+    private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
     private let start = ContinuousClock.now
 
     init(_ parts: Dependencies) {
@@ -213,7 +213,7 @@ final class MirrorService: MirrorResponder {
         if isHead {
             answer.headers.append(("Content-Length", String(range.count)))
         } else {
-            do throws(MirrorFlights.Refusal) {
+            do throws(MirrorDownloads.Refusal) {
                 let body = try await body(digest, size, range, image, reference, caller.access)
                 answer.body = .stream(body, length: UInt64(range.count))
             } catch {
@@ -237,24 +237,14 @@ final class MirrorService: MirrorResponder {
         if cache.isVerified(digest, within: trust) {
             return await disk.run { cache.open(digest, size: size, trust: trust) }
         }
-        let opening = openings.withLock { openings in
-            if let opening = openings[digest] { return opening }
-            let opening = Task { [self] in
-                let lease = await disk.run { cache.open(digest, size: size, trust: trust) }
-                self.openings.withLock { $0[digest] = nil }
-                return lease
-            }
-            openings[digest] = opening
-            return opening
-        }
-        return await opening.value
+        return try? await openings.run(digest) { await disk.run { cache.open(digest, size: size, trust: trust) } }
     }
 
     /// The bytes of a range, from disk or as they arrive. Throws before the first byte when there will be none.
     private func body(
         _ digest: Digest, _ size: UInt64, _ range: Range<UInt64>, _ image: MirrorBook.Image?, _ reference: Reference,
         _ access: MirrorAccess
-    ) async throws(MirrorFlights.Refusal) -> MirrorBytes {
+    ) async throws(MirrorDownloads.Refusal) -> MirrorBytes {
         let disk = parts.disk
         if parts.cache.has(digest, size: size) {
             guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
@@ -263,14 +253,17 @@ final class MirrorService: MirrorResponder {
                 return MirrorBytes(range, disk) { _ in (lease.file, size) }
             }
         }
-        let flight = try flight(digest, size, image, reference, access)
+        // A request that was cancelled while the blob was being hashed must not download it again.
+        if Task.isCancelled { throw .failed(.stopping) }
+        let blob: Descriptor = Descriptor(mediaType: "", digest: digest, size: size)
+        let running: MirrorDownloads.Running = try download(blob, image, reference, access)
         guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
-        do throws(MirrorFlight.Failure) { _ = try await flight.bytes(from: range.lowerBound) } catch {
+        do throws(MirrorDownload.Failure) { _ = try await running.bytes(from: range.lowerBound) } catch {
             throw .failed(error)
         }
         return MirrorBytes(range, disk) { offset in
-            // The reason of a failure was counted and logged by the flight.
-            try? await flight.bytes(from: offset)
+            // The reason of a failure was counted and logged by the download.
+            try? await running.bytes(from: offset)
         }
     }
 
@@ -280,7 +273,7 @@ final class MirrorService: MirrorResponder {
     /// was fetched for another repository is given only when the registry confirms that this one has it too.
     func isOf(_ repository: Reference, _ digest: Digest, _ access: MirrorAccess?) async -> Bool {
         if book.withLock({ $0.has(digest, in: repository) }) { return true }
-        if flights.withLock({ $0.flight(digest)?.repository == repository.name }) { return true }
+        if downloads.running(digest)?.download.repository == repository.name { return true }
         let cache = parts.cache
         if await parts.disk.run({ cache.isKnown(digest, in: repository.name) }) {
             book.withLock { $0.note(digest, in: repository) }
@@ -306,12 +299,12 @@ final class MirrorService: MirrorResponder {
         // Registries allow accounts more requests than anonymous clients.
         case .rateLimited where !caller.hasShown: return challenge(kind, reference)
         case .notFound: return refuse(kind, .notFound)
-        case .cancelled: return refuse(kind, MirrorFlight.Failure.stopping.rawValue, status: 502)
+        case .cancelled: return refuse(kind, MirrorDownload.Failure.stopping.rawValue, status: 502)
         default:
             parts.logger.warning(
                 "the mirror could not query the registry; containerd falls back to it",
                 metadata: ["repository": "\(reference.name)", "kind": "\(kind.rawValue)", "error": "\(error)"])
-            return refuse(kind, MirrorFlight.Failure.registry.rawValue, status: 502)
+            return refuse(kind, MirrorDownload.Failure.registry.rawValue, status: 502)
         }
     }
 

@@ -1,7 +1,5 @@
 import ChunkModel
-import Glibc
 import HTTPTransfer
-import Integrity
 import OCISpec
 import Synchronization
 
@@ -175,57 +173,9 @@ extension RegistryClient {
             throw RegistryError(
                 .tooLarge, "blob \(descriptor.digest.short) has \(descriptor.size) bytes, limit \(limit)")
         }
-        let store = BlobMemory(capacity: Int(descriptor.size))
-        try await verified(descriptor, of: reference, priority: priority) {
-            store.start()
-        } sink: {
-            store.append($0)
-        }
-        return store.bytes
-    }
-
-    /// Writes a whole blob to `fileDescriptor` from `offset` on and verifies size and digest on the way. When it
-    /// throws, the file holds unspecified bytes there. The pwrite(2) calls are made on the transfer thread, so the file
-    /// should be in memory or in the page cache.
-    package func download(
-        _ descriptor: Descriptor, of reference: Reference, to fileDescriptor: Int32, offset: Int64 = 0,
-        priority: TransferPriority = .onDemand
-    ) async throws(RegistryError) {
-        let file = BlobFile(fileDescriptor, offset: offset)
-        do throws(RegistryError) {
-            try await verified(descriptor, of: reference, priority: priority) {
-                file.start()
-            } sink: {
-                file.append($0)
-            }
-        } catch {
-            if let failed = file.failure { throw RegistryError(.localFile, "pwrite: errno \(failed)") }
-            throw error
-        }
-    }
-
-    /// Reads a whole blob and hashes it. After wrong bytes it is read once more, past mirrors and caches.
-    private func verified(
-        _ descriptor: Descriptor, of reference: Reference, priority: TransferPriority,
-        start: @Sendable () -> Void, sink: @escaping @Sendable (UnsafeRawBufferPointer) -> Bool
-    ) async throws(RegistryError) {
-        var found = descriptor.digest
-        for bypassingCaches in [false, true] {
-            start()
-            let hasher = SharedHasher()
-            _ = try await blobRange(
-                descriptor.digest, of: reference, range: 0..<descriptor.size, totalSize: descriptor.size,
-                priority: priority, bypassingCaches: bypassingCaches
-            ) { piece in
-                hasher.update(piece)
-                return sink(piece) ? .continue : .stop
-            }
-            found = hasher.finish()
-            if found == descriptor.digest { return }
-        }
-        throw RegistryError(
-            .digestMismatch,
-            "blob of \(reference.name) hashes to \(found), expected \(descriptor.digest)")
+        let buffer: BlobBuffer = BlobBuffer(capacity: Int(descriptor.size))
+        try await read(descriptor, of: reference, priority: priority, into: buffer)
+        return buffer.bytes
     }
 }
 
@@ -301,70 +251,6 @@ final class RangeProgress: Sendable {
                 state.reader.took(piece.count)
                 return state.reader.isBeyond ? .stop : .continue
             }
-        }
-    }
-}
-
-/// SHA-256 that a sink and its task share.
-///
-/// Unchecked: the transfer thread updates it while `blobRange` runs, and the task finishes it after `blobRange` has
-/// returned. The end of each exchange orders the two, so they never use it at the same time.
-private final class SharedHasher: @unchecked Sendable {
-    private var hasher = SHA256()
-    func update(_ bytes: UnsafeRawBufferPointer) { hasher.update(bytes) }
-    func finish() -> Digest { hasher.finalize() }
-}
-
-private final class BlobMemory: Sendable {
-    private let state = Mutex<[UInt8]>([])
-    private let capacity: Int
-    init(capacity: Int) { self.capacity = capacity }
-    var bytes: [UInt8] { state.withLock { $0 } }
-    func start() {
-        state.withLock { state in
-            state.removeAll(keepingCapacity: true)
-            state.reserveCapacity(capacity)
-        }
-    }
-    func append(_ piece: UnsafeRawBufferPointer) -> Bool {
-        state.withLock { $0 += piece }
-        return true
-    }
-}
-
-private final class BlobFile: Sendable {
-    private struct State {
-        var offset: Int64
-        var failure: Int32?
-    }
-    private let descriptor: Int32
-    private let first: Int64
-    private let state: Mutex<State>
-
-    init(_ descriptor: Int32, offset: Int64) {
-        self.descriptor = descriptor
-        first = offset
-        state = Mutex(State(offset: offset))
-    }
-
-    var failure: Int32? { state.withLock { $0.failure } }
-    func start() { state.withLock { $0 = State(offset: first) } }
-
-    func append(_ piece: UnsafeRawBufferPointer) -> Bool {
-        state.withLock { state in
-            var written = 0
-            while written < piece.count {
-                let rest = UnsafeRawBufferPointer(rebasing: piece[written...])
-                let count = pwrite(descriptor, rest.baseAddress, rest.count, off_t(state.offset))
-                if count < 0 && errno == EINTR { continue }
-                guard count > 0 else {
-                    state.failure = errno
-                    return false
-                }
-                written += count
-                state.offset += Int64(count)
-            }
-            return true
         }
     }
 }

@@ -1,11 +1,9 @@
 import ChunkModel
 import Glibc
-import HTTPTransfer
 import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient
-import Synchronization
 
 /// The place from which an image is read. All returned bytes are verified against their digest, unless a comment says
 /// otherwise.
@@ -68,22 +66,14 @@ struct RegistryReader: ImageReader {
     }
 
     func part(_ descriptor: Descriptor, _ range: Range<UInt64>, bypassingCaches: Bool) async throws -> [UInt8] {
-        let bytes = Mutex<[UInt8]>([])
         try await wrapping {
-            _ = try await client.blobRange(
-                descriptor.digest, of: reference, range: range, totalSize: descriptor.size,
-                bypassingCaches: bypassingCaches
-            ) { piece in
-                bytes.withLock { $0.append(contentsOf: piece) }
-                return .continue
-            }
+            try await client.blob(descriptor, range: range, of: reference, bypassingCaches: bypassingCaches)
         }
-        return bytes.withLock { $0 }
     }
 
     func file(of descriptor: Descriptor, orNew path: String) async throws -> String {
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC)
-        try await wrapping { try await client.download(descriptor, of: reference, to: file.descriptor) }
+        _ = try await wrapping { try await LayerFetcher(client).fetch(descriptor, of: reference, into: file) }
         return path
     }
 

@@ -1,0 +1,24 @@
+import ChunkModel
+import LinuxSystem
+import RegistryClient
+
+/// The cluster as a `LayerFetcher` sees it: the source of one blob or piece of a shared image.
+package struct ClusterLayerPeers: LayerPeers {
+    /// Returns the file and offset that a peer's bytes go to. It is called once for each round of requests.
+    package typealias Destination = @Sendable (_ isLastResort: Bool) async throws -> (file: File, offset: UInt64)
+
+    private let cluster: ClusterNode
+    private let image: WireID
+    private let number: Int
+    private let destination: Destination
+
+    package init(_ cluster: ClusterNode, image: WireID, number: Int, into destination: @escaping Destination) {
+        (self.cluster, self.image, self.number, self.destination) = (cluster, image, number, destination)
+    }
+
+    package func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
+        let (file, offset): (File, UInt64) = try await destination(isLastResort)
+        return try await cluster.fetchWhole(
+            image, number, into: file, at: offset, within: timeout, isLastResort ? .last : .first)
+    }
+}

@@ -1,0 +1,74 @@
+import ChunkModel
+import Concurrency
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Synchronization
+
+/// One blob that is being downloaded, for any number of requests. Thread-safe.
+///
+/// Bytes from the registry are readable as they arrive: the client would get the same ones there, and verifies them
+/// itself. The last byte is withheld until the whole blob is verified. Bytes from a peer do not pass through this sink,
+/// so they are readable only after that.
+final class MirrorDownload: BlobSink, Hashable {
+    /// The reason of a failure. The raw value is a metric label. Closed set.
+    enum Failure: String, Error, Sendable, CaseIterable {
+        case registry
+        /// The registry refused the credentials.
+        case denied
+        case wrongBytes = "wrong_bytes"
+        /// The file could not be written.
+        case disk
+        case stopping
+    }
+
+    private struct State {
+        /// The registry writes to the first. Peers write to the last.
+        var drafts: [BlobCache.Draft] = []
+        var readable: UInt64 = 0
+        var isOver: Bool = false
+    }
+
+    let blob: Descriptor
+    /// The `HOST[:PORT]/REPOSITORY` that it is downloaded for.
+    let repository: String
+    private let state: Mutex<State> = Mutex(State())
+    private let progress: Signal = Signal()
+
+    init(_ blob: Descriptor, repository: String) { (self.blob, self.repository) = (blob, repository) }
+
+    static func == (left: MirrorDownload, right: MirrorDownload) -> Bool { left === right }
+    func hash(into hasher: inout Hasher) { hasher.combine(blob.digest) }
+
+    func add(_ draft: BlobCache.Draft) { state.withLock { $0.drafts.append(draft) } }
+
+    /// The draft that was added last. Traps without one.
+    var draft: BlobCache.Draft { state.withLock { $0.drafts[$0.drafts.count - 1] } }
+
+    var isRewritable: Bool { false }
+
+    /// This runs on the mirror's own transfer thread, so a slow disk delays no other transfers.
+    func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) throws(SystemError) {
+        try draft.file.writeAll(bytes, at: offset)
+        state.withLock { $0.readable = min(offset + UInt64(bytes.count), blob.size - 1) }
+        progress.wake()
+    }
+
+    /// Releases the drafts, which deletes those that were not committed.
+    func end() {
+        state.withLock { $0 = State(isOver: true) }
+        progress.wake()
+    }
+
+    /// Waits until the registry's byte at `offset` is readable. Nil when the download has ended, or the task is
+    /// cancelled.
+    func partialBytes(from offset: UInt64) async -> (file: File, end: UInt64)? {
+        while true {
+            let generation: UInt64 = progress.generation
+            let (file, readable, isOver) = state.withLock { ($0.drafts.first?.file, $0.readable, $0.isOver) }
+            if let file, readable > offset { return (file, readable) }
+            if isOver || Task.isCancelled { return nil }
+            await progress.wait(after: generation)
+        }
+    }
+}

@@ -1,0 +1,191 @@
+import AgentTelemetry
+import ChunkModel
+import Cluster
+import Concurrency
+import ControlAPI
+import LinuxSystem
+import Logging
+import OCISpec
+import RegistryClient
+import Synchronization
+import Telemetry
+
+/// The blobs that are being downloaded, each only once, and those that have just failed. Thread-safe.
+final class MirrorDownloads: Sendable {
+    /// The reason why no download was started, or why it failed.
+    enum Refusal: Error {
+        case outcome(MirrorMetrics.Outcome)
+        case failed(MirrorDownload.Failure)
+
+        var reason: String {
+            switch self {
+            case .outcome(let outcome): outcome.rawValue
+            case .failed(let failure): failure.rawValue
+            }
+        }
+
+        /// 404 when the mirror does not serve the blob. 502 when it could not fetch it.
+        var status: Int {
+            switch self {
+            case .outcome: 404
+            case .failed: 502
+            }
+        }
+    }
+
+    struct Running: Sendable {
+        let download: MirrorDownload
+        let flight: SingleFlight<MirrorDownload, BlobCache.Lease>.Flight
+
+        /// The bytes that may be served from `offset`. Waits for the first of them, and throws if there will be none.
+        func bytes(from offset: UInt64) async throws(MirrorDownload.Failure) -> (file: File, end: UInt64) {
+            if let bytes = await download.partialBytes(from: offset) { return bytes }
+            do { return (try await flight.wait().file, download.blob.size) } catch {
+                throw error as? MirrorDownload.Failure ?? .stopping
+            }
+        }
+    }
+
+    /// Limit of downloads at once. Eight pulls need 24, since containerd fetches three layers of each at a time. The
+    /// rest is for peers.
+    static let maxRunning: Int = 64
+    /// Time for which a failed blob is not tried again. Until then, the registry serves clients better.
+    private static let failedFor: Duration = .seconds(30)
+    private static let maxFailures: Int = 1024
+
+    private let flights: SingleFlight<MirrorDownload, BlobCache.Lease> = SingleFlight()
+    /// When each failed blob may be tried again. Its lock also makes looking for a download and starting it one step.
+    private let failures: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
+
+    func running(_ digest: Digest) -> Running? {
+        flights.running.first { $0.key.blob.digest == digest }.map { Running(download: $0.key, flight: $0.value) }
+    }
+
+    /// Joins the download of a blob, or starts one that runs `fetch`.
+    func join(
+        _ blob: Descriptor, of repository: String,
+        fetch: @escaping @Sendable (MirrorDownload) async throws -> BlobCache.Lease
+    ) throws(Refusal) -> Running {
+        try failures.withLock { failures throws(Refusal) in
+            if let running = running(blob.digest) {
+                // If another manifest gives another size for the blob, one of the two is wrong.
+                guard running.download.blob.size == blob.size else { throw .outcome(.size) }
+                return running
+            }
+            if let until = failures[blob.digest], .now < until { throw .outcome(.failed) }
+            guard flights.running.count < Self.maxRunning else { throw .outcome(.busy) }
+            let download: MirrorDownload = MirrorDownload(blob, repository: repository)
+            let (flight, _) = flights.begin(download) { [self] in
+                defer { download.end() }
+                do { return try await fetch(download) } catch {
+                    noteFailure(of: blob.digest)
+                    throw error
+                }
+            }
+            return Running(download: download, flight: flight)
+        }
+    }
+
+    private func noteFailure(of digest: Digest) {
+        failures.withLock { failures in
+            if failures.count >= Self.maxFailures { failures = failures.filter { .now < $0.value } }
+            if failures.count < Self.maxFailures { failures[digest] = .now + Self.failedFor }
+        }
+    }
+}
+
+// MARK: - Downloading
+
+extension MirrorService {
+    /// Joins the download of a blob, or starts one with this access.
+    func download(
+        _ blob: Descriptor, _ image: MirrorBook.Image?, _ reference: Reference, _ access: MirrorAccess
+    ) throws(MirrorDownloads.Refusal) -> MirrorDownloads.Running {
+        try downloads.join(blob, of: reference.name) { [self] download in
+            do { return try await fetch(download, image, reference, access) } catch {
+                throw report(error, of: blob.digest, reference, access)
+            }
+        }
+    }
+
+    private func fetch(
+        _ download: MirrorDownload, _ image: MirrorBook.Image?, _ reference: Reference, _ access: MirrorAccess
+    ) async throws -> BlobCache.Lease {
+        let (blob, cache, disk): (Descriptor, BlobCache, WorkQueue) = (download.blob, parts.cache, parts.disk)
+        @Sendable func addDraft() async throws {
+            download.add(try await disk.run { try cache.begin(blob.digest, size: blob.size) })
+        }
+        try await addDraft()
+        var peers: ClusterLayerPeers?
+        if let cluster = parts.cluster, let id = image?.id,
+            let number = image?.blobs.firstIndex(where: { $0.digest == blob.digest })
+        {
+            peers = ClusterLayerPeers(cluster, image: id, number: number) { isLastResort in
+                // Clients may be reading the registry's bytes in the first file.
+                if isLastResort { try await addDraft() }
+                return (download.draft.file, 0)
+            }
+        }
+        let peer: NodeName? = try await LayerFetcher(access.client)
+            .fetch(blob, of: reference, peers: peers, into: download)
+        let lease: BlobCache.Lease = try await disk.run { try cache.commit(download.draft, blob.digest) }
+        parts.mirrorMetrics.bytes[peer == nil ? "registry" : "peer"].increment(by: blob.size)
+        parts.mirrorMetrics.cacheBytes.set(cache.bytes)
+        await note(blob.digest, in: reference)
+        parts.cluster?.note(whole: blob.digest, isHere: true)
+        return lease
+    }
+
+    /// Classifies, counts and logs the error of a download. Refused credentials lose their access.
+    private func report(
+        _ error: any Error, of digest: Digest, _ reference: Reference, _ access: MirrorAccess
+    ) -> MirrorDownload.Failure {
+        let failure: MirrorDownload.Failure =
+            switch (error as? RegistryError)?.code {
+            case .unauthorized: .denied
+            case .digestMismatch: .wrongBytes
+            case .localFile, nil: .disk
+            default: .registry
+            }
+        if failure == .denied { book.withLock { $0.revoke(access, reference) } }
+        let reason: String = (error as? BlobCache.NoRoom)?.rawValue ?? failure.rawValue
+        parts.mirrorMetrics.failures[reason].increment()
+        parts.metrics.events.note(.sourceFailed, "mirror", "\(reason): blob \(digest.short)")
+        let metadata: Logger.Metadata = [
+            "repository": "\(reference.name)", "blob": "\(digest)", "reason": "\(reason)", "error": "\(error)",
+        ]
+        if failure == .wrongBytes { parts.logger.error("the registry sent corrupt data", metadata: metadata) }
+        parts.logger.warning(
+            "the mirror could not fetch a blob; containerd falls back to the registry", metadata: metadata)
+        return failure
+    }
+}
+
+// MARK: - For peers
+
+extension MirrorService: WholeSupplier {
+    /// Bytes that were hashed within this time are given to peers without another check, since peers hash them anyway.
+    static let peerTrust = Duration.seconds(600)
+
+    package func whole(_ blob: Descriptor, of id: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+        guard let image = book.withLock({ $0.image(named: id) }) else { return .absent }
+        let isHere = parts.cache.has(blob.digest, size: blob.size) || downloads.running(blob.digest) != nil
+        if isHere, !(await isOf(image.repository, blob.digest, image.access(now: now))) { return .absent }
+        if let lease = await open(blob.digest, size: blob.size, trust: Self.peerTrust) { return here(lease) }
+        var running: MirrorDownloads.Running? = downloads.running(blob.digest)
+        // `mayFetch` is true for a node that rendezvous hashing places below this one. The download uses the access
+        // that pulled the image's manifest here. If it is refused, the peer asks the next node, or the registry.
+        if running == nil, mayFetch, !Task.isCancelled, let access = image.access(now: now) {
+            running = try? download(blob, image, image.repository, access)
+        }
+        guard let running, running.download.blob.size == blob.size else { return .absent }
+        do { return try await running.flight.wait(atMost: wait).map(here) ?? .coming } catch {
+            return error is CancellationError ? .coming : .absent
+        }
+    }
+
+    private func here(_ lease: BlobCache.Lease) -> WholeAnswer {
+        let sent = parts.mirrorMetrics.sentToPeers
+        return .here(lease.file) { isSent in if isSent { sent.increment(by: lease.size) } }
+    }
+}

@@ -1,0 +1,107 @@
+import ChunkModel
+import HTTPTransfer
+import OCISpec
+
+/// The peers that may have one layer, or one piece of it.
+package protocol LayerPeers: Sendable {
+    /// Has a peer write the bytes to their destination. A whole layer is verified before this returns.
+    /// - Parameter isLastResort: the registry has failed, so any node that uses the image is worth asking.
+    /// - Returns: the peer that delivered; nil if none did in time.
+    func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName?
+}
+
+/// Limits and counts downloads. `registry` is nil for bytes from a peer.
+package protocol DownloadMeter: Sendable {
+    /// Waits until the rate limits allow these bytes.
+    func admit(_ bytes: UInt64, registry: String?) async throws
+    func record(_ bytes: UInt64, registry: String?, elapsed: Duration)
+}
+
+/// Downloads a layer, or a piece of one: from peers, then from the registry, then from any peer that may have it.
+///
+/// It keeps no state and uses only the credentials of its client, so each tenant can have its own.
+package struct LayerFetcher: Sendable {
+    /// Time for peers before the registry is asked. The mirror's client gets no bytes meanwhile, and containerd may
+    /// abort a pull after one minute without progress.
+    private static let peerTimeout: (layer: Duration, piece: Duration) = (.seconds(40), .seconds(30))
+    /// Time for peers after the registry has failed.
+    private static let lastResortTimeout: Duration = .seconds(15)
+
+    private let registry: RegistryClient
+    private let meter: (any DownloadMeter)?
+    private let pieceTimeout: Duration
+
+    /// - Parameter pieceTimeout: time for one piece from the registry. The default allows 16 at once over 2 Mbit/s.
+    package init(_ registry: RegistryClient, meter: (any DownloadMeter)? = nil, pieceTimeout: Duration = .seconds(300))
+    {
+        (self.registry, self.meter, self.pieceTimeout) = (registry, meter, pieceTimeout)
+    }
+
+    /// Downloads a whole layer and verifies it, or only `piece`, which cannot be verified.
+    /// - Returns: the peer that delivered the bytes; nil if the registry did, and they are in `sink`.
+    @discardableResult
+    package func fetch(
+        _ layer: Descriptor, piece: Range<UInt64>? = nil, of repository: Reference, bypassingCaches: Bool = false,
+        peers: (any LayerPeers)? = nil, into sink: some BlobSink
+    ) async throws -> NodeName? {
+        let size: UInt64 = piece.map { UInt64($0.count) } ?? layer.size
+        let timeout: Duration = piece == nil ? Self.peerTimeout.layer : Self.peerTimeout.piece
+        let peer: NodeName? = try await ask(peers, for: size, within: timeout, isLastResort: false)
+        try await meter?.admit(size, registry: peer == nil ? repository.registry : nil)
+        if let peer { return peer }
+        let start: ContinuousClock.Instant = .now
+        do {
+            if let piece {
+                try await read(piece, of: layer, repository, bypassingCaches, into: sink)
+            } else {
+                try await registry.read(layer, of: repository, bypassingCaches: bypassingCaches, into: sink)
+            }
+        } catch let error as RegistryError {
+            // A peer cannot take back wrong bytes that the sink has passed on, nor repair the disk.
+            guard ![.digestMismatch, .localFile].contains(error.code),
+                let peer = try await ask(peers, for: size, within: Self.lastResortTimeout, isLastResort: true)
+            else { throw error }
+            return peer
+        }
+        meter?.record(size, registry: repository.registry, elapsed: .now - start)
+        return nil
+    }
+
+    /// Downloads a piece into memory, without peers. It is **not** verified.
+    package func piece(
+        _ range: Range<UInt64>, of layer: Descriptor, in repository: Reference, bypassingCaches: Bool = false
+    ) async throws -> [UInt8] {
+        let buffer: BlobBuffer = BlobBuffer(capacity: range.count)
+        try await fetch(layer, piece: range, of: repository, bypassingCaches: bypassingCaches, into: buffer)
+        return buffer.bytes
+    }
+
+    private func ask(
+        _ peers: (any LayerPeers)?, for size: UInt64, within timeout: Duration, isLastResort: Bool
+    ) async throws -> NodeName? {
+        let start: ContinuousClock.Instant = .now
+        guard let peer = try await peers?.fetch(within: timeout, isLastResort: isLastResort) else { return nil }
+        meter?.record(size, registry: nil, elapsed: .now - start)
+        return peer
+    }
+
+    private func read(
+        _ piece: Range<UInt64>, of layer: Descriptor, _ repository: Reference, _ bypassingCaches: Bool,
+        into sink: some BlobSink
+    ) async throws {
+        try await withThrowingTaskGroup(of: Void.self) { group in
+            group.addTask {
+                try await registry.read(
+                    layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches, into: sink)
+            }
+            group.addTask {
+                do { try await Task.sleep(for: pieceTimeout) } catch { throw RegistryError.cancellation }
+                throw RegistryError(
+                    .unreachable,
+                    "\(repository.registry) did not deliver \(piece.count) bytes of a layer within \(pieceTimeout)")
+            }
+            defer { group.cancelAll() }
+            try await group.next()
+        }
+    }
+}
