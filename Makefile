@@ -70,7 +70,7 @@ test: build ## run all tests and a short fuzz run; the kernel tests need root an
 test-engines: build ## run the kernel, end-to-end and chaos tests with each backend for older kernels (root, 1 hour)
 	@for engine in fuse loop tree; do export CHUNKD_ENGINE=$$engine; \
 		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
-		CHUNKD_PROGRAMS=$$PWD/.build/debug Benchmarks/chaos/run --seconds 40; done
+		CHUNKD_PROGRAMS=$$PWD/.build/debug Tests/Chaos/run --seconds 40; done
 
 test-kubernetes: build ## test the chart on real clusters: every scenario, containerd version and IP family (root, 35 minutes)
 	@scripts/check-containerd-config
@@ -101,12 +101,12 @@ compare-images: release ## compare chunkd's mounts of real images with what cont
 	@Benchmarks/containers/compare
 
 chaos: release ## read images on a cluster under injected faults and 11,200 kills, and verify every byte (root, 1 hour)
-	@previous=$(if $(PREVIOUS),$$(Benchmarks/chaos/previous "$(PREVIOUS)")); \
-		Benchmarks/chaos/run --seconds $(CHAOS_SECONDS) $${previous:+--previous "$$previous"}
-	@Benchmarks/chaos/kills
+	@previous=$(if $(PREVIOUS),$$(Tests/Chaos/previous "$(PREVIOUS)")); \
+		Tests/Chaos/run --seconds $(CHAOS_SECONDS) $${previous:+--previous "$$previous"}
+	@Tests/Chaos/kills
 
 power-cuts: build ## simulate 1,500 power failures on ext4, xfs and btrfs, and verify what remains (root, 30 minutes)
-	@Benchmarks/chaos/power-cuts
+	@Tests/Chaos/power-cuts
 
 mutants: deps-build ## remove one safeguard at a time and report which test catches it (root, 30 minutes)
 	@scripts/mutants
@@ -129,20 +129,20 @@ units: ## check the systemd units
 	@scripts/check-units
 
 image: release deps-package ## build the container image as an OCI layout in IMAGE, and test it (root)
-	@cluster/image/build "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
-	@cluster/image/check "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
+	@packaging/image/build "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
+	@Tests/Packaging/check-image "$$($(SWIFT) build -c release --show-bin-path)" "$(IMAGE)"
 
 push: $(if $(REGISTRY),deps-push $(if $(LAYOUTS),,image)) ## build the image, and push it and the chart to REGISTRY=HOST[:PORT][/PATH] (root)
 	@[ -n "$(REGISTRY)" ] || { echo "push: set REGISTRY, for example: make push REGISTRY=registry.example/platform" >&2; exit 2; }
 	@scripts/push $(if $(filter-out 0 false no,$(PLAIN_HTTP)),--plain-http) "$(REGISTRY)" $(or $(LAYOUTS),"$(IMAGE)")
 
 try-host: release ## test a host install and upgrade under systemd in a container (root)
-	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" -
-	@cluster/systemd/try "$$($(SWIFT) build -c release --show-bin-path)" - /t/try-upgrade
+	@Tests/Packaging/try "$$($(SWIFT) build -c release --show-bin-path)" -
+	@Tests/Packaging/try "$$($(SWIFT) build -c release --show-bin-path)" - /t/try-upgrade
 
 packages: release deps-package ## build the .deb, .rpm and tarball in PACKAGES, and test them on clean systems (root)
-	@cluster/packages/build "$(BUILT)" "$(PACKAGES)"
-	@cluster/packages/check "$(BUILT)" "$(PACKAGES)"
+	@packaging/packages/build "$(BUILT)" "$(PACKAGES)"
+	@Tests/Packaging/check-packages "$(BUILT)" "$(PACKAGES)"
 
 install: ## build, then install programs, units, completions and documentation under DESTDIR and PREFIX
 ifeq ($(origin BUILT),file)

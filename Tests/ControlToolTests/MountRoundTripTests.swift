@@ -45,7 +45,7 @@ struct MountRoundTripTests {
             let root = URL(filePath: #filePath).resolvingSymlinksInPath().deletingLastPathComponent()
                 .deletingLastPathComponent().deletingLastPathComponent()
             let helper = try String(
-                contentsOf: root.appending(path: "cluster/systemd/mount.chunkd"), encoding: .utf8)
+                contentsOf: root.appending(path: "packaging/systemd/mount.chunkd"), encoding: .utf8)
             let binaries = URL(filePath: "/proc/self/exe").resolvingSymlinksInPath().deletingLastPathComponent().path
             try FileManager.default.createDirectory(atPath: directory + "/sbin", withIntermediateDirectories: true)
             let file = directory + "/sbin/mount.chunkd"

@@ -5,7 +5,7 @@ import LinuxSystem
 import TestSupport
 import Testing
 
-/// Power cuts at many points of one run, in which images are read, evicted and pulled again without a pause. `Benchmarks/chaos/power-cuts`
+/// Power cuts at many points of one run, in which images are read, evicted and pulled again without a pause. `Tests/Chaos/power-cuts`
 /// has this suite make hundreds of them.
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct ManyPowerCutsTests {

@@ -5,7 +5,7 @@ import TestSupport
 import Testing
 
 /// systemd's part towards chunkgate: it takes descriptors with their names (sd_notify(3)) and hands them to the next
-/// process (sd_listen_fds(3)). With the real one: cluster/systemd/try.
+/// process (sd_listen_fds(3)). With the real one: Tests/Packaging/try.
 final class DescriptorKeeper: Sendable {
     private let socket: PacketSocket
     private let address: String

@@ -7,8 +7,7 @@ struct CitationsTests {
 
     /// Every text that people write: sources, tests, scripts, units, charts and documents.
     private func texts() throws -> [(file: String, text: String)] {
-        let folders = ["scripts", "cluster", "Benchmarks", "charts", ".ci"]
-        let others = folders.flatMap { Repository.files(in: $0, ending: [""]) }
+        let others = Repository.scriptFolders.flatMap { Repository.files(in: $0, ending: [""]) }
         let files = Set(Repository.swiftFiles + Repository.documents + others).sorted()
         #expect(files.count > 500, "the walk over the repository found too little")
         // Directories and measurements are no texts.

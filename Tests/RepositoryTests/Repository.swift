@@ -15,6 +15,12 @@ enum Repository {
         return names.map { folder.isEmpty ? $0 : folder + "/" + $0 }.sorted()
     }
 
+    /// The folders that hold scripts, units and charts.
+    static let scriptFolders = [
+        "scripts", "cluster", "packaging", "Benchmarks", "charts", ".ci", "Tests/Chaos", "Tests/Chart",
+        "Tests/Packaging",
+    ]
+
     /// Every Swift file of ours.
     static var swiftFiles: [String] {
         // Generated files are not read by people (scripts/generate-protobuf).
@@ -23,7 +29,10 @@ enum Repository {
     }
 
     static var documents: [String] {
-        ["README.md", "CONTRIBUTING.md", "Benchmarks/README.md", "Tests/Releases/README.md", "charts/chunkd/README.md"]
+        [
+            "README.md", "CONTRIBUTING.md", "Benchmarks/README.md", "Tests/Releases/README.md",
+            "charts/chunkd/README.md", "packaging/README.md",
+        ]
             + files(in: "docs", ending: [".md"])
     }
 

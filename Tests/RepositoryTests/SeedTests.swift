@@ -50,7 +50,7 @@ struct SeedTests {
     @Test func pythonScriptsUseSeededGenerators() throws {
         var scripts: Int = 0
         var found: [String] = []
-        for file in ["Benchmarks", "cluster", "scripts"].flatMap({ Repository.files(in: $0, ending: [""]) }) {
+        for file in Repository.scriptFolders.flatMap({ Repository.files(in: $0, ending: [""]) }) {
             guard let text = try? Repository.text(file),
                 file.hasSuffix(".py") || text.hasPrefix("#!/usr/bin/env python")
             else { continue }

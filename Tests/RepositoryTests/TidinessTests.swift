@@ -22,8 +22,8 @@ struct TidinessTests {
     @Test("every directory of tests is a target, so that none is left out of `make test`")
     func testsAreBuilt() throws {
         let manifest = try Repository.text("Package.swift")
-        // Fixtures and tools that the targets use.
-        let others = ["Fuzz", "Support", "Releases", "StandIns"]
+        // Fixtures and tools that the targets use, and tests that are scripts.
+        let others = ["Fuzz", "Support", "Releases", "StandIns", "Chaos", "Chart", "Packaging"]
         let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))
         #expect(directories.filter { !manifest.contains("\"\($0)\"") } == [])
@@ -73,12 +73,11 @@ struct TidinessTests {
 
     @Test("shell scripts are clean")
     func scriptsAreClean() throws {
-        let folders = ["scripts", "cluster", "Benchmarks", "charts", ".ci"]
-        let scripts = folders.flatMap { Repository.files(in: $0, ending: [""]) }.filter { file in
+        let scripts = Repository.scriptFolders.flatMap { Repository.files(in: $0, ending: [""]) }.filter { file in
             guard let text = try? Repository.text(file) else { return false }
             return text.hasPrefix("#!/bin/sh\n") || text.hasPrefix("#!/usr/bin/env bash\n")
         }
-        #expect(scripts.contains("cluster/image/chunkgate-host") && scripts.count > 15, "\(scripts)")
+        #expect(scripts.contains("packaging/image/chunkgate-host") && scripts.count > 15, "\(scripts)")
         let (status, said) = try Repository.run(["shellcheck", "--external-sources"] + scripts)
         #expect(status == 0, "\(said.prefix(2000))")
     }

@@ -1,7 +1,7 @@
 #include <stdint.h>
 
 // The name contains the version of ICU that comes with Swift 6.3. With another version this table has no effect and the
-// programs are large, which cluster/packages/check notices.
+// programs are large, which Tests/Packaging/check-packages notices.
 #define TABLE icudt76_dat
 
 // The layout is struct ICU_Data_Header of ICU's stubdata.cpp: a "ToCP" table without entries.

@@ -7,7 +7,7 @@ package final class SteppedClock: Sendable {
     /// names.
     private static let source =
         #filePath.split(separator: "/").dropLast(4).reduce("") { $0 + "/" + $1 }
-        + "/Benchmarks/chaos/clock.c"
+        + "/Tests/Chaos/clock.c"
 
     private let scratch: ScratchDirectory
     private let file: File

@@ -121,7 +121,7 @@ struct InstallMirrorCommand: AsyncParsableCommand {
     @OptionGroup var common: CommonOptions
 
     /// Directory in which containerd finds the files of `caFile`, under their own paths, if it does not see the files
-    /// that chunkd sees: cluster/image/chunkgate-host puts them there.
+    /// that chunkd sees: packaging/image/chunkgate-host puts them there.
     @Option(help: .hidden)
     var caDir = ""
 
