@@ -34,18 +34,6 @@ extension AgentRuntime {
         (try? advertised(settings)).map(settings.listen.accepting) ?? settings.listen
     }
 
-    static func limits(_ settings: AgentSettings) -> FetchLimits {
-        var limits = FetchLimits()
-        limits.rangeBytes = Int(clamping: settings.fetch.rangeMaxBytes)
-        limits.deadline = settings.fetch.deadline
-        limits.outage = OutageLimit.outage(settings, hungTaskPanic: OutageLimit.hungTaskPanic())
-        // Half of the requests are for readers, which come first. Background fetches get up to three: few, so that
-        // their ranges are long, but enough for their latencies to overlap.
-        limits.demandRanges = max(1, settings.fetch.parallel / 2)
-        limits.speculativeRanges = max(1, min(3, settings.fetch.parallel / 4))
-        return limits
-    }
-
     /// Nil when the settings name no indexer.
     static func indexRequests(
         _ settings: AgentSettings, _ cluster: ClusterNode?, _ metrics: AgentMetrics, _ logger: Logger
@@ -58,5 +46,22 @@ extension AgentRuntime {
         return IndexRequests(
             PeerAddress(configuredHost: address.host, port: address.port), store: cluster.store, metrics: metrics,
             logger: logger)
+    }
+}
+
+extension FetchEngine.Settings {
+    init(_ settings: AgentSettings) {
+        self.init()
+        limits.rangeBytes = Int(clamping: settings.fetch.rangeMaxBytes)
+        limits.deadline = settings.fetch.deadline
+        limits.outage = OutageLimit.outage(settings, hungTaskPanic: OutageLimit.hungTaskPanic())
+        // Half of the requests are for readers, which come first. Background fetches get up to three: few, so that
+        // their ranges are long, but enough for their latencies to overlap.
+        limits.demandRanges = max(1, settings.fetch.parallel / 2)
+        limits.speculativeRanges = max(1, min(3, settings.fetch.parallel / 4))
+        hydrationRate = settings.hydrate.rateBytesPerSecond
+        guard settings.readAheadWindowMaxBytes > 0 else { return }
+        readAhead = ReadAheadDetector.Limits()
+        readAhead?.maxWindowBytes = Int(clamping: settings.readAheadWindowMaxBytes)
     }
 }

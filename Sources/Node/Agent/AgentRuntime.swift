@@ -8,7 +8,6 @@ import ControlAPI
 import Fetching
 import Glibc
 import HTTPServing
-import HTTPTransfer
 import Images
 import LazyIndex
 import LinuxSystem
@@ -85,7 +84,6 @@ package final class AgentRuntime: Sendable {
         try Directory.create(directory, mode: 0o700)
         let content = try ContentStore(directory: directory + "/content")
         let catalogue = try Self.catalogue(directory, logger)
-        let limits = Self.limits(settings)
         // Each slot fits the largest possible chunk. Unused slots take no memory, since a page exists only from its
         // first use.
         let arena = try Arena(slotSize: Limits.maxChunkSize, slotCount: SlotPool.Limits().slots)
@@ -152,19 +150,22 @@ package final class AgentRuntime: Sendable {
                 Scrubber.Dependencies(
                     settings: settings.scrub, file: directory + "/scrub", images: images, gate: gate, disk: disk,
                     metrics: metrics, logger: logger)) : nil
+        let sources: SourceTable = try SourceTable(
+            configuration, registry: registry, peers: cluster, layers: layers, work: layerWork)
         service = AgentService(
-            images: images, gate: gate, pipeline: pipeline, stores: settings.fetch.stores.map(StoreSource.name),
+            images: images, gate: gate, pipeline: pipeline, stores: sources.storeNames,
             metrics: metrics, logger: logger,
             doctorParts: DoctorParts(
                 catalogue: catalogue, registry: registry, disk: disk, stateDirectory: settings.stateDirectory,
                 gateSocket: settings.gateSocket, mirrored: settings.mirror.enabled ? settings.mirror.registries : []),
             mirror: mirror, scrubber: scrubber, spans: spans, cluster: cluster)
-        let unpacked = { (source: any ChunkSource) in
-            LayerSource(source, layers: layers, work: layerWork)
+        let fetching: FetchEngine.Settings = FetchEngine.Settings(settings)
+        try Thread.start("fetch", stackSize: 512 << 10) { [decoders] in
+            FetchEngine(
+                fetching, pipeline: pipeline, sources: sources, catalogue: catalogue, arena: arena,
+                decoders: decoders, spans: spans, metrics: metrics, logger: logger
+            ).run()
         }
-        try startPipeline(
-            arena, catalogue, limits, spans, registries: unpacked(RegistrySource(registry)),
-            stores: try Self.stores(settings, configuration.registry).map { ($0.name, unpacked($0.source)) })
         service.startLimits(settings)
         metrics.events.note(.started, "chunkd", "version \(chunkdVersion)")
     }
@@ -183,39 +184,6 @@ package final class AgentRuntime: Sendable {
                 metadata: ["directory": "\(directory)", "reason": "\(reason)"])
         }
         return catalogue
-    }
-
-    private func startPipeline(
-        _ arena: Arena, _ catalogue: Catalogue, _ limits: FetchLimits, _ spans: SpanRecorder,
-        registries: any ChunkSource, stores: [(name: String, source: any ChunkSource)]
-    ) throws {
-        var readAhead: ReadAheadDetector.Limits? = ReadAheadDetector.Limits()
-        readAhead?.maxWindowBytes = Int(clamping: settings.readAheadWindowMaxBytes)
-        if settings.readAheadWindowMaxBytes == 0 { readAhead = nil }
-        try pipeline.start(
-            FetchPipeline.Dependencies(
-                registries: registries, stores: stores, catalogue: catalogue, metrics: metrics,
-                logger: logger,
-                arena: arena,
-                slots: Slots(SlotPool.Limits()),
-                decoders: decoders, limits: limits, readAhead: readAhead,
-                hydrationRate: settings.hydrate.rateBytesPerSecond,
-                peers: cluster, spans: spans))
-    }
-
-    private static func stores(
-        _ settings: AgentSettings, _ registry: RegistryConfiguration
-    ) throws -> [(name: String, source: any ChunkSource)] {
-        if settings.fetch.stores.isEmpty { return [] }
-        let transfers = TransferClient(limits: registry.limits)
-        return try settings.fetch.stores.map { url in
-            let origin = try HTTPURL(url).origin
-            let proxy = registry.proxy.proxy(
-                forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port)
-            let source = StoreSource(
-                url, userAgent: registry.userAgent, proxy: proxy, transfers: transfers)
-            return (StoreSource.name(of: url), source)
-        }
     }
 
     // MARK: - Running

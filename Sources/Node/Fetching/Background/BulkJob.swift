@@ -34,15 +34,7 @@ package struct BulkJob {
         /// Bytes that came from outside the node for the filled chunks, as they were sent.
         package var fetchedBytes: UInt64 = 0
 
-        package init(
-            filled: UInt64 = 0, failed: UInt64 = 0, asked: UInt64 = 0, rawBytes: UInt64 = 0, fetchedBytes: UInt64 = 0
-        ) {
-            self.filled = filled
-            self.failed = failed
-            self.asked = asked
-            self.rawBytes = rawBytes
-            self.fetchedBytes = fetchedBytes
-        }
+        package init() {}
     }
 
     let id: UInt64
@@ -65,6 +57,8 @@ package struct BulkJob {
 
     /// Whether all chunks were looked at.
     var isAtEnd: Bool { portion >= portions.count }
+
+    func covers(_ blob: BlobID) -> Bool { portions.contains { $0.blob == blob } }
 
     /// Whether every chunk of every blob is resident, except for blobs that are gone.
     func isComplete(_ book: BlobBook) -> Bool {

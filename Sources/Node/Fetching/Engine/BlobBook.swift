@@ -176,6 +176,37 @@ struct BlobBook {
             return (proven.isEmpty ? naming : proven).reversed().min { rank($0) < rank($1) }?.description
         }
 
+        /// Another image whose description of this blob contradicts a new image's.
+        func image(contradicting new: BlobDescription) -> Image? {
+            images.contains { $0.manifest == new.manifest } ? nil : images.first { !$0.given.agrees(with: new) }
+        }
+
+        mutating func noteUnmounted(_ manifest: Digest) {
+            for number in images.indices where images[number].manifest == manifest {
+                images[number].isMounted = false
+                // A repository that no registry has confirmed counts only while the image is in use, unless there is no
+                // other.
+                let proven = images[number].origins.filter(\.isProven)
+                if !proven.isEmpty { images[number].origins = proven }
+            }
+        }
+
+        mutating func usePlaces(_ isUsed: Bool, in manifest: Digest) {
+            for number in images.indices where images[number].manifest == manifest {
+                images[number].usesPlaces = isUsed
+            }
+        }
+
+        /// Notes an access, and returns the chunks that its reader will want next.
+        mutating func readAhead(after chunk: Int, _ limits: ReadAheadDetector.Limits) -> Range<Int> {
+            guard description != nil, !isTraced(chunk) else { return 0..<0 }
+            if detector == nil {
+                detector = ReadAheadDetector(chunkCount: chunkCount, rawSize: rawSize, limits: limits)
+                detector?.files = files
+            }
+            return detector?.access(chunk) ?? 0..<0
+        }
+
         mutating func setResident(_ chunk: Int) {
             if chunk >> 3 < residency.count { residency[chunk >> 3] |= 1 << UInt8(chunk & 7) }
         }
@@ -185,6 +216,12 @@ struct BlobBook {
     private var byKey: [BlobKey: Int] = [:]
     private var byHandle: [UInt32: Int] = [:]
 
+    /// Misses of handles that are not attached yet. An image's first read may arrive before the reply that names its
+    /// handles.
+    private var orphans: [UInt32: [Int]] = [:]
+    private var orphanCount = 0
+    static let maxOrphans = 65_536
+
     var count: Int { entries.count }
 
     /// Ids in use, ascending.
@@ -192,10 +229,15 @@ struct BlobBook {
 
     subscript(_ id: BlobID) -> Entry {
         get { entries[Int(id.number)] }
-        set { entries[Int(id.number)] = newValue }
+        // In place: a setter would copy the entry's arrays for every chunk.
+        _modify { yield &entries[Int(id.number)] }
     }
 
-    func contains(_ id: BlobID) -> Bool { Int(id.number) < entries.count }
+    /// The blobs that were read since the last call.
+    mutating func takeUsed() -> [BlobKey] {
+        defer { for number in entries.indices { entries[number].isUsed = false } }
+        return entries.filter(\.isUsed).map(\.key)
+    }
 
     /// The number of the blob with this key. A new blob is added.
     mutating func id(of key: BlobKey) -> BlobID {
@@ -225,9 +267,25 @@ struct BlobBook {
         return id
     }
 
+    /// Keeps a miss until its handle is attached. False when too many are kept.
+    mutating func keepOrphan(_ chunk: Int, handle: UInt32) -> Bool {
+        guard orphanCount < Self.maxOrphans else { return false }
+        orphans[handle, default: []].append(chunk)
+        orphanCount += 1
+        return true
+    }
+
+    mutating func takeOrphans(of handle: UInt32) -> [Int] {
+        let chunks: [Int] = orphans.removeValue(forKey: handle) ?? []
+        orphanCount -= chunks.count
+        return chunks
+    }
+
     /// Forgets all handles and resident chunks, since they were valid only on the connection that has ended.
     mutating func detachAll() {
         byHandle = [:]
+        orphans = [:]
+        orphanCount = 0
         for number in entries.indices {
             entries[number].handle = nil
             entries[number].residency = []

@@ -18,29 +18,20 @@ package struct ChunkWait: Sendable {
     var names: [FetchSource: String] = [:]
 
     package func name(of source: FetchSource) -> String { names[source] ?? "\(source)" }
-}
 
-extension FetchEngine {
-    /// The states of these chunks. Chunks of blobs that the engine does not know are left out.
-    func waits(for addresses: [GateProtocol.ChunkAddress]) -> [GateProtocol.ChunkAddress: ChunkWait] {
-        var out: [GateProtocol.ChunkAddress: ChunkWait] = [:]
-        for at in addresses {
-            guard let id = book.id(ofHandle: at.blob) else { continue }
-            let (entry, chunk) = (book[id], Int(at.chunk))
-            var wait = ChunkWait(blob: entry.key)
-            if let description = entry.description {
-                wait.registry = description.reference.registry
-                if chunk < description.layout.index.count { wait.chunkBytes = description.layout.index[chunk].size }
-            }
-            wait.whereabouts = scheduler.whereabouts(of: ChunkKey(id, chunk))
-            wait.asking = wait.whereabouts?.begun.map { now - $0 }
-            if let found = wait.whereabouts {
-                for source in [found.source, found.second].compactMap({ $0 }) + found.asked {
-                    wait.names[source] = name(of: source, id)
-                }
-            }
-            out[at] = wait
+    /// - Parameter now: the engine's time.
+    init(_ key: ChunkKey, of entry: BlobBook.Entry, _ scheduler: FetchScheduler, _ sources: SourceTable, now: Duration)
+    {
+        blob = entry.key
+        if let description = entry.description {
+            registry = description.reference.registry
+            if key.chunk < description.layout.index.count { chunkBytes = description.layout.index[key.chunk].size }
         }
-        return out
+        whereabouts = scheduler.whereabouts(of: key)
+        guard let found = whereabouts else { return }
+        asking = found.begun.map { now - $0 }
+        for source in [found.source, found.second].compactMap({ $0 }) + found.asked {
+            names[source] = sources.name(of: source, entry)
+        }
     }
 }

@@ -2,216 +2,156 @@ import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import Glibc
 import LinuxSystem
+import Logging
 import OCISpec
 import Telemetry
 
-/// The state behind `FetchPipeline`, and its thread. Not thread-safe: `run` is the only user.
-final class FetchEngine {
-    let parts: FetchPipeline.Dependencies
-    let post: @Sendable (FetchPipeline.Input) -> Void
-    let notices: AsyncStream<FetchPipeline.Notice>.Continuation
-    let start = Monotonic.now
-    var scheduler: FetchScheduler
-    var book = BlobBook()
-    var repositories: RepositoryTable
-    /// The stores by their numbers.
-    let stores: [Origin: (name: String, source: any ChunkSource)]
-    var gate: GateConnection?
-    var pacer: HydrationPacer
-    var jobs: [BulkJob] = []
-    var repairs: [Repair] = []
-    /// Recordings of first accesses, by their number.
-    var recordings: [UInt64: (blobs: [BlobID], recorder: AccessRecorder)] = [:]
-    /// Misses of handles that are not attached yet. An image's first read may arrive before the reply that names its
-    /// handles.
-    var orphans: [UInt32: [Int]] = [:]
-    var orphanCount = 0
-    /// Running ranges, to cancel them.
-    var ranges: [UInt64: (request: SourceRequest, range: RangeFetch, task: Task<Void, Never>)] = [:]
-    var installments: [UInt64: Installments] = [:]
-    /// The times at which readers' misses came.
-    var missTimes: [ChunkKey: Duration] = [:]
-    var spans = SpanTracker(seed: SpanRecorder.seed())
-    /// Chunks to be looked up in the catalogue, collected over one turn.
-    var toLocate: [ChunkKey] = []
-    /// The time when the arena was last in use; nil once its pages are given back.
-    var arenaUsed: Duration?
-    var isMakingRoom = false
-    /// While the disk is nearly full, the hydration jobs that may go on; nil when all may.
-    var hydrationAllowed: Set<UInt64>?
-    /// Further repositories that have a stored blob, by its digest.
-    var layerSources: [Digest: [Reference]] = [:]
-    /// The time of the next check whether the gate's deadline has to be extended.
-    var nextExtension: Duration = .zero
+/// The shell around `FetchScheduler`: it turns the inputs of a `FetchPipeline` into the scheduler's events, and has its
+/// directives carried out. A miss goes through `noteMiss`, `perform`, `locate`, `fetch` and `noteFilled`.
+///
+/// Not thread-safe: one thread calls `run`, and owns all state. Bytes never pass through it.
+package final class FetchEngine {
+    package struct Settings: Sendable {
+        package var limits: FetchLimits = FetchLimits()
+        /// Nil turns read-ahead off.
+        package var readAhead: ReadAheadDetector.Limits?
+        package var hydrationRate: UInt64?
 
-    /// Chunks being repaired for one caller.
-    struct Repair {
-        let blob: BlobID
-        var outstanding: Set<Int>
-        var repaired: Set<Int> = []
-        let completion: @Sendable (Set<Int>) -> Void
+        package init() {}
     }
 
-    /// Limit of misses that are kept for handles that are not attached yet.
-    static let maxOrphans = 65_536
-    /// Time without a fetch after which the arena's pages are given back.
-    static let arenaRest = Duration.seconds(2)
-    /// Pause after which a hydration that could not get everything tries again.
-    static let hydrationPause = Duration.seconds(30)
-    /// Interval at which waiting bulk jobs are looked at.
-    static let bulkInterval = Duration.milliseconds(20)
+    /// Interval at which waiting bulk jobs and rate-limited streams are looked at.
+    private static let pollInterval = Duration.milliseconds(20)
 
-    init(
-        _ parts: FetchPipeline.Dependencies, notices: AsyncStream<FetchPipeline.Notice>.Continuation,
-        post: @escaping @Sendable (FetchPipeline.Input) -> Void
+    let settings: Settings
+    private let pipeline: FetchPipeline
+    private let metrics: AgentMetrics
+    private let logger: Logger
+    private let start = Monotonic.now
+    private var gate: GateConnection?
+    private(set) var book = BlobBook()
+    private var scheduler: FetchScheduler
+    private let locator: ChunkLocator
+    private var sources: SourceTable
+    private var ranges: RangeRunner
+    private var misses: MissTracker
+    private var bulk: BulkJobs
+    private var repairs: Repairs = Repairs()
+    private(set) var recordings: Recordings = Recordings()
+    /// Chunks to be looked up in the catalogue, collected over one turn.
+    private var toLocate: [ChunkKey] = []
+    private var isMakingRoom = false
+
+    package init(
+        _ settings: Settings, pipeline: FetchPipeline, sources: SourceTable, catalogue: Catalogue, arena: Arena,
+        decoders: DecodePool, spans: SpanRecorder, metrics: AgentMetrics, logger: Logger
     ) {
-        self.parts = parts
-        self.post = post
-        self.notices = notices
-        var table = RepositoryTable()
-        stores = Dictionary(uniqueKeysWithValues: parts.stores.map { (table.addStore($0.name), $0) })
-        repositories = table
-        scheduler = FetchScheduler(limits: parts.limits, seed: Monotonic.now.nanoseconds)
-        pacer = HydrationPacer(bytesPerSecond: parts.hydrationRate, largestChunk: Limits.maxChunkSize)
+        self.settings = settings
+        self.pipeline = pipeline
+        self.sources = sources
+        self.metrics = metrics
+        self.logger = logger
+        scheduler = FetchScheduler(limits: settings.limits, seed: Monotonic.now.nanoseconds)
+        locator = ChunkLocator(catalogue: catalogue, peers: sources.peers, metrics: metrics)
+        ranges = RangeRunner(arena: arena, decoders: decoders, results: pipeline, metrics: metrics, logger: logger)
+        misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
+        bulk = BulkJobs(hydrationRate: settings.hydrationRate, metrics: metrics)
     }
 
     /// Monotonic time since the engine's start.
-    var now: Duration { .nanoseconds(Int64(Monotonic.now.nanoseconds - start.nanoseconds)) }
+    private var now: Duration { .nanoseconds(Int64(Monotonic.now.nanoseconds - start.nanoseconds)) }
 
-    func run(_ inbox: Monitor<FetchPipeline.Inbox>) {
+    /// Handles inputs on the caller's thread until `stop`.
+    package func run() {
         while true {
             let deadline = nextWake().map { wake in
                 Monotonic(nanoseconds: start.nanoseconds + UInt64(max(0, wake / .nanoseconds(1))))
             }
-            let inputs: [FetchPipeline.Input] =
-                inbox.wait(until: deadline) { inbox in
-                    guard !inbox.inputs.isEmpty else { return nil }
-                    defer { inbox.inputs = [] }
-                    return inbox.inputs
-                } ?? []
-            for input in inputs {
-                if case .stop = input { return end() }
+            for input in pipeline.take(until: deadline) {
                 handle(input)
+                if case .stop = input { return }
             }
             if let timed = scheduler.nextDeadline, timed <= now { perform(.tick) }
-            flushLocates()
-            extendDeadline()
-            runBulk()
-            for id in installments.keys {
-                let time: Duration = now
-                installments[id]?.advance(now: time) { scheduler.pay($0, isRegistry: true, range: id, now: time) }
+            locate()
+            if let outage = settings.limits.outage, misses.needsExtension(outage, scheduler, now: now) {
+                gate?.send(outage.request)
             }
-            restArena()
+            runBulk()
+            ranges.chargeInstallments(to: &scheduler, now: now)
+            ranges.restArena(isSchedulerIdle: scheduler.isIdle, now: now)
+            ranges.slots.setDemandPending(scheduler.urgentDemand > 0)
+            metrics.pending["demand"].set(scheduler.pendingDemand)
+            metrics.pending["speculative"].set(scheduler.pendingSpeculative)
         }
     }
 
     /// The next time at which something is due without a message; nil when nothing is.
     private func nextWake() -> Duration? {
-        var wake = scheduler.nextDeadline
-        if let used = arenaUsed { wake = min(wake ?? .seconds(1 << 30), used + Self.arenaRest) }
-        if parts.limits.outage != nil, !missTimes.isEmpty { wake = min(wake ?? nextExtension, nextExtension) }
-        for job in jobs where !job.isAtEnd && gate != nil {
-            wake = min(wake ?? .seconds(1 << 30), max(job.notBefore, now + Self.bulkInterval))
-        }
-        for due in installments.values.lazy.map(\.due) {
-            wake = min(wake ?? .seconds(1 << 30), max(due, now + Self.bulkInterval))
-        }
+        var wake: Duration? = scheduler.nextDeadline
+        func consider(_ time: Duration?) { if let time { wake = min(wake ?? time, time) } }
+        consider(ranges.arenaRelease)
+        consider(ranges.nextInstallment.map { max($0, now + Self.pollInterval) })
+        if settings.limits.outage != nil { consider(misses.nextCheck) }
+        if gate != nil { consider(bulk.nextStart.map { max($0, now + Self.pollInterval) }) }
         return wake
     }
-
-    private func restArena() {
-        // Only running ranges take slots, and only the scheduler starts ranges. So an idle arena stays idle until the
-        // next turn.
-        if !scheduler.isIdle || !parts.slots.isIdle {
-            arenaUsed = now
-        } else if let used = arenaUsed, now - used >= Self.arenaRest {
-            parts.arena.release()
-            arenaUsed = nil
-        }
-        parts.slots.setDemandPending(scheduler.urgentDemand > 0)
-        parts.metrics.pending["demand"].set(scheduler.pendingDemand)
-        parts.metrics.pending["speculative"].set(scheduler.pendingSpeculative)
-    }
-
-    // MARK: - Inputs
 
     private func handle(_ input: FetchPipeline.Input) {
         switch input {
         case .gateUp(let connection): gate = connection
         case .gateDown: noteGateDown()
         case .gate(let number, let event): if number == gate?.number { noteGate(event) }
-        case .attach(let number, let attachments): if let gate, number == gate.number { attach(attachments, gate) }
+        case .located(let answers): perform(.located(locator.sources(for: answers, book, scheduler)))
+        case .rangeEnded(let id, let delivered, let end): noteRangeEnded(id, delivered, end)
+        case .undecodable(let key, let plan): noteUndecodable(key, plan)
+        case .roomMade(let made):
+            isMakingRoom = false
+            perform(.roomMade(made))
+        case .attach(let number, let attachments): if number == gate?.number { attach(attachments) }
         case .describe(let key, let description, let isMounted): describe(key, description, isMounted: isMounted)
         case .files(let key, let files):
             let id = book.id(of: key)
             book[id].files = files
             book[id].detector?.files = files
-        case .unmounted(let manifest, let keys): noteUnmounted(manifest, keys)
-        case .removed(let manifest, let keys): noteRemoved(manifest, keys)
-        case .shared(let keys): noteShared(keys)
+        case .unmounted(let manifest, let keys): change(keys) { $0.noteUnmounted(manifest) }
+        case .removed(let manifest, let keys): change(keys) { $0.images.removeAll { $0.manifest == manifest } }
+        case .layerSources(let known):
+            sources.layerSources = known
+            for id in book.ids where sources.addLayerSources(to: &book[id]) { tellOrigins(of: id) }
+        case .shared(let keys):
+            for id in keys.compactMap(book.existing) where offerToPeers(id) { perform(.newSources(id)) }
         case .refuse(let keys): for key in keys { refuse(key) }
-        case .detach(let keys): for key in keys { detach(key) }
-        case .located(let answers): noteLocated(answers)
-        case .rangeEnded(let id, let delivered, let end):
-            installments[id] = nil
-            if let request: SourceRequest = ranges.removeValue(forKey: id)?.request {
-                if let isUsed: Bool = end.usesPlaces {
-                    usePlaces(isUsed, of: request.blob, in: request.description.manifest)
-                }
-                let plan: RangePlan = request.plan
-                if end.isDamaged, delivered < plan.chunks.count {
-                    handle(.undecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), of: plan))
-                }
+        case .detach(let keys):
+            for id in keys.compactMap(book.existing) {
+                perform(.forget(id))
+                book.detach(id)
             }
-            spans.ended(
-                range: id, delivered: delivered, result: end.word, isError: end.isError, now: SpanRecorder.now)
-            perform(.rangeEnded(id: id, delivered: delivered, failure: end.failure))
-        case .undecodable(let key, let plan):
-            spans.spoiled(key, now: SpanRecorder.now)
-            perform(.undecodable(key, from: plan.source, isPastCaches: plan.bypassCaches))
-        case .roomMade(let made):
-            isMakingRoom = false
-            perform(.roomMade(made))
-        case .holdHydration(let allowed): hydrationAllowed = allowed
-        case .hasten(let id, let delay): hastenBulk(id, to: now + delay)
-        case .layerSources(let sources): noteLayerSources(sources)
-        case .lost(let answer): answer(lostBlobs())
-        case .outage(let answer): answer(parts.limits.outage)
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
-        case .pay(let bytes, let isRegistry, let answer):
-            answer(scheduler.pay(bytes, isRegistry: isRegistry, range: nil, now: now))
-        case .hydrationRate(let rate):
-            pacer = HydrationPacer(bytesPerSecond: rate, largestChunk: Limits.maxChunkSize)
-        case .startBulk(let request): startBulk(request)
-        case .stopBulk(let id): stopBulk(id)
-        case .startRecording(let id, let keys): startRecording(id, keys)
-        case .recorded(let id, let answer): answer(recorded(id))
-        case .endRecording(let id): recordings[id] = nil
+        case .hydrationRate(let rate): bulk.setHydrationRate(rate)
+        case .holdHydration(let allowed): bulk.hydrationAllowed = allowed
+        case .hasten(let id, let delay): bulk.hasten(id, to: now + delay)
+        case .startBulk(let request): bulk.start(request, &book, now: now)
+        case .stopBulk(let id): bulk.stop(id)
+        case .startRecording(let id, let keys): recordings.start(id, of: keys.map { book.id(of: $0) })
+        case .endRecording(let id): recordings.end(id)
         case .relay(let key, let chunks, let asker): relay(key, chunks, within: asker)
-        case .follow(let key, let chunk, let asker): follow(key, chunk, within: asker)
+        case .follow(let key, let chunk, let asker):
+            guard let id = book.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
+            misses.follow(ChunkKey(id, chunk), of: book[id], within: asker)
         case .repair(let key, let chunks, let completion): repair(key, chunks, completion)
-        case .query(let answer): answer(snapshot())
-        case .waits(let addresses, let answer): answer(waits(for: addresses))
-        case .handle(let key, let answer): answer(book.existing(key).flatMap { book[$0].handle })
-        case .stop: break
+        case .question(let answer): answer(self)
+        case .stop:
+            ranges.cancelAll()
+            bulk.abandon()
+            repairs.abandon()
         }
     }
 
-    private func noteGateDown() {
-        if let gate { parts.slots.reclaim(connection: gate.number) }
-        gate = nil
-        orphans = [:]
-        orphanCount = 0
-        toLocate = []
-        missTimes = [:]
-        record(spans.endAll(result: "gate_lost", now: SpanRecorder.now))
-        perform(.gateLost)
-        book.detachAll()
-        for number in jobs.indices { jobs[number].restart(at: now) }
-    }
+    // MARK: - The path of a miss
 
     private func noteGate(_ event: GateProtocol.Event) {
         switch event {
@@ -220,104 +160,309 @@ final class FetchEngine {
             for at in list {
                 guard let id = book.id(ofHandle: at.blob) else { continue }
                 book[id].isUsed = true
-                noteAccess(ChunkKey(id, Int(at.chunk)))
+                recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
                 readAhead(id, Int(at.chunk))
             }
-        case .filled(let at, let slot, let status, let errno):
-            let given = gate.flatMap { parts.slots.giveBack(slot, connection: $0.number) }
-            guard let id = book.id(ofHandle: at.blob) else { return }
-            if status == .resident { noteWritten(ChunkKey(id, Int(at.chunk)), from: given?.source) }
-            noteFillSpan(ChunkKey(id, Int(at.chunk)), status, from: given)
-            perform(.filled(ChunkKey(id, Int(at.chunk)), status, errno: errno, from: given?.source))
-        case .residencyBits(let handle, _, let bits): noteLoss(handle, bits)
+        case .filled(let at, let slot, let status, let errno): noteFilled(at, slot, status, errno)
+        case .residencyBits(let handle, _, let bits):
+            // These chunks are left after the gate could not sync the blob's data.
+            guard let id = book.id(ofHandle: handle) else { return }
+            book[id].residency = bits
+            offerToPeers(id)
+            bulk.noteLoss(in: id, now: now)
         case .helloReply, .reply, .image, .end, .counters, .verified, .snapshotUsage, .snapshots, .blocked: break
         }
     }
 
-    private func noteWritten(_ key: ChunkKey, from source: FetchSource?) {
-        guard !book[key.blob].isResident(key.chunk) else { return }
-        book[key.blob].setResident(key.chunk)
-        guard !scheduler.isPending(key) else { return }
-        // The chunk came along with others, so the scheduler will not report it.
-        parts.peers?.noteResident(book[key.blob].key, key.chunk)
-        for number in jobs.indices where jobs[number].kind == .prefetch {
-            if jobs[number].portions.contains(where: { $0.blob == key.blob }) { count(key, from: source, for: number) }
-        }
-    }
-
-    /// Takes the chunks of a blob that are left after the gate could not sync its data.
-    private func noteLoss(_ handle: UInt32, _ bits: [UInt8]) {
-        guard let gate, let id = book.id(ofHandle: handle) else { return }
-        book[id].residency = bits
-        parts.peers?.attached(book[id].key, handle: handle, on: gate, residency: bits)
-        for number in jobs.indices
-        where jobs[number].kind == .hydration && jobs[number].portions.contains(where: { $0.blob == id }) {
-            jobs[number].restart(at: now + Self.hydrationPause)
-        }
-    }
-
-    func noteMiss(_ handle: UInt32, _ chunk: Int) {
+    private func noteMiss(_ handle: UInt32, _ chunk: Int) {
         guard let id = book.id(ofHandle: handle) else {
-            guard orphanCount < Self.maxOrphans else {
-                gate?.send(
-                    .fail(
-                        at: .init(blob: handle, chunk: UInt32(chunk)), errno: GateProtocol.Refusal.inputOutput.rawValue)
-                )
-                return
-            }
-            orphans[handle, default: []].append(chunk)
-            orphanCount += 1
-            return
-        }
-        book[id].isUsed = true
-        noteAccess(ChunkKey(id, chunk))
-        let entry = book[id]
-        if entry.isRefused { return fail(ChunkKey(id, chunk), .unknownBlob) }
-        guard entry.description != nil else {
-            book[id].waiting.append(chunk)
-            if entry.waiting.isEmpty { notices.yield(.undescribed(entry.key)) }
+            if book.keepOrphan(chunk, handle: handle) { return }
+            gate?.send(
+                .fail(at: .init(blob: handle, chunk: UInt32(chunk)), errno: GateProtocol.Refusal.inputOutput.rawValue))
             return
         }
         let key = ChunkKey(id, chunk)
-        if missTimes[key] == nil {
-            missTimes[key] = now
-            follow(key)
+        book[id].isUsed = true
+        recordings.noteAccess(key)
+        if book[id].isRefused { return fail(key, .unknownBlob) }
+        guard book[id].description != nil else {
+            if book[id].waiting.isEmpty { pipeline.publisher.yield(.undescribed(book[id].key)) }
+            return book[id].waiting.append(chunk)
         }
+        misses.noteMiss(key, of: book[id], now: now)
         perform(.miss(key))
         readAhead(id, chunk)
     }
 
-    /// Notes the first access to a chunk, and asks for the chunks that its reader will want next.
+    /// Asks for the chunks that the reader of this one will want next.
     private func readAhead(_ id: BlobID, _ chunk: Int) {
-        guard let limits = parts.readAhead, book[id].description != nil, !isRecorded(id), !book[id].isTraced(chunk)
-        else { return }
-        if book[id].detector == nil {
-            var detector = ReadAheadDetector(
-                chunkCount: book[id].chunkCount, rawSize: book[id].rawSize, limits: limits)
-            detector.files = book[id].files
-            book[id].detector = detector
-        }
-        guard let wanted = book[id].detector?.access(chunk), !wanted.isEmpty else { return }
-        let keys = wanted.map { ChunkKey(id, $0) }.filter { !book[id].isResident($0.chunk) && !scheduler.isPending($0) }
+        guard let limits = settings.readAhead, !recordings.covers(id) else { return }
+        let keys = book[id].readAhead(after: chunk, limits).map { ChunkKey(id, $0) }
+            .filter { !book[id].isResident($0.chunk) && !scheduler.isPending($0) }
         guard !keys.isEmpty else { return }
-        parts.metrics.readAheadChunks.increment(by: UInt64(keys.count))
+        metrics.readAheadChunks.increment(by: UInt64(keys.count))
         perform(.want(keys, .readAhead, repair: false))
     }
 
-    private func snapshot() -> FetchPipeline.Snapshot {
-        var used: [BlobKey] = []
-        for id in book.ids where book[id].isUsed {
-            used.append(book[id].key)
-            book[id].isUsed = false
+    /// Passes an event to the scheduler, and carries out its directives.
+    private func perform(_ event: FetchScheduler.Event) {
+        for directive in scheduler.handle(event, now: now) {
+            switch directive {
+            case .locate(let key): toLocate.append(key)
+            case .copy(let to, let from): copy(to, from)
+            case .fetch(let plan): fetch(plan)
+            case .cancel(let id): ranges.cancel(id)
+            case .hasten(let id): ranges.hasten(id)
+            case .fail(let key, let refusal, let reason): fail(key, reason, refusal)
+            case .settled(let key, _, let resident, let source): noteSettled(key, resident, source)
+            case .quarantined(let key, let source): misses.noteQuarantined(key, of: book[key.blob], source, sources)
+            case .complain(let peer, let key):
+                sources.peers?.complain(to: peer, of: book[key.blob].key, chunk: key.chunk)
+            case .released(let blob):
+                logger.notice("source is trusted again", metadata: ["blob": "\(book[blob].key.blob)"])
+            case .makeRoom:
+                if !isMakingRoom { pipeline.publisher.yield(.diskFull) }
+                isMakingRoom = true
+            }
         }
-        return FetchPipeline.Snapshot(
-            quarantined: scheduler.quarantined.filter { book.contains($0) }.map { book[$0].key },
-            pendingDemand: scheduler.pendingDemand, pendingSpeculative: scheduler.pendingSpeculative, used: used)
+        metrics.quarantines.set(scheduler.quarantined.count)
     }
 
-    private func end() {
-        for running in ranges.values { running.task.cancel() }
-        for job in jobs { job.completion?(job.outcome) }
-        for repair in repairs { repair.completion(repair.repaired) }
+    /// Looks up the collected chunks at once, so that they are fetched together. With only one blob on the node, the
+    /// catalogue has no other places for them.
+    private func locate() {
+        while !toLocate.isEmpty {
+            let keys = toLocate
+            toLocate = []
+            guard book.count > 1 else {
+                handle(.located(keys.map { ($0, []) }))
+                continue
+            }
+            let asked = keys.compactMap { key in
+                book[key.blob].description.map { (key, $0.layout.index[key.chunk].digest) }
+            }
+            Task { [locator, pipeline] in pipeline.post(.located(await locator.places(of: asked))) }
+        }
+    }
+
+    private func copy(_ to: ChunkKey, _ from: ChunkKey) {
+        misses.spans.copy(to, now: SpanRecorder.now)
+        guard let toHandle = book[to.blob].handle, let fromHandle = book[from.blob].handle else {
+            return perform(.filled(to, .unknown, errno: 0))
+        }
+        gate?.send(
+            .copy(
+                to: .init(blob: toHandle, chunk: UInt32(to.chunk)),
+                from: .init(blob: fromHandle, chunk: UInt32(from.chunk))))
+    }
+
+    private func fetch(_ plan: RangePlan) {
+        let blob = book[plan.blob]
+        guard let gate, let handle = blob.handle,
+            let description = plan.source.origin.flatMap({ blob.description(at: $0) }) ?? blob.description
+        else { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .permanent)) }
+        let trace = misses.spans.fetch(plan, source: sources.name(of: plan.source, blob), now: SpanRecorder.now)
+        let request = SourceRequest(
+            plan: plan, blob: blob.key, description: description,
+            reference: sources.reference(of: plan.source, blob) ?? description.reference, trace: trace)
+        guard let source = sources[plan.source], ranges.start(request, from: source, to: gate, handle: handle, now: now)
+        else { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .absent)) }
+    }
+
+    private func noteRangeEnded(_ id: UInt64, _ delivered: Int, _ end: RangeEnd) {
+        if let request: SourceRequest = ranges.remove(id) {
+            if let isUsed: Bool = end.usesPlaces {
+                change([request.blob]) { $0.usePlaces(isUsed, in: request.description.manifest) }
+            }
+            let plan: RangePlan = request.plan
+            if end.isDamaged, delivered < plan.chunks.count {
+                noteUndecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), plan)
+            }
+        }
+        misses.spans.ended(
+            range: id, delivered: delivered, result: end.word, isError: end.isError, now: SpanRecorder.now)
+        perform(.rangeEnded(id: id, delivered: delivered, failure: end.failure))
+    }
+
+    private func noteUndecodable(_ key: ChunkKey, _ plan: RangePlan) {
+        misses.spans.spoiled(key, now: SpanRecorder.now)
+        perform(.undecodable(key, from: plan.source, isPastCaches: plan.bypassCaches))
+    }
+
+    /// Takes the gate's verdict on a fill or a copy.
+    private func noteFilled(
+        _ at: GateProtocol.ChunkAddress, _ slot: UInt32, _ status: GateProtocol.FillStatus, _ errno: UInt32
+    ) {
+        let given = gate.flatMap { ranges.slots.giveBack(slot, connection: $0.number) }
+        guard let id = book.id(ofHandle: at.blob) else { return }
+        let key: ChunkKey = ChunkKey(id, Int(at.chunk))
+        if status == .resident, !book[id].isResident(key.chunk) {
+            book[id].setResident(key.chunk)
+            if !scheduler.isPending(key) {
+                // The chunk came along with others, so the scheduler will not report it.
+                sources.peers?.noteResident(book[id].key, key.chunk)
+                bulk.noteUnrequested(key, from: given?.source, book, now: now)
+            }
+        }
+        misses.noteFill(key, of: book[id], status, from: given, sources)
+        perform(.filled(key, status, errno: errno, from: given?.source))
+    }
+
+    private func noteSettled(_ key: ChunkKey, _ resident: Bool, _ source: FetchSource?) {
+        misses.noteSettled(key, of: book[key.blob], resident, source, sources, now: now)
+        if resident { book[key.blob].setResident(key.chunk) }
+        if let peers = sources.peers {
+            let blob = book[key.blob].key
+            if resident { peers.noteResident(blob, key.chunk) } else { peers.noteFailed(blob, key.chunk) }
+        }
+        bulk.noteSettled(key, resident, source, book, now: now)
+        repairs.noteSettled(key, resident)
+    }
+
+    private func fail(
+        _ key: ChunkKey, _ reason: FetchScheduler.FailureReason, _ refusal: GateProtocol.Refusal = .inputOutput
+    ) {
+        misses.noteFailed(key, of: book[key.blob], reason, refusal)
+        guard let handle = book[key.blob].handle else { return }
+        let code: UInt32 = reason == .deadline && settings.limits.outage != nil ? UInt32(ETIMEDOUT) : refusal.rawValue
+        gate?.send(.fail(at: .init(blob: handle, chunk: UInt32(key.chunk)), errno: code))
+    }
+
+    private func noteGateDown() {
+        if let gate { ranges.slots.reclaim(connection: gate.number) }
+        gate = nil
+        toLocate = []
+        misses.noteGateLost()
+        perform(.gateLost)
+        book.detachAll()
+        bulk.restartAll(at: now)
+    }
+
+    // MARK: - Blobs
+
+    private func attach(_ attachments: [BlobAttachment]) {
+        for attachment in attachments {
+            offerToPeers(book.attach(attachment))
+            for chunk in book.takeOrphans(of: attachment.handle) { noteMiss(attachment.handle, chunk) }
+        }
+        locate()
+    }
+
+    /// Tells the cluster which chunks of a blob are resident. False if the blob is not attached.
+    @discardableResult
+    private func offerToPeers(_ id: BlobID) -> Bool {
+        guard let gate, let handle = book[id].handle else { return false }
+        sources.peers?.attached(book[id].key, handle: handle, on: gate, residency: book[id].residency)
+        return true
+    }
+
+    private func describe(_ key: BlobKey, _ description: BlobDescription, isMounted: Bool) {
+        let id = book.id(of: key)
+        if let other = book[id].image(contradicting: description) {
+            // One of the two manifests is wrong, and its repositories will be of no use.
+            logger.warning(
+                "two images describe a blob differently: each repository is read according to its own image",
+                metadata: [
+                    "blob": "\(key.blob)", "manifest": "\(description.manifest)",
+                    "repository": "\(description.reference.name)", "other": "\(other.manifest)",
+                    "otherRepository": "\(other.description.reference.name)",
+                ])
+        }
+        sources.add(description, isMounted: isMounted, to: &book[id])
+        tellOrigins(of: id)
+        book[id].isRefused = false
+        let waiting = book[id].waiting
+        book[id].waiting = []
+        guard let handle = book[id].handle else { return }
+        for chunk in waiting { noteMiss(handle, chunk) }
+    }
+
+    private func refuse(_ key: BlobKey) {
+        let id = book.id(of: key)
+        guard book[id].description == nil else { return }
+        book[id].isRefused = true
+        let waiting = book[id].waiting
+        book[id].waiting = []
+        for chunk in waiting { fail(ChunkKey(id, chunk), .unknownBlob) }
+    }
+
+    private func change(_ keys: [BlobKey], _ body: (inout BlobBook.Entry) -> Void) {
+        for id in keys.compactMap(book.existing) {
+            body(&book[id])
+            tellOrigins(of: id)
+        }
+    }
+
+    /// Tells the scheduler of all repositories that name the blob. Readers may be waiting for a new one.
+    private func tellOrigins(of id: BlobID) {
+        let origins = sources.origins(of: book[id])
+        guard let layout = book[id].description?.layout else { return }
+        scheduler.layoutsByOrigin[id] = origins.reduce(into: [:]) { layouts, entry in
+            layouts[entry.origin] = book[id].description(at: entry.origin)?.layout ?? layout
+        }
+        guard !scheduler.isRegistered(id) || origins != book[id].knownOrigins else { return }
+        book[id].knownOrigins = origins
+        scheduler.register(id, layout, from: origins)
+        perform(.newSources(id))
+    }
+
+    // MARK: - Chunks that no local reader waits for
+
+    /// Lets every job ask for more chunks, and ends jobs that are done.
+    private func runBulk() {
+        guard gate != nil else { return }
+        for job in bulk.due(at: now) {
+            guard let (keys, rank) = bulk.batch(of: job, book, scheduler, recordings, now: now) else { continue }
+            perform(.want(keys, rank, repair: false))
+            locate()
+        }
+        bulk.endFinished(book, now: now)
+    }
+
+    /// Fetches those of these chunks that are absent and not on their way.
+    private func relay(_ key: BlobKey, _ chunks: [Int], within asker: TraceContext?) {
+        guard gate != nil, let id = book.existing(key), book[id].handle != nil, let description = book[id].description
+        else { return }
+        let count = description.layout.index.count
+        let keys = chunks.filter { $0 >= 0 && $0 < count && !book[id].isResident($0) }.map { ChunkKey(id, $0) }
+        if let asker { for key in keys { misses.follow(key, of: book[id], within: asker) } }
+        if !keys.isEmpty { perform(.want(keys, .relayed, repair: false)) }
+    }
+
+    private func repair(_ key: BlobKey, _ chunks: [Int], _ completion: @escaping @Sendable (Set<Int>) -> Void) {
+        guard gate != nil, let id = book.existing(key), book[id].description != nil, !chunks.isEmpty else {
+            return completion([])
+        }
+        repairs.add(chunks, of: id, completion: completion)
+        perform(.want(chunks.map { ChunkKey(id, $0) }, .background, repair: true))
+        locate()
+    }
+
+    // MARK: - Questions
+
+    func snapshot() -> FetchPipeline.Snapshot {
+        FetchPipeline.Snapshot(
+            quarantined: scheduler.quarantined.map { book[$0].key }, pendingDemand: scheduler.pendingDemand,
+            used: book.takeUsed())
+    }
+
+    func lostBlobs() -> [BlobKey: Loss] {
+        var lost: [BlobKey: Loss] = [:]
+        for (key, loss) in scheduler.lost(now: now) where !book[key.blob].isResident(key.chunk) {
+            lost[book[key.blob].key] = loss
+        }
+        return lost
+    }
+
+    /// Chunks of blobs that the engine does not know are left out.
+    func waits(for addresses: [GateProtocol.ChunkAddress]) -> [GateProtocol.ChunkAddress: ChunkWait] {
+        addresses.reduce(into: [:]) { waits, at in
+            guard let id = book.id(ofHandle: at.blob) else { return }
+            waits[at] = ChunkWait(ChunkKey(id, Int(at.chunk)), of: book[id], scheduler, sources, now: now)
+        }
+    }
+
+    func pay(_ bytes: Int, isRegistry: Bool) -> (left: Int, wait: Duration) {
+        scheduler.pay(bytes, isRegistry: isRegistry, range: nil, now: now)
     }
 }

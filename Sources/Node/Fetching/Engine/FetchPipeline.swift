@@ -1,16 +1,12 @@
-import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
 import LinuxSystem
-import Logging
 import OCISpec
 import Synchronization
 
-/// Brings chunks to the gate: the shell around `FetchScheduler`. One thread owns all state and takes one input after
-/// the other; bytes never pass through it.
-///
-/// Thread-safe: each call sends a message to that thread.
+/// The queue in front of `FetchEngine`, and the only way for other threads to reach it. It exists before the engine,
+/// so that the gate client and the cluster can be made first. Thread-safe.
 package final class FetchPipeline: Sendable {
     /// A message to the thread.
     package enum Input: Sendable {
@@ -44,27 +40,22 @@ package final class FetchPipeline: Sendable {
         case hasten(UInt64, Duration)
         /// Repositories that are known to have a stored blob, by its digest, whichever image they have it for.
         case layerSources([Digest: [Reference]])
-        case lost(@Sendable ([BlobKey: Loss]) -> Void)
-        case outage(@Sendable (FetchLimits.Outage?) -> Void)
         /// New limits for downloads.
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
         case hydrationRate(UInt64?)
-        case pay(Int, isRegistry: Bool, @Sendable ((left: Int, wait: Duration)) -> Void)
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
         /// Records the first accesses to chunks of these blobs. Meanwhile none of their chunks is fetched ahead.
         case startRecording(UInt64, [BlobKey])
-        case recorded(UInt64, @Sendable (Recorded) -> Void)
         case endRecording(UInt64)
         /// Another node waits for these chunks, maybe within a trace.
         case relay(BlobKey, [Int], TraceContext?)
         /// Another node waits, within a trace, for a chunk that may be on its way.
         case follow(BlobKey, Int, TraceContext)
         case repair(BlobKey, [Int], @Sendable (_ repaired: Set<Int>) -> Void)
-        case query(@Sendable (Snapshot) -> Void)
-        case handle(BlobKey, @Sendable (UInt32?) -> Void)
-        case waits([GateProtocol.ChunkAddress], @Sendable ([GateProtocol.ChunkAddress: ChunkWait]) -> Void)
+        /// Runs on the engine's thread, and resumes the task that asked.
+        case question(@Sendable (FetchEngine) -> Void)
         case stop
     }
 
@@ -107,133 +98,88 @@ package final class FetchPipeline: Sendable {
         /// Whether there was more than a trace may hold.
         package var isFull = false
 
-        package init(
-            runs: [AccessTrace.Run] = [], chunks: Int = 0, bytes: UInt64 = 0, isFull: Bool = false
-        ) {
-            self.runs = runs
-            self.chunks = chunks
-            self.bytes = bytes
-            self.isFull = isFull
-        }
+        package init() {}
     }
 
     /// The state of the engine, for reports.
     package struct Snapshot: Sendable {
         package var quarantined: [BlobKey] = []
         package var pendingDemand = 0
-        var pendingSpeculative = 0
         /// Blobs that were read since the last snapshot.
         package var used: [BlobKey] = []
-    }
-
-    /// The parts that the engine uses.
-    package struct Dependencies: Sendable {
-        let registries: any ChunkSource
-        /// Sources that are asked before registries, with their names.
-        let stores: [(name: String, source: any ChunkSource)]
-        let catalogue: Catalogue
-        let metrics: AgentMetrics
-        let logger: Logger
-        let arena: Arena
-        let slots: Slots
-        let decoders: DecodePool
-        let limits: FetchLimits
-        let readAhead: ReadAheadDetector.Limits?
-        let hydrationRate: UInt64?
-        /// Nil when this node has no peers.
-        var peers: (any PeerFetcher)?
-        let spans: SpanRecorder
-
-        package init(
-            registries: any ChunkSource, stores: [(name: String, source: any ChunkSource)] = [], catalogue: Catalogue,
-            metrics: AgentMetrics, logger: Logger, arena: Arena,
-            slots: Slots, decoders: DecodePool, limits: FetchLimits, readAhead: ReadAheadDetector.Limits? = nil,
-            hydrationRate: UInt64? = nil, peers: (any PeerFetcher)? = nil,
-            spans: SpanRecorder
-        ) {
-            self.registries = registries
-            self.stores = stores
-            self.catalogue = catalogue
-            self.metrics = metrics
-            self.logger = logger
-            self.arena = arena
-            self.slots = slots
-            self.decoders = decoders
-            self.limits = limits
-            self.readAhead = readAhead
-            self.hydrationRate = hydrationRate
-            self.peers = peers
-            self.spans = spans
-        }
     }
 
     private let inbox = Monitor(Inbox())
     private let nextBulk = Atomic<UInt64>(1)
 
-    struct Inbox {
+    private struct Inbox {
         var inputs: [Input] = []
         var isStopped = false
     }
 
     /// The engine's notices, for one consumer.
     package let notices: AsyncStream<Notice>
-    private let publisher: AsyncStream<Notice>.Continuation
+    let publisher: AsyncStream<Notice>.Continuation
 
     package init() { (notices, publisher) = AsyncStream.makeStream(of: Notice.self) }
 
-    /// Starts the thread.
-    package func start(_ parts: Dependencies) throws(SystemError) {
-        try Thread.start("fetch", stackSize: 512 << 10) { [self] in
-            FetchEngine(parts, notices: publisher, post: { [weak self] in self?.post($0) }).run(inbox)
+    /// Sends a message. Never blocks.
+    package func post(_ input: Input) { _ = accepts(input) }
+
+    /// Queues a message. False after `stop`.
+    private func accepts(_ input: Input) -> Bool {
+        inbox.update { inbox in
+            if inbox.isStopped { return false }
+            inbox.inputs.append(input)
+            if case .stop = input { inbox.isStopped = true }
+            return true
         }
     }
 
-    /// Sends a message. Never blocks.
-    package func post(_ input: Input) {
-        inbox.update { inbox in
-            if inbox.isStopped { return }
-            inbox.inputs.append(input)
-            if case .stop = input { inbox.isStopped = true }
-        }
+    /// All queued messages, as soon as there are any; none at the deadline. It blocks.
+    func take(until deadline: Monotonic?) -> [Input] {
+        inbox.wait(until: deadline) { inbox in
+            guard !inbox.inputs.isEmpty else { return nil }
+            defer { inbox.inputs = [] }
+            return inbox.inputs
+        } ?? []
     }
 
     /// Waits until the download limits allow these bytes of a layer.
     package func pay(_ bytes: Int, isRegistry: Bool = true) async throws {
         var due = (left: bytes, wait: Duration.zero)
         while due.left > 0 {
-            due = await ask(otherwise: (0, .zero)) { .pay(due.left, isRegistry: isRegistry, $0) }
+            due = await ask(otherwise: (0, .zero)) { [left = due.left] in $0.pay(left, isRegistry: isRegistry) }
             if due.wait > .zero { try await Task.sleep(for: due.wait) }
         }
     }
 
     /// Posts a question and waits for its answer. After `stop` the answer is `otherwise`.
-    private func ask<Answer: Sendable>(
-        otherwise: Answer, _ question: (@escaping @Sendable (Answer) -> Void) -> Input
-    ) async -> Answer {
+    private func ask<Answer: Sendable>(otherwise: Answer, _ question: @escaping @Sendable (FetchEngine) -> Answer) async
+        -> Answer
+    {
         await withCheckedContinuation { continuation in
-            let input = question { continuation.resume(returning: $0) }
-            let isAccepted = inbox.update { inbox in
-                if !inbox.isStopped { inbox.inputs.append(input) }
-                return !inbox.isStopped
-            }
-            if !isAccepted { continuation.resume(returning: otherwise) }
+            let input: Input = .question { continuation.resume(returning: question($0)) }
+            if !accepts(input) { continuation.resume(returning: otherwise) }
         }
     }
 
-    package func snapshot() async -> Snapshot { await ask(otherwise: Snapshot()) { .query($0) } }
+    package func snapshot() async -> Snapshot { await ask(otherwise: Snapshot()) { $0.snapshot() } }
 
     /// The blobs that cannot be completed from their sources.
-    package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { .lost($0) } }
+    package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }
 
     /// How long readers wait through an outage; nil when they do not.
-    package func outage() async -> FetchLimits.Outage? { await ask(otherwise: nil) { .outage($0) } }
+    package func outage() async -> FetchLimits.Outage? { await ask(otherwise: nil) { $0.settings.limits.outage } }
 
     /// The gate's handle of a blob on the present connection.
-    package func handle(of blob: BlobKey) async -> UInt32? { await ask(otherwise: nil) { .handle(blob, $0) } }
+    package func handle(of blob: BlobKey) async -> UInt32? {
+        await ask(otherwise: nil) { engine in engine.book.existing(blob).flatMap { engine.book[$0].handle } }
+    }
 
     /// The state of chunks that readers wait for, by their addresses on the present connection to the gate.
     package func waits(for addresses: [GateProtocol.ChunkAddress]) async -> [GateProtocol.ChunkAddress: ChunkWait] {
-        await ask(otherwise: [:]) { .waits(addresses, $0) }
+        await ask(otherwise: [:]) { $0.waits(for: addresses) }
     }
 
     /// Fetches the absent chunks of the blobs at the hydration rate. Begins after `delay`, and goes on until
@@ -265,11 +211,7 @@ package final class FetchPipeline: Sendable {
                 let request = BulkRequest(
                     id: id, kind: kind, portions: portions, delay: .zero, progress: progress,
                     completion: { continuation.resume(returning: $0) })
-                let isAccepted = inbox.update { inbox in
-                    if !inbox.isStopped { inbox.inputs.append(.startBulk(request)) }
-                    return !inbox.isStopped
-                }
-                if !isAccepted { continuation.resume(returning: BulkJob.Outcome()) }
+                if !accepts(.startBulk(request)) { continuation.resume(returning: BulkJob.Outcome()) }
                 // The handler below may have run before the job was there to be stopped.
                 if Task.isCancelled { post(.stopBulk(id)) }
             }
@@ -286,10 +228,15 @@ package final class FetchPipeline: Sendable {
     }
 
     /// The accesses that were recorded so far.
-    package func recorded(_ id: UInt64) async -> Recorded { await ask(otherwise: Recorded()) { .recorded(id, $0) } }
+    package func recorded(_ id: UInt64) async -> Recorded {
+        await ask(otherwise: Recorded()) { $0.recordings.recorded(id, $0.book) }
+    }
 
     /// Fetches chunks again that have wrong bytes on disk. Returns those that are repaired.
     package func repair(_ blob: BlobKey, _ chunks: [Int]) async -> Set<Int> {
-        await ask(otherwise: []) { .repair(blob, chunks, $0) }
+        await withCheckedContinuation { continuation in
+            let input: Input = .repair(blob, chunks) { continuation.resume(returning: $0) }
+            if !accepts(input) { continuation.resume(returning: []) }
+        }
     }
 }

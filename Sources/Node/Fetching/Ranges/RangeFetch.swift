@@ -21,22 +21,7 @@ final class RangeFetch: Sendable {
         /// Nil for a blob that is stored raw, and for bytes from peers.
         let decoders: DecodePool?
         let control: SourceControl
-        let onUndecodable: @Sendable (ChunkKey) -> Void
-
-        package init(
-            arena: Arena, slots: Slots, gate: GateConnection, handle: UInt32, layout: BlobLayout,
-            decoders: DecodePool? = nil, control: SourceControl,
-            onUndecodable: @escaping @Sendable (ChunkKey) -> Void
-        ) {
-            self.arena = arena
-            self.slots = slots
-            self.gate = gate
-            self.handle = handle
-            self.layout = layout
-            self.decoders = decoders
-            self.control = control
-            self.onUndecodable = onUndecodable
-        }
+        let results: FetchPipeline
     }
 
     let plan: RangePlan
@@ -136,7 +121,7 @@ final class RangeFetch: Sendable {
                 self.fill(chunk, slot, size)
             } else {
                 self.parts.slots.abandon(slot)
-                self.parts.onUndecodable(ChunkKey(self.plan.blob, chunk))
+                self.parts.results.post(.undecodable(ChunkKey(self.plan.blob, chunk), of: self.plan))
             }
             self.noteDecoded()
         }

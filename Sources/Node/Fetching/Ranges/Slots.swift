@@ -5,7 +5,7 @@ import Synchronization
 
 /// The arena's slots, which the transfer thread, the decoders and the engine share, and the ranges that wait for one.
 /// Thread-safe.
-package final class Slots: Sendable {
+final class Slots: Sendable {
     private struct State {
         var pool: SlotPool
         /// Ranges that have to wait, by their number.
@@ -18,7 +18,7 @@ package final class Slots: Sendable {
 
     private let state: Mutex<State>
 
-    package init(_ limits: SlotPool.Limits) { state = Mutex(State(pool: SlotPool(limits))) }
+    init(_ limits: SlotPool.Limits) { state = Mutex(State(pool: SlotPool(limits))) }
 
     /// Takes a slot for the range. Nil when there is none: the transfer is resumed when it is worth asking again.
     func take(

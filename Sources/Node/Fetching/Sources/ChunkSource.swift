@@ -11,6 +11,12 @@ package protocol ChunkSource: Sendable {
     func begin(_ request: SourceRequest) -> SourceExchange?
 }
 
+/// A source that is asked before registries, such as a bucket.
+package protocol NamedChunkSource: ChunkSource {
+    /// Its name in metrics, logs and `chunkctl explain`.
+    var name: String { get }
+}
+
 /// A range that a source is asked for.
 package struct SourceRequest: Sendable {
     package let plan: RangePlan
@@ -21,7 +27,7 @@ package struct SourceRequest: Sendable {
     /// The trace of a reader that waits for the range.
     package let trace: TraceContext?
     /// Set for a range that is longer than the download limits allow at once. Only an archive has such ranges.
-    package let allowance: DownloadAllowance?
+    package var allowance: DownloadAllowance?
 
     /// Digest and size of the blob as registries and stores have it.
     package var stored: Descriptor { description.stored }

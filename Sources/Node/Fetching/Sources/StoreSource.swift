@@ -2,13 +2,14 @@ import ChunkModel
 import ChunkResolution
 import HTTPTransfer
 import OCISpec
+import RegistryClient
 import Synchronization
 
 /// A web server or bucket that has blobs as files, in the form of an OCI layout: `URL/blobs/sha256/HEX`.
 ///
 /// It needs no registry software and no trust, since chunkgate verifies each chunk. Chunks that a store lacks come from
 /// the registry. A store in trouble is left alone for a while, and so is a missing blob. Thread-safe.
-package final class StoreSource: ChunkSource {
+package final class StoreSource: NamedChunkSource {
     /// The time for which a missing blob is not requested.
     private static let pause = Duration.seconds(60)
     /// The time for which a store in trouble is left alone. It doubles with each further trouble, up to `pause`.
@@ -28,25 +29,29 @@ package final class StoreSource: ChunkSource {
     }
 
     private let url: String
-    private let name: String
+    /// `store/HOST[:PORT]`
+    package let name: String
     private let userAgent: String
     private let proxy: String?
     private let transfers: TransferClient
     private let state = Mutex(State())
 
-    /// `url` is that of the directory that contains `blobs`. Stores may share `transfers`.
-    package init(_ url: String, userAgent: String, proxy: String?, transfers: TransferClient) {
-        self.url = url.hasSuffix("/") ? String(url.dropLast()) : url
-        name = Self.name(of: url)
-        self.userAgent = userAgent
-        self.proxy = proxy
-        self.transfers = transfers
+    /// One source per URL, which is that of the directory that contains `blobs`. They share their connections, and use
+    /// the proxy and limits of registries.
+    package static func all(_ urls: [String], _ configuration: RegistryConfiguration) throws -> [StoreSource] {
+        if urls.isEmpty { return [] }
+        let transfers = TransferClient(limits: configuration.limits)
+        return try urls.map { try StoreSource($0, configuration, transfers) }
     }
 
-    /// The name of a store in metrics and logs: `store/HOST[:PORT]`.
-    package static func name(of url: String) -> String {
+    private init(_ url: String, _ configuration: RegistryConfiguration, _ transfers: TransferClient) throws {
+        self.url = url.hasSuffix("/") ? String(url.dropLast()) : url
         let rest = url.firstRange(of: "://").map { url[$0.upperBound...] } ?? url[...]
-        return "store/" + rest.prefix { $0 != "/" }
+        name = "store/" + rest.prefix { $0 != "/" }
+        let origin = try HTTPURL(url).origin
+        proxy = configuration.proxy.proxy(forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port)
+        userAgent = configuration.userAgent
+        self.transfers = transfers
     }
 
     package func begin(_ request: SourceRequest) -> SourceExchange? {

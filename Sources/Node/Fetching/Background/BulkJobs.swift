@@ -1,0 +1,159 @@
+import AgentTelemetry
+import ChunkModel
+import ChunkResolution
+import Telemetry
+
+/// Background fetches, on which no reader is blocked: replay, hydration and prefetch. It decides which chunks they
+/// request next, and reports their progress.
+struct BulkJobs {
+    /// Pause after which a hydration that could not get everything tries again.
+    static let hydrationPause = Duration.seconds(30)
+
+    /// While the disk is nearly full, the hydration jobs that may go on; nil when all may.
+    var hydrationAllowed: Set<UInt64>?
+    private var jobs: [BulkJob] = []
+    private var pacer: HydrationPacer
+    private let metrics: AgentMetrics
+
+    init(hydrationRate: UInt64?, metrics: AgentMetrics) {
+        pacer = HydrationPacer(bytesPerSecond: hydrationRate, largestChunk: Limits.maxChunkSize)
+        self.metrics = metrics
+    }
+
+    mutating func setHydrationRate(_ rate: UInt64?) {
+        pacer = HydrationPacer(bytesPerSecond: rate, largestChunk: Limits.maxChunkSize)
+    }
+
+    mutating func start(_ request: FetchPipeline.BulkRequest, _ book: inout BlobBook, now: Duration) {
+        let job = BulkJob(
+            id: request.id, kind: request.kind,
+            portions: request.portions.map { BulkJob.Portion(blob: book.id(of: $0.blob), chunks: $0.chunks) },
+            notBefore: now + request.delay, progress: request.progress, completion: request.completion)
+        jobs.append(job)
+        // The chunks of a trace start no read-ahead. The trace itself names the chunks that follow.
+        guard job.kind == .replay else { return }
+        for portion in job.portions { if let chunks = portion.chunks { book[portion.blob].setTraced(chunks) } }
+    }
+
+    mutating func hasten(_ id: UInt64, to time: Duration) {
+        guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
+        jobs[number].notBefore = min(jobs[number].notBefore, time)
+    }
+
+    mutating func stop(_ id: UInt64) {
+        guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
+        let job = jobs.remove(at: number)
+        job.completion?(job.outcome)
+    }
+
+    func abandon() { for job in jobs { job.completion?(job.outcome) } }
+
+    mutating func restartAll(at time: Duration) { for number in jobs.indices { jobs[number].restart(at: time) } }
+
+    /// Restarts the hydration of a blob that has lost chunks.
+    mutating func noteLoss(in blob: BlobID, now: Duration) {
+        for number in jobs.indices where jobs[number].kind == .hydration && jobs[number].covers(blob) {
+            jobs[number].restart(at: now + Self.hydrationPause)
+        }
+    }
+
+    /// The earliest time at which a job may request chunks; nil when none has any left.
+    var nextStart: Duration? { jobs.lazy.filter { !$0.isAtEnd }.map(\.notBefore).min() }
+
+    /// The positions of the jobs that may request chunks, the most urgent first. Valid until a job starts or ends.
+    func due(at now: Duration) -> [Int] {
+        jobs.indices.filter { jobs[$0].notBefore <= now }.sorted { jobs[$0].kind.rawValue < jobs[$1].kind.rawValue }
+    }
+
+    mutating func endFinished(_ book: BlobBook, now: Duration) {
+        for job in jobs where job.isAtEnd && job.outstanding.isEmpty {
+            if job.kind != .hydration || job.isComplete(book) {
+                stop(job.id)
+            } else if let number = jobs.firstIndex(where: { $0.id == job.id }) {
+                // Some chunks could not be fetched. The job tries again later.
+                jobs[number].restart(at: now + Self.hydrationPause)
+            }
+        }
+    }
+
+    /// The next batch of a job that is `due`, if any. A job gets one batch per turn, so that readers' misses never
+    /// wait for a whole image.
+    mutating func batch(
+        of number: Int, _ book: BlobBook, _ scheduler: FetchScheduler, _ recordings: Recordings, now: Duration
+    ) -> (keys: [ChunkKey], rank: FetchRank)? {
+        let kind = jobs[number].kind
+        // A recording must see everything that readers ask for, so nothing may be fetched before they do.
+        if kind != .prefetch, jobs[number].portions.contains(where: { recordings.covers($0.blob) }) { return nil }
+        let room = BulkJob.window - jobs[number].outstanding.count
+        // Chunks are asked for in batches, so that ranges are long.
+        guard !jobs[number].isAtEnd, room >= BulkJob.window / 2,
+            scheduler.pendingSpeculative + room <= scheduler.limits.otherChunks
+        else { return nil }
+        var bytes = Int.max
+        if kind == .hydration {
+            guard hydrationAllowed?.contains(jobs[number].id) ?? true else {
+                jobs[number].notBefore = now + .seconds(1)
+                return nil
+            }
+            // Images are hydrated one after the other, rather than a little of each.
+            guard scheduler.pendingBackground < BulkJob.window else { return nil }
+            bytes = pacer.allowance(pendingDemand: scheduler.urgentDemand + scheduler.pendingReplay, now: now)
+            let inFlight: Int = jobs[number].outstanding.reduce(0) {
+                $0 + (book[$1.blob].description?.layout.index[$1.chunk].size ?? 0)
+            }
+            bytes = min(bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, now: now))
+            guard bytes > 0 else { return nil }
+        }
+        let next = jobs[number].next(book, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })
+        guard !next.keys.isEmpty else { return nil }
+        switch kind {
+        case .hydration:
+            pacer.take(next.bytes)
+            metrics.hydratedBytes.increment(by: UInt64(next.bytes))
+        case .replay:
+            metrics.traces.chunks.increment(by: UInt64(next.keys.count))
+            metrics.traces.bytes.increment(by: UInt64(next.bytes))
+            jobs[number].outcome.asked += UInt64(next.keys.count)
+        case .prefetch: break
+        }
+        jobs[number].outstanding.formUnion(next.keys)
+        return (next.keys, kind.rank)
+    }
+
+    mutating func noteSettled(
+        _ key: ChunkKey, _ resident: Bool, _ source: FetchSource?, _ book: BlobBook, now: Duration
+    ) {
+        for number in jobs.indices where jobs[number].outstanding.remove(key) != nil {
+            if resident {
+                count(key, from: source, for: number, book, now)
+            } else {
+                jobs[number].outcome.failed += 1
+                jobs[number].progress?(jobs[number].outcome)
+            }
+        }
+    }
+
+    /// Counts a chunk that arrived along with others for the prefetches of its blob.
+    mutating func noteUnrequested(_ key: ChunkKey, from source: FetchSource?, _ book: BlobBook, now: Duration) {
+        for number in jobs.indices where jobs[number].kind == .prefetch && jobs[number].covers(key.blob) {
+            count(key, from: source, for: number, book, now)
+        }
+    }
+
+    /// Adds a chunk that has come to the outcome of a job.
+    private mutating func count(
+        _ key: ChunkKey, from source: FetchSource?, for job: Int, _ book: BlobBook, _ now: Duration
+    ) {
+        guard let layout = book[key.blob].description?.layout else { return }
+        let size = UInt64(layout.index[key.chunk].size)
+        jobs[job].outcome.filled += 1
+        jobs[job].outcome.rawBytes += size
+        jobs[job].hydrationWindow.noteDelivered(Int(size), now: now)
+        switch source {
+        case .registry: jobs[job].outcome.fetchedBytes += layout.storedShare(of: key.chunk)
+        case .peer: jobs[job].outcome.fetchedBytes += size
+        case .local, nil: break
+        }
+        jobs[job].progress?(jobs[job].outcome)
+    }
+}

@@ -1,0 +1,63 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Telemetry
+
+/// Finds the sources of chunks other than their repositories: copies in local blobs, and peers.
+struct ChunkLocator: Sendable {
+    let catalogue: Catalogue
+    let peers: (any PeerFetcher)?
+    let metrics: AgentMetrics
+
+    /// Asks the catalogue for other places of these chunks.
+    func places(of chunks: [(key: ChunkKey, digest: Digest)]) async -> [(ChunkKey, [ChunkPlace])] {
+        var found: [[ChunkPlace]] = []
+        do throws(CatalogueError) { found = try await catalogue.places(of: chunks.map(\.digest)) } catch {
+            // The error can be ignored: the registry still has the chunks.
+            metrics.catalogueErrors[error.reason].increment()
+        }
+        return chunks.enumerated().map { ($1.key, $0 < found.count ? found[$0] : []) }
+    }
+
+    /// The resident copies among the places of each chunk, and the peers to ask for it.
+    func sources(for answers: [(key: ChunkKey, places: [ChunkPlace])], _ book: BlobBook, _ scheduler: FetchScheduler)
+        -> [LocatedChunk]
+    {
+        let plans = plans(for: answers.map(\.key), book, scheduler)
+        return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.places, book)) }
+    }
+
+    /// Chooses the peers to ask, with one plan per chunk. Neighbours in the list that are of one blob are planned
+    /// together.
+    private func plans(for keys: [ChunkKey], _ book: BlobBook, _ scheduler: FetchScheduler) -> [PeerSelector.Plan] {
+        guard let peers else { return keys.map { _ in PeerSelector.Plan() } }
+        var plans: [PeerSelector.Plan] = []
+        var at = 0
+        while at < keys.count {
+            let blob = keys[at].blob
+            let end = keys[at...].firstIndex { $0.blob != blob } ?? keys.count
+            let chunks = keys[at..<end].map { ($0.chunk, scheduler.rank(of: $0) ?? .background) }
+            if let layout = book[blob].description?.layout {
+                plans += peers.plan(chunks, of: book[blob].key, layout: layout)
+            }
+            // Chunks of a blob without description get an empty plan, as do chunks that the implementation left out.
+            while plans.count < end { plans.append(PeerSelector.Plan()) }
+            at = end
+        }
+        return plans
+    }
+
+    private func locals(of key: ChunkKey, _ places: [ChunkPlace], _ book: BlobBook) -> [FetchSource] {
+        var sources: [FetchSource] = []
+        for place in places {
+            guard let id = book.existing(place.blob), id != key.blob || place.chunk != key.chunk,
+                book[id].handle != nil, book[id].isResident(place.chunk)
+            else { continue }
+            sources.append(.local(ChunkKey(id, place.chunk)))
+            // Two copies are enough: if both are damaged, the registry is asked.
+            if sources.count == 2 { break }
+        }
+        return sources
+    }
+}

@@ -1,0 +1,36 @@
+import ChunkModel
+import ChunkResolution
+import OCISpec
+
+/// Running recordings of the chunks that readers access first, by their number.
+struct Recordings {
+    private var all: [UInt64: (blobs: [BlobID], recorder: AccessRecorder)] = [:]
+
+    mutating func start(_ id: UInt64, of blobs: [BlobID]) {
+        all[id] = (blobs, AccessRecorder(blobs: blobs, maxRuns: AccessTrace.maxRuns))
+    }
+
+    mutating func end(_ id: UInt64) { all[id] = nil }
+
+    /// Whether accesses to this blob are being recorded.
+    func covers(_ blob: BlobID) -> Bool { all.values.contains { $0.recorder.covers(blob) } }
+
+    mutating func noteAccess(_ key: ChunkKey) {
+        for id in all.keys { all[id]?.recorder.access(key) }
+    }
+
+    func recorded(_ id: UInt64, _ book: BlobBook) -> FetchPipeline.Recorded {
+        guard let recording = all[id] else { return .init() }
+        var out = FetchPipeline.Recorded()
+        out.chunks = recording.recorder.count
+        out.isFull = recording.recorder.isFull
+        for run in recording.recorder.runs {
+            guard let number = recording.blobs.firstIndex(of: run.blob) else { continue }
+            out.runs.append(AccessTrace.Run(blob: number, chunks: run.chunks))
+            if let layout = book[run.blob].description?.layout, run.chunks.upperBound <= layout.index.count {
+                out.bytes += UInt64(layout.rawRange(of: run.chunks).count)
+            }
+        }
+        return out
+    }
+}
