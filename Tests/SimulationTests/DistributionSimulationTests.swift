@@ -1,3 +1,4 @@
+import ChunkResolution
 import ClusterSimulator
 import TestSupport
 import Testing
@@ -74,6 +75,36 @@ import Testing
         var other = options
         other.seed += 1
         #expect(DistributionSimulation.run(options) != DistributionSimulation.run(other))
+    }
+
+    // MARK: - Metadata and whole layers
+
+    @Test(arguments: [PeerSearch.Kind.blob, .piece])
+    func wholeLayersLeaveTheRegistryOnce(_ kind: PeerSearch.Kind) throws {
+        var options = options(40, mebibytes: 128)
+        (options.objects, options.chunkBytes) = (kind, 4 << 20)
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        #expect(try #require(report["registry copies"]) <= 1.1, "\(report.text)")
+    }
+
+    @Test(arguments: [PeerSearch.Kind.part, .document])
+    func mostNodesGetMetadataFromPeers(_ kind: PeerSearch.Kind) throws {
+        var options = options(100, mebibytes: 1)
+        (options.objects, options.chunkBytes) = (kind, 1 << 20)
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        // Metadata is requested as soon as one tracker has answered, so the first nodes do not know each other yet.
+        #expect(try #require(report["from peers"]) > 0.8, "\(report.text)")
+    }
+
+    @Test(arguments: PeerSearch.Kind.allCases)
+    func everyHonestNodeGetsItsObjectsDespiteLiars(_ kind: PeerSearch.Kind) {
+        var options = options(30, mebibytes: 3)
+        (options.objects, options.chunkBytes, options.liars) = (kind, 1 << 20, 0.3)
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        #expect(report == DistributionSimulation.run(options))
     }
 
     // MARK: - The checkers

@@ -48,7 +48,7 @@ extension PeerSelector {
                 bytes += layout.index[chunks[end].chunk].size
                 end += 1
             }
-            let run = Run(
+            let run = Item(
                 blob: blob, segment: segment, chunk: chunks[at].chunk, chunkCount: layout.index.count, bytes: bytes)
             let plan = plan(run, planned, index, now)
             if let first = plan.sources.first?.peer { planned[first, default: 0] += bytes }
@@ -62,8 +62,8 @@ extension PeerSelector {
         return plans
     }
 
-    /// Chunks of one segment that are wanted together.
-    private struct Run {
+    /// What peers are chosen for: chunks of one segment that are wanted together, or the object of a `PeerSearch`.
+    struct Item {
         let blob: WireID
         let segment: UInt64
         /// The first chunk, which stands for all of them.
@@ -73,18 +73,18 @@ extension PeerSelector {
     }
 
     private mutating func plan(
-        _ run: Run, _ planned: [NodeName: Int], _ index: ContentIndex, _ now: Duration
+        _ run: Item, _ planned: [NodeName: Int], _ index: ContentIndex, _ now: Duration
     ) -> Plan {
         var plan = Plan()
         let above = above(run, index, now)
         let known = notes[.init(blob: run.blob, segment: run.segment)] ?? SegmentNotes()
         let free = above.filter { !known.isBusy($0, now) }
         let isWary = troubled.count >= limits.wary
-        let holders = holders(run, known, planned, index, now, provenOnly: isWary)
+        let holders = holders(of: run, index, now, planned: planned) { !isWary || isProven($0) }
         // An unknown peer is better than none, but comes after the registry: all nodes below this one would pay for a
         // liar here.
         if isWary, holders.isEmpty, above.isEmpty {
-            let others = self.holders(run, known, planned, index, now).filter { $0.probability >= limits.likely }
+            let others = self.holders(of: run, index, now, planned: planned).filter { $0.probability >= limits.likely }
             plan.lastResort = others.prefix(limits.candidates).map { .peer($0.node, fetch: false) }
         }
         var certain = holders.filter { $0.probability >= limits.certain }
@@ -109,7 +109,7 @@ extension PeerSelector {
     /// Adds the peers that may have the chunk although they were not chosen, and says whether one is worth waiting for.
     /// A back-off only decides the order: a read must not fail while such a peer has its chunk.
     private func addReserves(
-        to plan: inout Plan, _ run: Run, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration,
+        to plan: inout Plan, _ run: Item, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration,
         chosen: [NodeName]
     ) {
         func isWilling(_ name: NodeName) -> Bool {
@@ -152,8 +152,17 @@ extension PeerSelector {
     /// Whether the peer has given something.
     func isProven(_ peer: NodeName) -> Bool { (peers[peer]?.bytesServed ?? 0) > 0 }
 
-    /// The nodes above this one, nearest first. The result is kept until a node joins or leaves.
-    private mutating func above(_ run: Run, _ index: ContentIndex, _ now: Duration) -> [NodeName] {
+    /// The usable nodes above this one in the item's tree, nearest first. All versions must agree on this tree.
+    func ancestors(
+        of item: Item, _ index: ContentIndex, _ now: Duration, where isAllowed: (NodeName) -> Bool = { _ in true }
+    ) -> [NodeName] {
+        index.above(own, item.blob, segment: item.segment, fanOut: limits.fanOut) {
+            isUsable($0, now: now) && isAllowed($0)
+        }
+    }
+
+    /// The ancestors that were not passed over. The result is kept until a node joins or leaves.
+    private mutating func above(_ run: Item, _ index: ContentIndex, _ now: Duration) -> [NodeName] {
         let interest = index.interestVersion(of: run.blob)
         let known = notes[.init(blob: run.blob, segment: run.segment)]
         if let path = known?.path, path.interest == interest, path.troubles == troubles,
@@ -161,9 +170,7 @@ extension PeerSelector {
         {
             return path.nodes
         }
-        let nodes = index.above(own, run.blob, segment: run.segment, fanOut: limits.fanOut) {
-            isUsable($0, now: now) && known?.isPassed($0, now) != true
-        }
+        let nodes = ancestors(of: run, index, now) { known?.isPassed($0, now) != true }
         let current = troubles
         note(run.blob, run.segment, now) { $0.path = (nodes, interest, current) }
         return nodes
@@ -171,13 +178,13 @@ extension PeerSelector {
 
     /// The peers that have the chunk, sorted by the expected time. Only differences by a factor of two count. Between
     /// equal peers a hash decides. Otherwise a small difference would send all nodes to the same peer.
-    private func holders(
-        _ run: Run, _ known: SegmentNotes, _ planned: [NodeName: Int], _ index: ContentIndex, _ now: Duration,
-        provenOnly: Bool = false
+    func holders(
+        of run: Item, _ index: ContentIndex, _ now: Duration, planned: [NodeName: Int] = [:],
+        where isAllowed: (NodeName) -> Bool = { _ in true }
     ) -> [ContentIndex.Holder] {
+        let known: SegmentNotes = notes[.init(blob: run.blob, segment: run.segment)] ?? SegmentNotes()
         func mayBeAsked(_ name: NodeName) -> Bool {
-            isUsable(name, now: now) && !known.isBusy(name, now)
-                && (!provenOnly || isProven(name))
+            isUsable(name, now: now) && !known.isBusy(name, now) && isAllowed(name)
         }
         var candidates = index.holders(
             ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: mayBeAsked)

@@ -6,7 +6,8 @@ import Gossip
 /// The order (docs/internals/formats/peer-protocol.md) begins with the peers that have the chunk: the quickest first, and the
 /// same zone before others. Then comes the next node above this one in the order of the rendezvous, which fetches the
 /// chunk for the nodes below it. The registry is asked when no node is above. A node waits only for nodes of a higher
-/// score, so nodes never wait in a circle.
+/// score, so nodes never wait in a circle. `plan` lists these peers for chunks, and a `PeerSearch` walks through them
+/// for metadata and whole layers.
 ///
 /// A value without clock or I/O; one user at a time. Answers of peers are only advice: a lie costs time.
 package struct PeerSelector: Sendable {

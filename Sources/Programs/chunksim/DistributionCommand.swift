@@ -1,5 +1,8 @@
 import ArgumentParser
+import ChunkResolution
 import ClusterSimulator
+
+extension PeerSearch.Kind: ExpressibleByArgument {}
 
 /// `chunksim distribution`.
 struct DistributionCommand: ParsableCommand {
@@ -17,6 +20,9 @@ struct DistributionCommand: ParsableCommand {
 
     @Option(help: "Size of a chunk in KiB.")
     var chunk = 512
+
+    @Option(help: "Fetch objects of the chunk size instead of chunks: part, document, blob or piece.")
+    var objects: PeerSearch.Kind?
 
     @Option(help: "Zones the nodes are spread over.")
     var zones = 1
@@ -53,6 +59,7 @@ struct DistributionCommand: ParsableCommand {
         options.liars = liars
         options.imageBytes = image << 20
         options.chunkBytes = chunk << 10
+        options.objects = objects
         options.zones = zones
         options.registryRate = registry * 1e6 / 8
         options.nodeRate = link * 1e6 / 8

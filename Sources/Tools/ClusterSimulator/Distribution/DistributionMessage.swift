@@ -77,5 +77,9 @@ enum DistributionTimer {
     case stall(node: Int, range: UInt64, progress: Int)
     /// An upload ends if it is still at `progress`, because the asker has waited long enough.
     case uploadEnd(node: Int, upload: UInt64, progress: Int)
+    /// A node asks its trackers a second time, before it fetches whole layers.
+    case settled(node: Int)
+    /// The search for an object continues after a pause.
+    case search(node: Int, Int)
     case crash(node: Int)
 }

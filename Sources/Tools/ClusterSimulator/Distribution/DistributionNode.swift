@@ -65,6 +65,10 @@ final class DistributionNode {
     var waiting: [Int: [UInt64]] = [:]
     /// The upload that a request of another node started.
     var uploadOf: [UploadKey: UInt64] = [:]
+    /// The searches by object, and their open requests. A request to the registry is nil.
+    var searches: [Int: PeerSearch] = [:]
+    var sought: [UInt64: (number: Int, request: PeerSearch.Request?)] = [:]
+    var hasSettled: Bool = false
     var toLocate: [ChunkKey] = []
     /// The chunk that the reader reads next; nil before it begins.
     var reading: Int?
@@ -105,6 +109,10 @@ final class DistributionNode {
         detector = ReadAheadDetector(chunkCount: layout.index.count, rawSize: layout.index.rawSize)
         resident = [Bool](repeating: false, count: layout.index.count)
         disk = [UInt64?](repeating: nil, count: layout.index.count)
+    }
+
+    func isPending(_ chunk: Int) -> Bool {
+        searches[chunk] != nil || scheduler.isPending(ChunkKey(DistributionSimulation.blob, chunk))
     }
 
     /// The residency of the chunks from this one on, as an answer contains it.

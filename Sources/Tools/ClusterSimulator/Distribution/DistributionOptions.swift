@@ -6,6 +6,8 @@ package struct DistributionOptions: Sendable {
     package var seed: UInt64
     package var imageBytes = 1 << 30
     package var chunkBytes = 512 << 10
+    /// Makes the nodes fetch metadata or whole layers: objects of this kind, of `chunkBytes` each. Nil for chunks.
+    package var objects: PeerSearch.Kind?
     /// Share of the nodes that lie. A third of them send wrong bytes, a third never answer, and a third claim to have
     /// everything and have nothing.
     package var liars = 0.0

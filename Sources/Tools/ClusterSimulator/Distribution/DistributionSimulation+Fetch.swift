@@ -99,6 +99,7 @@ extension DistributionSimulation {
     }
 
     mutating func noteStall(_ node: DistributionNode, _ id: UInt64, _ progress: Int) {
+        endRequest(id, .failed, content: nil, at: node)
         guard node.isUp, let range = node.incoming[id], range.progress == progress else { return }
         send(.cancel(id: id), from: node.number, to: range.source)
         counts.stalls += 1
@@ -131,6 +132,7 @@ extension DistributionSimulation {
         } else {
             sendMore(from: from, to: node, id)
         }
+        endRequest(id, .answered, content: content, at: node)
         guard var range = node.incoming[id], range.source == from, chunk == range.next else { return }
         let size = layout.index[chunk].size
         range.firstByte = range.firstByte ?? (simulation.now - range.asked)
@@ -138,7 +140,7 @@ extension DistributionSimulation {
         range.next += 1
         range.progress += 1
         node.incoming[id] = range
-        count(size, range, from: from, at: node)
+        count(size, from: from, at: node)
         if from != options.nodes { watch(id, range.progress, Self.patience, at: node) }
         // This is the gate's check: only the image's own bytes are accepted.
         let isGood = content == Self.content(of: chunk) || options.fault == .unverified
@@ -154,7 +156,7 @@ extension DistributionSimulation {
         if let now = node.incoming[id], now.next == now.plan.chunks.upperBound { end(id, served(now), at: node) }
     }
 
-    private mutating func count(_ size: Int, _ range: DistributionNode.Incoming, from: Int, at node: DistributionNode) {
+    mutating func count(_ size: Int, from: Int, at node: DistributionNode) {
         if from == options.nodes {
             counts.registryBytes += size
         } else {
@@ -169,6 +171,9 @@ extension DistributionSimulation {
     }
 
     mutating func noteEnd(_ id: UInt64, _ end: DistributionMessage.End, at node: DistributionNode) {
+        let outcome: PeerSearch.Outcome =
+            if case .busy(let time, _) = end { .busy(retryAfter: time) } else { .answered }
+        endRequest(id, outcome, content: nil, at: node)
         guard let range = node.incoming[id] else { return }
         switch end {
         case .over: self.end(id, range.bytes > 0 ? served(range) : .absent, at: node)
@@ -198,7 +203,10 @@ extension DistributionSimulation {
     }
 
     /// Notes that a peer accepted no connection.
-    mutating func noteRefused(_ id: UInt64, at node: DistributionNode) { end(id, .crowded, at: node) }
+    mutating func noteRefused(_ id: UInt64, at node: DistributionNode) {
+        endRequest(id, .failed, content: nil, at: node)
+        end(id, .crowded, at: node)
+    }
 
     private mutating func noteTime(_ range: DistributionNode.Incoming) {
         let time = (simulation.now - range.asked).inSeconds
@@ -218,7 +226,7 @@ extension DistributionSimulation {
             now: simulation.now)
     }
 
-    private mutating func noteResident(_ chunk: Int, at node: DistributionNode) {
+    mutating func noteResident(_ chunk: Int, at node: DistributionNode) {
         guard !node.resident[chunk] else { return }
         node.resident[chunk] = true
         node.residentCount += 1

@@ -4,35 +4,28 @@ import Gossip
 
 /// Mounting: the requests to trackers, as the agent makes them, and the reader.
 extension DistributionSimulation {
-    /// The requests to trackers after the mount, as in `ClusterNode.again`: the time since the mount, and the turn,
-    /// which selects the tracker.
-    private static let again: [(after: Duration, turn: Int)] = [
-        (.milliseconds(100), 0), (.milliseconds(400), 0), (.milliseconds(1_400), 1), (.milliseconds(4_400), 2),
-    ]
-    /// How long a mount waits for all trackers, and for one of them, as in `ClusterNode.trackersPatience`.
-    private static let trackersPatience = Duration.milliseconds(800)
-    private static let trackerPatience = Duration.milliseconds(400)
-    /// How often the agent checks whether it has something to tell its trackers.
-    private static let announceInterval = Duration.milliseconds(500)
-
     mutating func mount(_ node: DistributionNode) {
         guard node.isUp else { return }
         node.begun = simulation.now
         announce(node, node.lie == nil ? ContentRecord(.registered) : ContentRecord(.complete))
-        for (after, turn) in Self.again { schedule(.again(node: node.number, turn: turn), at: simulation.now + after) }
-        schedule(.mounted(node: node.number), at: simulation.now + Self.trackersPatience)
-        schedule(.announce(node: node.number), at: simulation.now + Self.announceInterval)
+        var time: Duration = simulation.now
+        for (pause, turn) in TrackerSchedule.again where options.objects != .document {
+            time += pause
+            schedule(.again(node: node.number, turn: turn), at: time)
+        }
+        schedule(.mounted(node: node.number), at: simulation.now + TrackerSchedule.trackersPatience)
+        schedule(.announce(node: node.number), at: simulation.now + TrackerSchedule.announceInterval)
         seek(node, turn: 0)
     }
 
     /// Asks the tracker that this turn selects. In a small cluster all trackers are asked.
-    private mutating func seek(_ node: DistributionNode, turn: Int) {
+    mutating func seek(_ node: DistributionNode, turn: Int) {
         node.turn = turn
         let calls = node.announcements.ask([wireID], turn: turn, node.index, now: simulation.now)
         node.asked = Set(calls.map { call(node, $0) })
         if calls.isEmpty { return beginReading(node) }
         for id in node.asked.sorted() {
-            schedule(.silent(node: node.number, id: id), at: simulation.now + Self.trackerPatience)
+            schedule(.silent(node: node.number, id: id), at: simulation.now + TrackerSchedule.trackerPatience)
         }
     }
 
@@ -49,7 +42,7 @@ extension DistributionSimulation {
         for one in node.announcements.turn(node.index, now: simulation.now, isFetching: { _ in isFetching }) {
             _ = call(node, one)
         }
-        schedule(.announce(node: node.number), at: simulation.now + Self.announceInterval)
+        schedule(.announce(node: node.number), at: simulation.now + TrackerSchedule.announceInterval)
     }
 
     private mutating func call(_ node: DistributionNode, _ call: Announcements.Call) -> UInt64 {
@@ -137,6 +130,10 @@ extension DistributionSimulation {
 
     mutating func beginReading(_ node: DistributionNode) {
         guard node.reading == nil, node.lie == nil else { return }
+        if options.objects?.isRelayed == true, !node.hasSettled {
+            node.hasSettled = true
+            return schedule(.settled(node: node.number), at: simulation.now + TrackerSchedule.settling)
+        }
         node.reading = 0
         read(node)
     }
@@ -148,6 +145,13 @@ extension DistributionSimulation {
                 node.finished = simulation.now
                 unfinished -= 1
                 return
+            }
+            if let kind = options.objects {
+                // A pull has up to 16 pieces on their way.
+                for number in (chunk..<node.resident.count).prefix(16) { search(number, kind, at: node) }
+                guard node.resident[chunk] else { return }
+                node.reading = chunk + 1
+                continue
             }
             if node.resident[chunk] {
                 node.reading = chunk + 1

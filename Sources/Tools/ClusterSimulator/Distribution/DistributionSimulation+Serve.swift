@@ -7,13 +7,14 @@ extension DistributionSimulation {
     /// Number of chunks of one answer that are on their way at once, as in a TCP window.
     private static let window = 2
 
-    /// Serves a request or refuses it, by the rules of `ClusterState.look`.
+    /// Serves a request or refuses it, by the rules of `BlobTable.look`.
     mutating func serve(_ request: DistributionMessage.Request, to asker: Int, at node: DistributionNode) {
         let first = request.chunks.lowerBound
-        let isComing = request.wait > .zero && node.scheduler.isPending(ChunkKey(Self.blob, first))
+        let isComing = request.wait > .zero && node.isPending(first)
+        let segment: UInt64 = options.objects?.segment(of: first) ?? layout.segment(of: first)
         let mayFetch =
             request.fetch && node.begun != nil
-            && ContentIndex.mayAsk(nodes[asker].name, node.name, wireID, segment: layout.segment(of: first))
+            && ContentIndex.mayAsk(nodes[asker].name, node.name, wireID, segment: segment)
         guard node.resident[first] || isComing || mayFetch else {
             noteAnswered(request.id, to: asker, at: node)
             return send(.end(id: request.id, .absent(node.window(from: first))), from: node.number, to: asker)
@@ -28,7 +29,7 @@ extension DistributionSimulation {
 
     /// Whether the upload desk has a place for an upload whose next chunk is here. If not, the asker is told.
     private mutating func hasPlace(_ id: UInt64, _ upload: DistributionNode.Upload, at node: DistributionNode) -> Bool {
-        guard upload.ticket == nil else { return true }
+        guard upload.ticket == nil, options.objects == nil else { return true }
         let segment = layout.segment(of: upload.next)
         switch node.desk.ask(
             nodes[upload.to].name, wireID, segment: segment, rank: upload.request.rank, now: simulation.now)
@@ -45,6 +46,7 @@ extension DistributionSimulation {
 
     /// Fetches chunks that other nodes asked this node to fetch.
     private mutating func relay(_ chunks: Range<Int>, at node: DistributionNode) {
+        if let kind = options.objects { return search(chunks.lowerBound, kind, at: node) }
         let keys = chunks.filter { !node.resident[$0] }.map { ChunkKey(Self.blob, $0) }
         if !keys.isEmpty { perform(.want(keys, .relayed, repair: false), at: node) }
     }
@@ -65,9 +67,7 @@ extension DistributionSimulation {
                 send(
                     .chunk(id: upload.request.id, chunk: upload.next, content: Self.content(of: upload.next)),
                     from: node.number, to: upload.to, payload: layout.index[upload.next].size)
-            } else if upload.progress == 0,
-                node.scheduler.isPending(ChunkKey(Self.blob, upload.next))
-            {
+            } else if upload.progress == 0, node.isPending(upload.next) {
                 // The answer begins with the first chunk, and continues with the consecutive ones that are here by
                 // then.
                 if node.waiting[upload.next]?.contains(id) != true { node.waiting[upload.next, default: []].append(id) }

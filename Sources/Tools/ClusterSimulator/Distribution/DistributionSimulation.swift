@@ -5,6 +5,7 @@ import PeerNetwork
 
 /// Many cold nodes that mount one image at the same moment and read all of it. They run the agent's own scheduler, peer
 /// selection, content index and upload desk under virtual time. The registry has a limited rate, and some nodes lie.
+/// With `DistributionOptions.objects` they fetch metadata or whole layers instead of chunks.
 ///
 /// The checks: only the image's own bytes are accepted, every miss is answered exactly once, no reader sees an error,
 /// and every honest node gets the whole image.
@@ -160,6 +161,8 @@ package struct DistributionSimulation {
                 // The busy answer tells the asker that this node is alive and still fetching the chunk.
                 finish(upload, at: node, .busy(retryAfter: .milliseconds(20), holders: []))
             }
+        case .settled(let number): seek(nodes[number], turn: 0)
+        case .search(let number, let object): continueSearch(object, at: nodes[number])
         case .crash(let number): crash(nodes[number])
         }
     }

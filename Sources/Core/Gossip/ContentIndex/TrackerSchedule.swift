@@ -1,0 +1,16 @@
+/// When a node contacts trackers, and how long it waits for them.
+package enum TrackerSchedule {
+    /// Limits of a mount's wait for trackers: for all of them together, and for one. They are short, since the registry
+    /// can serve the mount as well: peers only save its traffic.
+    package static let trackersPatience = Duration.milliseconds(800)
+    package static let trackerPatience = Duration.milliseconds(400)
+    /// Trackers are asked again after these pauses, since nodes that mount at the same moment reach them one by one.
+    /// `turn` is the tracker's place after the one that was asked first.
+    package static let again: [(pause: Duration, turn: Int)] = [
+        (.milliseconds(100), 0), (.milliseconds(300), 0), (.seconds(1), 1), (.seconds(3), 2),
+    ]
+    /// Time after which trackers are asked again, before the first whole blob is fetched.
+    package static let settling: Duration = .milliseconds(120)
+    /// Interval for announcing changes of a node's own content.
+    package static let announceInterval: Duration = .milliseconds(500)
+}

@@ -1,0 +1,87 @@
+import ChunkModel
+import ChunkResolution
+import Gossip
+import Testing
+
+@Suite struct PeerSearchTests {
+    private let id: WireID
+    private var index = ContentIndex()
+    /// Ten interested nodes by their score for segment 0, the root first.
+    private let order: [NodeName]
+
+    init() throws {
+        id = try #require(WireID(rawBytes: (0..<32).map { UInt8($0) }))
+        for name in (0..<10).compactMap({ NodeName("node-\($0)") }) {
+            index.setMember(name, zone: "", now: .zero)
+            _ = index.apply(name, id, version: 1, ContentRecord(.registered), now: .zero)
+        }
+        order = index.rendezvous(id, segment: 0, limit: 10)
+    }
+
+    private func next(_ search: inout PeerSearch, rank: Int, at now: Duration = .zero) -> PeerSearch.Request? {
+        if case .ask(let request) = search.next(PeerSelector(own: order[rank]), index, now: now) {
+            request
+        } else {
+            nil
+        }
+    }
+
+    /// The requests of a search in which no peer has the object.
+    private func requests(_ kind: PeerSearch.Kind, _ round: PeerSearch.Round, rank: Int) -> [PeerSearch.Request] {
+        var search = PeerSearch(kind, round, in: id)
+        var requests: [PeerSearch.Request] = []
+        while requests.count < 20, let request = next(&search, rank: rank) {
+            requests.append(request)
+            search.note(.answered, of: request, now: .zero)
+        }
+        return requests
+    }
+
+    @Test(arguments: PeerSearch.Kind.allCases)
+    func everyKindWaitsForTheParentInTheTreeOfChunks(_ kind: PeerSearch.Kind) throws {
+        for rank in 1..<10 {
+            let first = try #require(requests(kind, .first, rank: rank).first)
+            #expect(first.peer == order[(rank - 1) / 4] && first.wait > .zero && first.fetch == kind.isRelayed)
+        }
+    }
+
+    @Test(arguments: PeerSearch.Kind.allCases)
+    mutating func aHolderComesFirstAndIsNotWaitedFor(_ kind: PeerSearch.Kind) throws {
+        _ = index.apply(order[9], id, version: 2, ContentRecord(.complete), now: .zero)
+        let first = try #require(requests(kind, .first, rank: 5).first)
+        #expect(first.peer == order[9] && first.wait == .zero && !first.fetch)
+    }
+
+    @Test func theRootWaitsOnlyForItsFirstChildAndOnlyForAPiece() {
+        #expect(requests(.part, .first, rank: 0).isEmpty && requests(.blob, .first, rank: 0).isEmpty)
+        #expect(requests(.document, .first, rank: 0).map(\.wait) == [.zero, .zero, .zero, .zero])
+        let piece = requests(.piece, .first, rank: 0)
+        #expect(piece.map(\.peer) == [order[1]] && piece.allSatisfy { $0.wait > .zero && !$0.fetch })
+    }
+
+    @Test func aPartIsRequestedFromParentAndGrandparent() {
+        #expect(requests(.part, .first, rank: 9).map(\.peer) == [order[2], order[0]])
+    }
+
+    @Test func theLastRoundAsksEveryOtherNodeOnce() {
+        let all = requests(.blob, .last, rank: 0)
+        #expect(all.map(\.peer).sorted() == order.dropFirst().sorted() && all.allSatisfy { $0.wait == .zero })
+    }
+
+    @Test func aBusyParentKeepsItsPlaceUntilTheTimeIsOver() throws {
+        var search = PeerSearch(.blob, .first, in: id, within: .seconds(3))
+        let request = try #require(next(&search, rank: 1))
+        search.note(.busy(retryAfter: .seconds(1)), of: request, now: .zero)
+        #expect(search.next(PeerSelector(own: order[1]), index, now: .zero) == .pause(.milliseconds(200)))
+        #expect(next(&search, rank: 1, at: .seconds(1))?.peer == order[0])
+        search.note(.busy(retryAfter: .zero), of: request, now: .seconds(4))
+        #expect(search.next(PeerSelector(own: order[1]), index, now: .seconds(4)) == nil)
+    }
+
+    @Test func quarantinedAndAvoidedPeersAreSkipped() {
+        var search = PeerSearch(.blob, .first, in: id)
+        var selector = PeerSelector(own: order[2])
+        selector.quarantine(order[0], reason: "wrong_bytes", now: .zero)
+        #expect(search.next(selector, index, now: .zero, avoiding: [order[1]]) == nil)
+    }
+}
