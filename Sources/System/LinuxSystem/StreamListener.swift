@@ -41,12 +41,6 @@ package enum StreamListener {
         return file
     }
 
-    /// Whether a descriptor is a unix stream socket that listens.
-    package static func isListening(_ file: File) -> Bool {
-        option(SO_DOMAIN, of: file) == AF_UNIX && option(SO_TYPE, of: file) == Int32(SOCK_STREAM.rawValue)
-            && option(SO_ACCEPTCONN, of: file) == 1
-    }
-
     /// Whether a unix socket was bound to a path and a socket is still there. (Another socket in its place is not
     /// noticed.)
     package static func isFound(_ file: File, at path: String) -> Bool {
