@@ -3,11 +3,13 @@
 Used by scripts/generate. A struct's stored properties are the fields of an object; an enum's cases are the values of a text.
 """
 import json
-import pathlib
 import re
+from pathlib import Path
 
-SOURCES = ["Sources/Node/ControlAPI", "Sources/Tools/ControlTool", "Sources/Tools/ControlTool/NodeSetup", "Sources/Tools/ControlTool/Terminal",
-           "Sources/Tools/ImageBuild", "Sources/Node/PeerNetwork/Identity"]
+import swift_types
+from programs import Json
+
+MODULES = ["ControlAPI", "ControlTool", "ImageBuild", "PeerNetwork"]
 
 # Answers of chunkctl, by command; a command without a type of its own prints the answer of chunkd.
 ANSWERS = {
@@ -26,155 +28,112 @@ ANSWERS = {
     "gate-options": "OptionsOutput", "snapshot-options": "OptionsOutput", "error": "ErrorOutput",
 }
 # Fields that a command adds to its type.
-ADDED = {"mount": {"directory": {"type": "string", "description": "Where the image was mounted."}}}
-# Names of 0.1.0 that are printed beside today's: Sources/Tools/ControlTool/FieldAliases.swift.
-ALIASES = {
-    "ImageBuild.BuildResult": {"bootstrapSize": "bootstrapBytes", "rawSize": "rawBytes", "storedSize": "storedBytes"},
-    "ImageBuild.ImageInspection.Layer": {"size": "storedBytes"},
-    "ImageBuild.ImageInspection.Blob": {
-        "rawSize": "rawBytes", "storedSize": "storedBytes", "smallestChunk": "smallestChunkBytes",
-        "meanChunk": "meanChunkBytes", "largestChunk": "largestChunkBytes"},
-    "ImageBuild.ImageInspection.SizeClass": {"upTo": "maxBytes"},
-}
+ADDED: dict[str, Json] = {"mount": {"directory": {"type": "string", "description": "Where the image was mounted."}}}
 # Properties whose fields stand among those of the type that has them.
-MERGED = {("PKIResult", "report")}
+MERGED = {("ControlTool.PKIResult", "report")}
 
-LEAVES = {
-    "String": {"type": "string"}, "Bool": {"type": "boolean"}, "Double": {"type": "number"},
-    "Int": {"type": "integer"}, "Int32": {"type": "integer"}, "Int64": {"type": "integer"},
-    "UInt32": {"type": "integer", "minimum": 0}, "UInt64": {"type": "integer", "minimum": 0},
-    "Digest": {"type": "string", "pattern": "^sha256:[0-9a-f]{64}$"},
-    "TraceID": {"type": "string", "pattern": "^[0-9a-f]{32}$"}, "SpanID": {"type": "string", "pattern": "^[0-9a-f]{16}$"},
-    "SpanValue": {"type": ["string", "integer", "boolean"]},
+LEAVES: dict[str, Json] = {
+    "Swift.String": {"type": "string"}, "Swift.Bool": {"type": "boolean"}, "Swift.Double": {"type": "number"},
+    "Swift.Int": {"type": "integer"}, "Swift.Int32": {"type": "integer"}, "Swift.Int64": {"type": "integer"},
+    "Swift.UInt32": {"type": "integer", "minimum": 0}, "Swift.UInt64": {"type": "integer", "minimum": 0},
+    "ChunkModel.Digest": {"type": "string", "pattern": "^sha256:[0-9a-f]{64}$"},
+    "ChunkModel.TraceID": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
+    "ChunkModel.SpanID": {"type": "string", "pattern": "^[0-9a-f]{16}$"},
+    "ControlAPI.SpanValue": {"type": ["string", "integer", "boolean"]},
 }
+VERSION: Json = {"const": "chunkd/v1"}
+# The bodies of the control API. `Versioned` adds apiVersion to each, which a request may leave out.
+BODY = re.compile(r"ControlAPI\.\w+(Request|Reply)")
 
-DECLARATION = re.compile(r"(?:(?:package|private|fileprivate|final) )*(struct|enum|class|extension) ([\w.]+)(.*)\{")
-PROPERTY = re.compile(r"(?:package )?(?:let|var) (\w+)(?:: ([^={]+?))?(?: = (.+))?$")
-CASES = re.compile(r"(?:^|\{ ?)case ([\w, ]+)")
 
-
-class Swift:
-    """Encodable types by their full names, `ImageBuild.ImageInspection.Blob`: fields with type and comment, or cases."""
-
-    def __init__(self, root):
-        self.fields, self.cases, self.names = {}, {}, {}
-        for folder in SOURCES:
-            for path in sorted((root / folder).rglob("*.swift")):
-                self.read(path.read_text(), pathlib.PurePath(folder).parts[2])
-
-    def read(self, text, module):
-        stack, depth, comment = [(module, 0)], 0, []
-        for line in map(str.strip, text.splitlines()):
-            if line.startswith("///"):
-                comment.append(line[3:].strip())
-                continue
-            code = re.sub(r'"(\\.|[^"\\])*"', '""', line.split("//")[0]).replace("`", "")
-            if declared := DECLARATION.match(code):
-                stack.append((f"{stack[-1][0]}.{declared[2]}", depth + 1))
-                if re.search(r"\b(Codable|Encodable)\b", declared[3]):
-                    (self.cases if declared[1] == "enum" else self.fields)[stack[-1][0]] = {}
-                    # `Versioned` adds it to every body. A request may leave it out.
-                    if body := re.fullmatch(r"ControlAPI\.\w+(Request|Reply)", stack[-1][0]):
-                        self.fields[body[0]]["apiVersion"] = (
-                            ("Version?", "`chunkd/v1`, or left out.") if body[1] == "Request" else ("Version", ""))
-            name, inside = stack[-1]
-            if depth == inside and name in self.fields and (found := PROPERTY.match(line)):
-                written = found[2] or self.inferred(found[3])
-                self.fields[name][found[1]] = (written, " ".join(comment))
-            if name.endswith(".CodingKeys"):
-                self.names.update({(stack[-2][0], found[0]): found[1] for found in re.findall(r'(\w+) = "(\w+)"', line)})
-            if (declared or depth == inside) and name in self.cases and (found := CASES.search(code)):
-                self.cases[name].update(dict.fromkeys(found[1].replace(" ", "").split(",")))
-            comment = []
-            depth += code.count("{") - code.count("}")
-            while stack[-1][1] > depth:
-                stack.pop()
-
-    @staticmethod
-    def inferred(value):
-        """The type of a property that only has a first value."""
-        if value in ("true", "false"):
-            return "Bool"
-        return "String" if value[0] == '"' else "Int" if value[0].isdigit() else value.split("(")[0]
-
-    def resolve(self, name, scope):
-        """The full name of a type as it is written within `scope`."""
-        while scope:
-            if f"{scope}.{name}" in self.fields or f"{scope}.{name}" in self.cases:
-                return f"{scope}.{name}"
-            scope = scope.rpartition(".")[0]
-        found = [full for full in [*self.fields, *self.cases] if full == name or full.split(".")[1:] == name.split(".")]
-        if len(found) != 1:
-            raise SystemExit(f"generate: no type {name}, or several: {found}")
-        return found[0]
+def alias_names(plan: Path) -> dict[str, list[str]]:
+    """The keys of each type's `aliases`."""
+    return {
+        each["typeName"]: [entry["key"]["value"] for entry in found["value"]]
+        for each in swift_types.extract(plan, "ControlTool", ["HasAliases"], with_bodies="FieldAliases.swift")
+        for found in each["properties"] if found["label"] == "aliases"
+    }
 
 
 class Schema:
-    def __init__(self, root):
-        self.swift, self.definitions = Swift(root), {}
+    def __init__(self, plan: Path) -> None:
+        self.structs, self.enums = swift_types.encodable(plan, MODULES)
+        self.aliases = alias_names(plan)
+        self.definitions: dict[str, Json] = {}
 
-    def value(self, written, scope):
-        written = written.strip()
-        if written.endswith("?"):
-            return self.value(written[:-1], scope)
-        if written == "Version":
-            return {"const": "chunkd/v1"}
-        if written.startswith("[") and ":" in written:
-            return {"type": "object", "additionalProperties": self.value(written[1:-1].split(":")[1], scope)}
-        if written.startswith("["):
-            return {"type": "array", "items": self.value(written[1:-1], scope)}
-        if written in LEAVES:
-            return dict(LEAVES[written])
-        full = self.swift.resolve(written, scope)
-        if full in self.swift.cases:
-            return {"enum": list(self.swift.cases[full])}
+    def value(self, full: str) -> Json:
+        base, argument = swift_types.generic(full)
+        if base == "Swift.Optional":
+            return self.value(argument)
+        if base == "Swift.Dictionary":
+            return {"type": "object", "additionalProperties": self.value(argument)}
+        if base == "Swift.Array":
+            return {"type": "array", "items": self.value(argument)}
+        if full in LEAVES:
+            return dict(LEAVES[full])
+        if full in self.enums:
+            return {"enum": self.enums[full]}
+        if full not in self.structs:
+            raise SystemExit(f"generate: no schema for {full}: add it to LEAVES, or its module to MODULES")
         # A type within another is that one's alone.
         return self.object(full) if full.count(".") > 1 else self.reference(full)
 
-    def reference(self, full):
+    def reference(self, full: str) -> Json:
         name = full.split(".", 1)[1]
         if name not in self.definitions:
-            self.definitions[name] = None
+            self.definitions[name] = {}
             self.definitions[name] = self.object(full)
         return {"$ref": f"#/$defs/{name}"}
 
-    def object(self, full):
-        out = {"type": "object", "properties": {}, "required": []}
-        for name, (written, comment) in self.swift.fields[full].items():
-            if (full.split(".")[-1], name) in MERGED:
-                merged = self.object(self.swift.resolve(written, full))
-                out["properties"].update(merged["properties"])
-                out["required"] += merged["required"]
+    def object(self, full: str) -> Json:
+        properties: Json = {}
+        required: list[str] = []
+        if body := BODY.fullmatch(full):
+            is_reply = body[1] == "Reply"
+            properties["apiVersion"] = VERSION if is_reply else {**VERSION, "description": "`chunkd/v1`, or left out."}
+            required += ["apiVersion"] if is_reply else []
+        for field in self.structs[full]:
+            if (full, field.name) in MERGED:
+                merged = self.object(field.type)
+                properties.update(merged["properties"])
+                required += merged["required"]
                 continue
-            name = self.swift.names.get((full, name), name)
-            if re.search(r"([sS]ize|Offset)$", name):
-                raise SystemExit(f"generate: {full}.{name}: a name ends with its unit, such as Bytes")
-            value = self.value(written, full)
-            if comment:
+            if field.key is None:
+                raise SystemExit(f"generate: {full}.{field.name} has no coding key")
+            if re.search(r"([sS]ize|Offset)$", field.key):
+                raise SystemExit(f"generate: {full}.{field.key}: a name ends with its unit, such as Bytes")
+            value = self.value(field.type)
+            if field.comment:
                 # nil is written by leaving the field out.
-                value["description"] = re.sub(r"\bnil\b", "missing", re.sub(r"\bNil\b", "Missing", comment))
-            out["properties"][name] = value
-            if not written.endswith("?"):
-                out["required"].append(name)
-        for alias, name in ALIASES.get(full, {}).items():
-            out["properties"][alias] = {**out["properties"][name], "description": f"The same as `{name}`, under its name in 0.1.0."}
-            out["required"].append(alias)
-        return out
+                value["description"] = re.sub(r"\bnil\b", "missing", re.sub(r"\bNil\b", "Missing", field.comment))
+            properties[field.key] = value
+            if swift_types.generic(field.type)[0] != "Swift.Optional":
+                required.append(field.key)
+        keys = {field.name: field.key or "" for field in self.structs[full]}
+        for alias in self.aliases.get(full, []):
+            # An alias with the name of a field only replaces it, to give nested objects their aliases.
+            if alias not in properties:
+                description = f"The same as `{keys[alias]}`, under its name in 0.1.0."
+                properties[alias] = {**properties[keys[alias]], "description": description}
+                required.append(alias)
+        return {"type": "object", "properties": properties, "required": required}
 
-    def answer(self, command, name):
+    def answer(self, command: str, name: str) -> Json:
         """An answer of chunkctl, which has apiVersion whatever its type."""
         about = {"description": "chunkctl, on standard error" if command == "error" else f"chunkctl {command} -o json"}
-        full = self.swift.resolve(name, "")
-        if "apiVersion" in self.swift.fields[full] and command not in ADDED:
-            return {**about, **self.reference(full)}
-        out = self.object(full)
-        added = {"apiVersion": {"const": "chunkd/v1"}, **ADDED.get(command, {})}
+        found = [full for module in MODULES if (full := f"{module}.{name}") in self.structs]
+        if len(found) != 1:
+            raise SystemExit(f"generate: no type {name}, or several: {found}")
+        if BODY.fullmatch(found[0]) and command not in ADDED:
+            return {**about, **self.reference(found[0])}
+        out = self.object(found[0])
+        added = {"apiVersion": VERSION, **ADDED.get(command, {})}
         out["properties"] = {**added, **out["properties"]}
         out["required"] = [*added, *(field for field in out["required"] if field not in added)]
         return {**about, **out}
 
 
-def laid_out(value, indent=""):
+def laid_out(value: object, indent: str = "") -> str:
     """JSON for people: what fits a line has one."""
     line = json.dumps(value, ensure_ascii=False)
     if len(indent) + len(line) <= 150 or not isinstance(value, (dict, list)):
@@ -186,12 +145,12 @@ def laid_out(value, indent=""):
     return "{\n" + ",\n".join(fields) + f"\n{indent}}}"
 
 
-def text(root):
-    schema = Schema(root)
+def text(plan: Path) -> str:
+    schema = Schema(plan)
     answers = {
         command.replace(" --", "-").replace(" ", "-"): schema.answer(command, name) for command, name in ANSWERS.items()}
-    for full in sorted(schema.swift.fields):
-        if re.fullmatch(r"ControlAPI\.(\w+(Request|Reply)|ProgressReport)", full):
+    for full in sorted(schema.structs):
+        if BODY.fullmatch(full) or full == "ControlAPI.ProgressReport":
             schema.reference(full)
     document = {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
