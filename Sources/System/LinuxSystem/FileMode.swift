@@ -1,3 +1,4 @@
+import CLinux
 import Glibc
 
 /// A file's type, permissions and owners. For modules that load Foundation through a dependency: the compiler may
