@@ -47,7 +47,7 @@ package struct LayerSource: ChunkSource {
             return RangeEnd("layer", failure: .transient(retryAfter: nil), word: "absent", usesPlaces: false)
         }
         guard let exchange = source.begin(request) else { return RangeEnd("layer", failure: .absent, word: "absent") }
-        let pieces = TransferBuffer(exchange.control)
+        let pieces = TransferBuffer(resume: exchange.resume)
         async let ending = {
             defer { pieces.end() }
             return await exchange.run { pieces.add($0) }

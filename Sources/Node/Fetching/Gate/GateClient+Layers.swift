@@ -8,7 +8,7 @@ import LinuxSystem
 extension GateClient {
     /// Begins to write a layer, named by the digest of its archive. False when the gate has it.
     package func beginLayer(_ archive: Digest) async throws(AgentError) -> Bool {
-        do throws(AgentError) { _ = try await call(.beginLayer(archive), timeout: Self.slowCall) } catch {
+        do throws(AgentError) { try await call(.beginLayer(archive), timeout: Self.slowCall) } catch {
             guard error.errno == EEXIST else { throw error }
             return false
         }
@@ -18,7 +18,7 @@ extension GateClient {
     /// Gives the gate the next bytes of a layer's archive. They are the first `count` bytes of a file, which may be
     /// changed again afterwards.
     package func appendLayer(_ archive: Digest, _ file: File, count: Int) async throws(AgentError) {
-        _ = try await call(
+        try await call(
             .appendLayer(archive, count: UInt32(count)), descriptors: [file], timeout: Self.slowCall)
     }
 
@@ -29,28 +29,24 @@ extension GateClient {
     }
 
     package func endLayer(_ archive: Digest) async throws(AgentError) {
-        _ = try await call(.endLayer(archive), timeout: Self.slowCall)
+        try await call(.endLayer(archive), timeout: Self.slowCall)
     }
 
     /// The chunk index of a layer's file data; nil for a layer without data. Fails with ENOENT when the gate does not
     /// have the layer.
     package func layerIndex(_ archive: Digest) async throws(AgentError) -> File? {
-        guard let connection = current else { throw GateConnection.away }
-        return try await call(.layerIndex(archive), timeout: Self.slowCall, over: connection).files.first
+        try await call(.layerIndex(archive), timeout: Self.slowCall).files.first
     }
 
     /// The headers of a layer, compressed with zstd.
     package func layerHeaders(_ archive: Digest) async throws(AgentError) -> File {
-        guard let connection = current else { throw GateConnection.away }
-        let reply = try await call(.layerHeaders(archive), timeout: Self.slowCall, over: connection)
-        guard let file = reply.files.first else { throw Self.unexpected(reply.events) }
-        return file
+        try await file(.layerHeaders(archive), timeout: Self.slowCall)
     }
 
     /// Offers a layer on the word of an indexer. False when the gate does not trust it.
     package func offerLayer(_ archive: Digest, _ files: [File]) async throws(AgentError) -> Bool {
         do throws(AgentError) {
-            _ = try await call(.offerLayer(archive), descriptors: files, timeout: Self.slowCall)
+            try await call(.offerLayer(archive), descriptors: files, timeout: Self.slowCall)
         } catch {
             if error.errno == EACCES { return false }
             guard error.errno == EEXIST else { throw error }
@@ -63,7 +59,7 @@ extension GateClient {
         let list = try Array(kept.map { $0.hex + "\n" }.joined().utf8).withUnsafeBytes {
             try File.sealed(name: "layers", $0)
         }
-        let events = try await call(.removeLayers, descriptors: [list], timeout: Self.slowCall)
+        let events = try await call(.removeLayers, descriptors: [list], timeout: Self.slowCall).events
         guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
         return value
     }

@@ -166,16 +166,13 @@ package final class GateClient: Sendable {
     static let slowCall = Duration.seconds(120)
     static let quickCall = Duration.seconds(10)
 
+    /// Sends a request over the current connection, or over the one on which its handles are valid.
+    @discardableResult
     func call(
-        _ request: GateProtocol.Request, descriptors: [File] = [], timeout: Duration
-    ) async throws(AgentError) -> [GateProtocol.Event] {
-        guard let connection = current else { throw GateConnection.away }
-        return try await call(request, descriptors: descriptors, timeout: timeout, over: connection).events
-    }
-
-    func call(
-        _ request: GateProtocol.Request, descriptors: [File] = [], timeout: Duration, over connection: GateConnection
+        _ request: GateProtocol.Request, descriptors: [File] = [], timeout: Duration,
+        over connection: GateConnection? = nil
     ) async throws(AgentError) -> GateConnection.Reply {
+        guard let connection = connection ?? current else { throw GateConnection.away }
         let reply = try await connection.call(request, descriptors: descriptors, timeout: timeout, on: sending)
         if case .reply(let errno, _, let message) = reply.events.last, errno != 0 {
             throw AgentError(.gateRefused, "chunkgate: \(message)", errno: Int32(clamping: errno))
@@ -224,7 +221,7 @@ package final class GateClient: Sendable {
 
     /// Unmounts an image. Fails with EBUSY while it is in use.
     package func closeImage(_ manifest: Digest) async throws(AgentError) {
-        _ = try await call(.closeImage(manifest: manifest), timeout: Self.slowCall)
+        try await call(.closeImage(manifest: manifest), timeout: Self.slowCall)
     }
 
     /// The resident chunks of a blob: bit n%8 of byte n/8. `blob` is a handle of this connection.
@@ -245,23 +242,23 @@ package final class GateClient: Sendable {
     }
 
     /// Sends a request and returns the descriptor that comes with the answer.
-    func file(_ request: GateProtocol.Request, over connection: GateConnection? = nil) async throws(AgentError) -> File
-    {
-        guard let connection = connection ?? current else { throw GateConnection.away }
-        let reply = try await call(request, timeout: Self.quickCall, over: connection)
+    func file(
+        _ request: GateProtocol.Request, timeout: Duration = quickCall, over connection: GateConnection? = nil
+    ) async throws(AgentError) -> File {
+        let reply = try await call(request, timeout: timeout, over: connection)
         guard let file = reply.files.first else { throw Self.unexpected(reply.events) }
         return file
     }
 
     /// All images on the gate's disk.
     package func list() async throws(AgentError) -> [GateProtocol.ImageInfo] {
-        let events = try await call(.list, timeout: Self.slowCall)
+        let events = try await call(.list, timeout: Self.slowCall).events
         guard case .end = events.last else { throw Self.unexpected(events) }
         return events.compactMap { if case .image(let info) = $0 { info } else { nil } }
     }
 
     package func counters() async throws(AgentError) -> [GateProtocol.Counter: UInt64] {
-        let events = try await call(.stat, timeout: Self.quickCall)
+        let events = try await call(.stat, timeout: Self.quickCall).events
         guard case .counters(let values) = events.last else { throw Self.unexpected(events) }
         return values
     }
@@ -271,7 +268,8 @@ package final class GateClient: Sendable {
         _ blob: UInt32, first: Int, count: Int
     ) async throws(AgentError) -> (checked: Int, absent: Int, bad: [Int]) {
         let events = try await call(
-            .verify(blob: blob, first: UInt32(first), count: UInt32(count)), timeout: Self.slowCall)
+            .verify(blob: blob, first: UInt32(first), count: UInt32(count)), timeout: Self.slowCall
+        ).events
         guard case .verified(_, let checked, let absent, let bad) = events.last else { throw Self.unexpected(events) }
         return (Int(checked), Int(absent), bad.map(Int.init))
     }
@@ -279,24 +277,24 @@ package final class GateClient: Sendable {
     /// The blocked readers and the chunks that they wait for, longest wait first. There may be more when the answer has
     /// `GateProtocol.maxListedBlocked` of them. Blob handles are those of the current connection.
     package func blocked() async throws(AgentError) -> [GateProtocol.BlockedReader] {
-        let events = try await call(.listBlocked, timeout: Self.quickCall)
+        let events = try await call(.listBlocked, timeout: Self.quickCall).events
         guard case .blocked(let readers) = events.last else { throw Self.unexpected(events) }
         return readers
     }
 
     /// Gives the gate reservations of our ports. It holds these, and no others, as long as it runs.
     package func keepPorts(_ reservations: [File]) async throws(AgentError) {
-        _ = try await call(.keepPorts, descriptors: reservations, timeout: Self.quickCall)
+        try await call(.keepPorts, descriptors: reservations, timeout: Self.quickCall)
     }
 
     /// Throws when the gate would not let its readers wait through an outage.
     package func checkExtension(_ outage: FetchLimits.Outage) async throws(AgentError) {
-        _ = try await call(outage.request, timeout: Self.quickCall)
+        try await call(outage.request, timeout: Self.quickCall)
     }
 
     /// Removes an unmounted image. Returns the number of bytes freed.
     package func removeImage(_ manifest: Digest) async throws(AgentError) -> UInt64 {
-        let events = try await call(.removeImage(manifest: manifest), timeout: Self.slowCall)
+        let events = try await call(.removeImage(manifest: manifest), timeout: Self.slowCall).events
         guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
         return value
     }

@@ -20,7 +20,7 @@ final class RangeFetch: Sendable {
         let layout: BlobLayout
         /// Nil for a blob that is stored raw, and for bytes from peers.
         let decoders: DecodePool?
-        let control: SourceControl
+        let resume: SourceExchange.Resume
         let results: FetchPipeline
     }
 
@@ -91,8 +91,7 @@ final class RangeFetch: Sendable {
     private func slot(for chunk: Int, _ state: inout State) -> UInt32? {
         if let slot = state.slot { return slot }
         state.slot = parts.slots.take(
-            parts.layout.index[chunk].size, state.rank, from: plan.source, range: plan.id,
-            control: parts.control)
+            parts.layout.index[chunk].size, state.rank, from: plan.source, range: plan.id, resume: parts.resume)
         return state.slot
     }
 

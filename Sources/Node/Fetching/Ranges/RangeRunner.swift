@@ -45,7 +45,7 @@ struct RangeRunner {
             plan: plan,
             RangeFetch.Dependencies(
                 arena: arena, slots: slots, gate: gate, handle: handle, layout: layout,
-                decoders: layout.hasFrames && plan.source.peer == nil ? decoders : nil, control: exchange.control,
+                decoders: layout.hasFrames && plan.source.peer == nil ? decoders : nil, resume: exchange.resume,
                 results: results))
         arenaUsed = now
         installments[plan.id] = payments

@@ -1,6 +1,5 @@
 import AgentTelemetry
 import ChunkResolution
-import HTTPTransfer
 import Synchronization
 
 /// The arena's slots, which the transfer thread, the decoders and the engine share, and the ranges that wait for one.
@@ -9,7 +8,7 @@ final class Slots: Sendable {
     private struct State {
         var pool: SlotPool
         /// Ranges that have to wait, by their number.
-        var waiting: [UInt64: SourceControl] = [:]
+        var waiting: [UInt64: SourceExchange.Resume] = [:]
         /// For each slot that chunkgate was told of, the time when its bytes had come.
         var arrivals: [UInt32: Duration] = [:]
         /// Whether readers wait anywhere. Background fetches rest then.
@@ -22,7 +21,7 @@ final class Slots: Sendable {
 
     /// Takes a slot for the range. Nil when there is none: the transfer is resumed when it is worth asking again.
     func take(
-        _ size: Int, _ rank: FetchRank, from source: FetchSource, range: UInt64, control: SourceControl
+        _ size: Int, _ rank: FetchRank, from source: FetchSource, range: UInt64, resume: @escaping SourceExchange.Resume
     ) -> UInt32? {
         state.withLock { state in
             if !(rank == .background && state.isDemandPending),
@@ -30,7 +29,7 @@ final class Slots: Sendable {
             {
                 return slot
             }
-            state.waiting[range] = control
+            state.waiting[range] = resume
             return nil
         }
     }
@@ -72,7 +71,7 @@ final class Slots: Sendable {
     }
 
     /// Lets a range ask again because its rank has changed, although no slot was freed.
-    func wake(range: UInt64) { state.withLock { $0.waiting.removeValue(forKey: range) }?.resume() }
+    func wake(range: UInt64) { state.withLock { $0.waiting.removeValue(forKey: range) }?() }
 
     func forget(range: UInt64) { state.withLock { $0.waiting[range] = nil } }
 
@@ -84,7 +83,7 @@ final class Slots: Sendable {
             defer { state.waiting = [:] }
             return (result, state.waiting)
         }
-        for control in waiting.values { control.resume() }
+        for resume in waiting.values { resume() }
         return result
     }
 }

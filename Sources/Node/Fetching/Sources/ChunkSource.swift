@@ -36,16 +36,13 @@ package struct SourceRequest: Sendable {
     package var priority: TransferPriority { plan.rank == .demand ? .onDemand : .prefetch }
 }
 
-/// Lets a source go on whose sink was paused.
-package struct SourceControl: Sendable {
-    package let resume: @Sendable () -> Void
-}
-
 /// One request to a source.
 package struct SourceExchange: Sendable {
     package typealias Sink = @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+    package typealias Resume = @Sendable () -> Void
 
-    package let control: SourceControl
+    /// Called when a paused sink may take the same bytes again.
+    package let resume: Resume
     /// Streams the bytes in order. Peers send raw chunks, all others the blob as it is stored. The sink is called on a
     /// transfer thread and must not block.
     package let run: @Sendable (@escaping Sink) async -> RangeEnd
@@ -54,11 +51,8 @@ package struct SourceExchange: Sendable {
         self.init(resume: control.resume, run)
     }
 
-    /// - Parameter resume: called when a paused sink may take the same bytes again.
-    package init(
-        resume: @escaping @Sendable () -> Void, _ run: @escaping @Sendable (@escaping Sink) async -> RangeEnd
-    ) {
-        control = SourceControl(resume: resume)
+    package init(resume: @escaping Resume, _ run: @escaping @Sendable (@escaping Sink) async -> RangeEnd) {
+        self.resume = resume
         self.run = run
     }
 }

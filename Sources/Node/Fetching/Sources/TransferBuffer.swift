@@ -17,9 +17,9 @@ package final class TransferBuffer: Sendable {
 
     private let state = Mutex(State())
     private let changed = Signal()
-    private let control: SourceControl
+    private let resume: SourceExchange.Resume
 
-    package init(_ control: SourceControl) { self.control = control }
+    package init(resume: @escaping SourceExchange.Resume) { self.resume = resume }
 
     /// Number of bytes that have come.
     package var total: UInt64 { state.withLock { $0.total } }
@@ -48,7 +48,7 @@ package final class TransferBuffer: Sendable {
     /// No more bytes are wanted.
     package func stop() {
         state.withLock { $0.isStopped = true }
-        control.resume()
+        resume()
     }
 
     /// All bytes that wait, as soon as there are any; nil at the end, or when cancelled.
@@ -62,7 +62,7 @@ package final class TransferBuffer: Sendable {
                 }
                 return (state.bytes, state.isPaused, state.isOver)
             }
-            if isPaused { control.resume() }
+            if isPaused { resume() }
             if !bytes.isEmpty { return bytes }
             if isOver { return nil }
             await changed.wait(after: generation)

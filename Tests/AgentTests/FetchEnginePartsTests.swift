@@ -1,0 +1,206 @@
+import AgentTelemetry
+import ChunkModel
+import LinuxSystem
+import Logging
+import OCISpec
+import Synchronization
+import Telemetry
+import TestSupport
+import Testing
+
+@testable import Catalogue
+@testable import ChunkResolution
+@testable import Fetching
+
+/// The parts of the fetch engine, each without the engine's thread.
+@Suite(.timeLimit(.minutes(1))) struct FetchEnginePartsTests {
+    /// Sends its bytes at once. Without bytes it cannot be asked.
+    private struct FixedSource: ChunkSource {
+        var bytes: [UInt8]?
+        var end = RangeEnd("fixed")
+
+        func begin(_ request: SourceRequest) -> SourceExchange? {
+            guard let bytes else { return nil }
+            return SourceExchange(resume: {}) { sink in
+                _ = bytes.withUnsafeBytes(sink)
+                return end
+            }
+        }
+    }
+
+    private static let chunkSize = 4096
+    private let metrics = AgentMetrics()
+    private let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
+    private var book = BlobBook()
+    private var sources = SourceTable(
+        registries: FixedSource(), stores: [("store/a", FixedSource()), ("store/b", FixedSource())], peers: nil)
+    private var scheduler = FetchScheduler()
+
+    private func digest(_ number: Int) throws -> Digest {
+        try #require(Digest(rawBytes: [UInt8](repeating: UInt8(number), count: 32)))
+    }
+
+    /// Attaches and describes a blob of four chunks. `resident` has one bit per chunk.
+    private mutating func addBlob(_ number: Int, resident: UInt8 = 0) throws -> BlobID {
+        let name = try digest(number)
+        let size = UInt64(4 * Self.chunkSize)
+        let index = try ChunkIndex(chunks: (1...4).map { (UInt64($0 * Self.chunkSize), try digest(100 + $0)) })
+        let id = book.attach(
+            BlobAttachment(
+                key: BlobKey(blob: name, index: name), handle: UInt32(number), chunkCount: 4, rawSize: size,
+                residency: [resident]))
+        let description = BlobDescription(
+            layout: BlobLayout(raw: index),
+            origins: [ImageOrigin(reference: try Reference("one.example/app:1"), provenAt: 1)],
+            stored: Descriptor(mediaType: "", digest: name, size: size), form: .chunks(.raw), manifest: name)
+        sources.add(description, isMounted: true, to: &book[id])
+        scheduler.register(id, description.layout)
+        return id
+    }
+
+    private func keys(_ blob: BlobID, _ chunks: Int...) -> [ChunkKey] { chunks.map { ChunkKey(blob, $0) } }
+
+    // MARK: - SourceTable
+
+    @Test mutating func storesComeFirstAndLayerSourcesLast() throws {
+        let blob = try addBlob(1)
+        sources.layerSources = [try digest(1): [try Reference("two.example/other")]]
+        let isNew = (0..<2).map { _ in sources.addLayerSources(to: &book[blob]) }
+        #expect(isNew == [true, false])
+        let origins = sources.origins(of: book[blob])
+        #expect(
+            origins.map { sources.name(of: .registry($0.origin), book[blob]) }
+                == ["store/a", "store/b", "registry/one.example", "registry/two.example"])
+        #expect(origins.last?.isProven == false)
+        #expect(sources.storeNames == ["store/a", "store/b"])
+    }
+
+    @Test func withoutAClusterPeersAreNoSource() throws {
+        #expect(sources[.peer(try #require(NodeName("node")), fetch: false)] == nil)
+        #expect(sources[.registry] != nil)
+    }
+
+    // MARK: - ChunkLocator
+
+    @Test mutating func onlyResidentCopiesAreSources() throws {
+        let scratch = try TemporaryDirectory()
+        let locator = ChunkLocator(catalogue: try Catalogue(path: scratch.path + "/db"), peers: nil, metrics: metrics)
+        let (wanted, absent, resident) = (try addBlob(1), try addBlob(2), try addBlob(3, resident: 1))
+        let places = [wanted, absent, resident].map { ChunkPlace(blob: book[$0].key, chunk: 0) }
+        let located = locator.sources(for: [(ChunkKey(wanted, 0), places)], book, scheduler)
+        #expect(located.map(\.sources) == [[.local(ChunkKey(resident, 0)), .registry]])
+    }
+
+    // MARK: - RangeRunner
+
+    @Test mutating func aRangeFillsTheGateAndReturnsItsOutcome() throws {
+        let blob = try addBlob(1)
+        let description = try #require(book[blob].description)
+        let (mine, theirs) = try PacketSocket.pair()
+        try theirs.setReceiveTimeout(seconds: 10)
+        let gate = GateConnection(number: 1, socket: mine)
+        let results = FetchPipeline()
+        let arena = try Arena(slotSize: Self.chunkSize, slotCount: SlotPool.Limits().slots)
+        var runner = RangeRunner(
+            arena: arena, decoders: try DecodePool(threads: 0), results: results, metrics: metrics, logger: logger)
+        let plan = RangePlan(
+            id: 7, blob: blob, source: .registry, chunks: 2..<3, stored: description.layout.storedRange(of: 2..<3),
+            rank: .demand, bypassCaches: false, repair: false, wait: .zero)
+        let request = SourceRequest(
+            plan: plan, blob: book[blob].key, description: description, reference: description.reference, trace: nil)
+        let source = FixedSource(
+            bytes: [UInt8](repeating: 9, count: Self.chunkSize), end: RangeEnd("fixed", usesPlaces: false))
+        let started = [FixedSource(), source].map { runner.start(request, from: $0, to: gate, handle: 1, now: .zero) }
+        #expect(started == [false, true])
+
+        let frame = try #require(try theirs.receive(limit: GateProtocol.maxFrameSize))
+        guard case (.fill(let at, let slot, _, _), _) = try GateProtocol.decodeRequest(frame.bytes),
+            case .rangeEnded(7, 1, let end) = results.take(until: .now.adding(milliseconds: 10_000)).first
+        else {
+            Issue.record("expected a fill, then the end of the range")
+            return
+        }
+        #expect(at.chunk == 2 && arena.slot(slot).allSatisfy { $0 == 9 })
+        #expect(end.usesPlaces == false)
+        #expect(runner.remove(7)?.plan == plan)
+
+        runner.slots.giveBack(slot, connection: 1)
+        runner.restArena(isSchedulerIdle: true, now: try #require(runner.arenaRelease))
+        #expect(runner.arenaRelease == nil && arena.slot(slot).allSatisfy { $0 == 0 })
+    }
+
+    // MARK: - MissTracker
+
+    @Test mutating func theDeadlineIsExtendedWhileAReaderWaitsForASource() throws {
+        let key = ChunkKey(try addBlob(1), 0)
+        let outage = FetchLimits.Outage(deadline: .seconds(600), gateDeadline: .seconds(30))
+        var misses = MissTracker(recorder: SpanRecorder(), metrics: metrics, logger: logger)
+        _ = scheduler.handle(.miss(key), now: .zero)
+        misses.noteMiss(key, of: book[key.blob], now: .zero)
+        // A second reader of the chunk does not restart the clock.
+        misses.noteMiss(key, of: book[key.blob], now: .seconds(4))
+        let answers = [0, 4, 5, 6, 10].map { misses.needsExtension(outage, scheduler, now: .seconds($0)) }
+        #expect(answers == [false, false, true, false, true])
+        misses.noteSettled(key, of: book[key.blob], true, .registry, sources, now: .seconds(11))
+        #expect(misses.nextCheck == nil)
+    }
+
+    // MARK: - BulkJobs
+
+    @Test mutating func aPrefetchRequestsAbsentChunksAndReportsThem() throws {
+        let blob = try addBlob(1, resident: 0b0101)
+        let outcome = Mutex<BulkJob.Outcome?>(nil)
+        var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
+        bulk.start(
+            .init(
+                id: 1, kind: .prefetch, portions: [.init(book[blob].key)], delay: .seconds(1),
+                completion: { result in outcome.withLock { $0 = result } }), &book, now: .zero)
+        #expect(bulk.due(at: .zero).isEmpty && bulk.due(at: .seconds(1)) == [0])
+        #expect(bulk.batch(of: 0, book, scheduler, Recordings(), now: .seconds(1))?.keys == keys(blob, 1, 3))
+        for (chunk, isResident) in [(1, true), (3, false)] {
+            #expect(outcome.withLock { $0 == nil })
+            bulk.noteSettled(ChunkKey(blob, chunk), isResident, .registry, book, now: .seconds(2))
+            bulk.endFinished(book, now: .seconds(2))
+        }
+        let result = try #require(outcome.withLock { $0 })
+        #expect(result.filled == 1 && result.failed == 1 && result.fetchedBytes == Self.chunkSize)
+    }
+
+    @Test mutating func hydrationWaitsForRecordingsAndForSpace() throws {
+        let blob = try addBlob(1)
+        var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
+        bulk.start(.init(id: 1, kind: .hydration, portions: [.init(book[blob].key)], delay: .zero), &book, now: .zero)
+        var recordings = Recordings()
+        recordings.start(2, of: [blob])
+        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .zero) == nil)
+        recordings.end(2)
+        bulk.hydrationAllowed = []
+        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .zero) == nil)
+        bulk.hydrationAllowed = [1]
+        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(1))?.keys == keys(blob, 0, 1, 2, 3))
+    }
+
+    // MARK: - Recordings and Repairs
+
+    @Test mutating func aRecordingHasTheFirstAccessesOfItsBlobs() throws {
+        let (other, blob) = (try addBlob(1), try addBlob(2))
+        var recordings = Recordings()
+        recordings.start(1, of: [blob])
+        for key in keys(blob, 3, 0, 1, 3) + keys(other, 2) { recordings.noteAccess(key) }
+        let recorded = recordings.recorded(1, book)
+        #expect(recorded.runs == [.init(blob: 0, chunks: 3..<4), .init(blob: 0, chunks: 0..<2)])
+        #expect(recorded.bytes == 3 * Self.chunkSize)
+    }
+
+    @Test func aRepairEndsWithItsLastChunk() {
+        let answers = Mutex<[Set<Int>]>([])
+        var repairs = Repairs()
+        repairs.add([1, 2], of: BlobID(0)) { repaired in answers.withLock { $0.append(repaired) } }
+        repairs.noteSettled(ChunkKey(BlobID(1), 2), true)
+        repairs.noteSettled(ChunkKey(BlobID(0), 1), true)
+        #expect(answers.withLock { $0.isEmpty })
+        repairs.noteSettled(ChunkKey(BlobID(0), 2), false)
+        repairs.abandon()
+        #expect(answers.withLock { $0 } == [[1]])
+    }
+}
