@@ -1,11 +1,12 @@
 import ChunkModel
-import Gate
 import Glibc
 import Integrity
 import LinuxSystem
 import PreContent
 import TestSupport
 import Testing
+
+@testable import Gate
 
 /// The store on a real file system, without the kernel's events.
 @Suite struct ChunkStoreTests {
@@ -40,7 +41,7 @@ import Testing
     }
 
     func add(to store: Store) throws -> StoredImage {
-        try store.add(
+        try store.images.add(
             SHA256.hash(manifest), manifest: try memory(manifest), bootstrap: try memory(bootstrap),
             indexes: [try memory(index.caibx(sizes: (1, 2, 3)))]
         ) { _, _ in }
@@ -59,7 +60,7 @@ import Testing
         #expect(try blob.sync() == .synced)
         try write(3, to: blob)
         #expect(blob.resident.count == 3)
-        let again = try #require(try open().image(SHA256.hash(manifest)).blobs.first)
+        let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [0, 2])
         #expect(!again.isGraduated)
     }
@@ -69,7 +70,7 @@ import Testing
         for number in 0..<5 { try write(number, to: blob) }
         #expect(try blob.sync() == .graduated)
         #expect(try blob.sync() == .clean)
-        let again = try #require(try open().image(SHA256.hash(manifest)).blobs.first)
+        let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
         #expect(again.isGraduated)
         #expect(try again.data.contents(limit: 1 << 20).starts(with: chunks.flatMap { $0 }))
     }
@@ -83,19 +84,19 @@ import Testing
             var damaged = original
             damaged[damaged.count - 1] ^= 1
             try file.writeAll(damaged, at: 0)
-            #expect(throws: StoreError.self, "\(path)") { try open().image(image.digest) }
+            #expect(throws: StoreError.self, "\(path)") { try open().images.image(image.digest) }
             try file.writeAll(original, at: 0)
         }
         let bootstrapFile = try File(path: image.bootstrapPath, flags: O_RDWR)
         try bootstrapFile.writeAll([9], at: 100)
-        #expect(throws: StoreError.self) { try open().withBootstrap(of: image) { _ in } }
-        #expect(try open().image(image.digest).blobs.count == 1)
+        #expect(throws: StoreError.self) { try open().records.withBootstrap(of: image) { _ in } }
+        #expect(try open().images.image(image.digest).blobs.count == 1)
     }
 
     @Test func aCutBackingFileIsRefused() throws {
         let image = try add(to: open())
         try #require(image.blobs.first).data.truncate(to: 4096)
-        #expect(throws: StoreError.self) { try open().image(image.digest) }
+        #expect(throws: StoreError.self) { try open().images.image(image.digest) }
     }
 
     /// Past its end a read fails. In a hole it would give zeros.
@@ -125,7 +126,7 @@ import Testing
         let evil = [UInt8](repeating: 66, count: 8192)
         let forged = try ChunkIndex(chunks: [(8192, SHA256.hash(evil))]).caibx(sizes: (1, 2, 3))
         let other = Self.manifest([bootstrap, Array("blob".utf8), forged])
-        let second = try store.add(
+        let second = try store.images.add(
             SHA256.hash(other), manifest: try memory(other), bootstrap: try memory(bootstrap),
             indexes: [try memory(forged)]
         ) { _, _ in }
@@ -142,7 +143,7 @@ import Testing
         try write(1, to: source)
         let shared = try ChunkIndex(chunks: [(8192, SHA256.hash(chunks[1]))]).caibx(sizes: (1, 2, 3))
         let other = Self.manifest([bootstrap, Array("blob2".utf8), shared])
-        let second = try store.add(
+        let second = try store.images.add(
             SHA256.hash(other), manifest: try memory(other), bootstrap: try memory(bootstrap),
             indexes: [try memory(shared)]
         ) { _, _ in }
@@ -154,11 +155,11 @@ import Testing
         try target.copy(0, from: source, chunk: 1, buffer: buffer)
         #expect(target.resident.contains(0))
         #expect(try target.data.bytes(at: 0, count: 8192) == chunks[1])
-        #expect(try store.removeImage(first.digest) > 0)
+        #expect(try store.images.remove(first.digest) > 0)
         let (gone, bytes) = try store.removeUnnamedBlobs()
         #expect(gone.compactMap(\.open).map(\.key) == [source.key])
         #expect(bytes >= 8192)
-        #expect(try store.imageDigests() == [second.digest])
+        #expect(try store.directory.imageDigests() == [second.digest])
         #expect(Directory.exists(target.path))
     }
 
@@ -172,14 +173,14 @@ import Testing
         try data.truncate(to: try blob.data.size())
         try [UInt8](repeating: 2, count: 8192).withUnsafeBytes { try data.writeAll($0, at: 8192) }
         try Directory.rename(blob.path + ".new", to: blob.path)
-        let again = try #require(try open().image(image.digest).blobs.first)
+        let again = try #require(try open().images.image(image.digest).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [1])
         #expect(again.missingChunks == 4)
         #expect(!again.isGraduated)
         // And it can be filled and complete again.
         for number in [0, 2, 3, 4] { try write(number, to: again) }
         #expect(try again.sync() == .graduated)
-        #expect(try #require(try open().image(image.digest).blobs.first).isGraduated)
+        #expect(try #require(try open().images.image(image.digest).blobs.first).isGraduated)
     }
 
     @Test func aKeptFileThatIsNotTheOneInPlaceIsNotUsed() throws {
@@ -191,7 +192,7 @@ import Testing
         let store = try Store(
             root: scratch.appending("gate"), kept: ["blob." + directory: deleted, "read." + directory: deleted]
         ) { _, _ in }
-        #expect(try #require(try store.image(image.digest).blobs.first).inode == blob.inode)
+        #expect(try #require(try store.images.image(image.digest).blobs.first).inode == blob.inode)
     }
 
     @Test func aRemovedBlobThatComesAgainIsFilledIntoItsNewFile() throws {
@@ -201,8 +202,8 @@ import Testing
         let store = try Store(
             root: scratch.appending("gate"), kept: ["blob." + directory: blob.data, "read." + directory: blob.reader]
         ) { _, _ in }
-        #expect(try store.image(image.digest).blobs.first?.data === blob.data)
-        _ = try store.removeImage(image.digest)
+        #expect(try store.images.image(image.digest).blobs.first?.data === blob.data)
+        _ = try store.images.remove(image.digest)
         #expect(try store.removeUnnamedBlobs().blobs.count == 1)
         let again = try #require(try add(to: store).blobs.first)
         #expect(again.inode == (try FileIdentity(path: again.path)))

@@ -1,10 +1,11 @@
 import ChunkModel
-import Gate
 import Glibc
 import Integrity
 import LinuxSystem
 import TestSupport
 import Testing
+
+@testable import Gate
 
 /// The map on disk is never ahead of the data.
 extension ChunkStoreTests {
@@ -32,7 +33,7 @@ extension ChunkStoreTests {
             second.join()
         }
         try Command.run("sh", "-c", "echo 1 >/proc/sys/vm/drop_caches")
-        let blob = try #require(try open(root).image(SHA256.hash(manifest)).blobs.first)
+        let blob = try #require(try open(root).images.image(SHA256.hash(manifest)).blobs.first)
         #expect(blob.resident.contains(0))
         // Holes are seen when the blob is opened; bytes that stood there before would not be.
         #expect(blob.missingChunks == 0, "the map was ahead of the data")
@@ -48,7 +49,7 @@ extension ChunkStoreTests {
         // Readers may be about to read: the bytes stay.
         #expect(try blob.data.bytes(at: 2 * 8192, count: 8192) == chunks[2])
         #expect(try blob.sync() == .synced)
-        let again = try #require(try open().image(SHA256.hash(manifest)).blobs.first)
+        let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [0, 1, 3, 4])
         try write(2, to: again)
         #expect(try again.sync() == .graduated)
@@ -61,7 +62,7 @@ extension ChunkStoreTests {
         blob.discard([1])
         try write(1, to: blob)
         // Not synced: a power cut now may leave half of it.
-        let again = try #require(try open().image(SHA256.hash(manifest)).blobs.first)
+        let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [0, 2])
     }
 

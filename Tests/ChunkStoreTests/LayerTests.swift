@@ -1,10 +1,11 @@
 import ChunkModel
-import Gate
 import Glibc
 import Integrity
 import LinuxSystem
 import TestSupport
 import Testing
+
+@testable import Gate
 
 /// Layers of ordinary images in the store, on a real file system.
 @Suite struct LayerTests {
@@ -27,9 +28,9 @@ import Testing
     private func open() throws -> Store { try Store(root: scratch.appending("gate"), kept: [:]) { _, _ in } }
 
     private func write(to store: Store) throws -> Blob {
-        let draft = try store.beginLayer(layer)
+        let draft = try store.layers.begin(layer)
         try archive.withUnsafeBytes { try draft.append($0) }
-        return try #require(try store.finish(draft))
+        return try #require(try store.layers.finish(draft))
     }
 
     private func damage(_ damage: Damage, _ key: ResidencyMap.Key) throws {
@@ -50,13 +51,13 @@ import Testing
     @Test(arguments: Damage.allCases)
     func aDamagedLayerIsNotHereAndCanBeBroughtAgain(_ kind: Damage) throws {
         let key = try write(to: open()).key
-        #expect(try open().layer(layer).index == key.index)
+        #expect(try open().layers.layer(layer).index == key.index)
         try damage(kind, key)
 
         let store = try open()
-        let error = #expect(throws: StoreError.self) { try store.layer(layer) }
+        let error = #expect(throws: StoreError.self) { try store.layers.layer(layer) }
         #expect(error?.errno == ENOENT, "\(String(describing: error))")
         #expect(try write(to: store).isComplete)
-        #expect(try store.layer(layer).index == key.index)
+        #expect(try store.layers.layer(layer).index == key.index)
     }
 }

@@ -118,7 +118,7 @@ package enum GateProgram {
 
     /// Limit of open descriptors in a working process: 4 for each of 8,160 blobs, and as many for blocked readers. It
     /// is not higher where the system allows more, since a successor denies every number in every group before it
-    /// answers (`GateCore.settleStale`).
+    /// answers (`EventLoop.takeOver`).
     private static let maxDescriptors: rlim_t = 65_536
 
     /// Raises the limit of open descriptors. Every blocked reader holds one, and without a free one a read is denied

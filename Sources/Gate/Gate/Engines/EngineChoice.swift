@@ -50,7 +50,7 @@ enum EngineChoice {
     /// Whether images of an earlier gate may be in use.
     private static func mayHaveMounts(_ options: GateOptions) -> Bool {
         guard Directory.exists(options.stateDirectory + "/gate/FORMAT") else { return false }
-        return Store.hasFileSystems() || (try? MountEntry.all())?.contains { $0.isOfImage } ?? true
+        return LiveImages.hasFileSystems() || (try? MountEntry.all())?.contains { $0.isOfImage } ?? true
     }
 
     /// Whether the kernel has pre-content events, EROFS takes files, and the file system of the state directory carries
@@ -73,5 +73,4 @@ enum EngineChoice {
         }
         return true
     }
-
 }

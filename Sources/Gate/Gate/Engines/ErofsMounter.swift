@@ -60,5 +60,4 @@ struct ErofsMounter {
             log.log(.warning, "read-ahead not set", ["error": "\(error)"])
         }
     }
-
 }

@@ -15,12 +15,12 @@ extension ImageAdmin {
     }
 
     private func mounts(of digest: Digest, in entries: [MountEntry]) -> [MountEntry] {
-        let path = store.imageDirectory(digest) + "/mnt"
+        let path = store.directory.mountPoint(digest)
         return entries.filter { $0.mountPoint == path }
     }
 
     func users() throws(StoreError) -> ImageUsers {
-        do throws(SystemError) { return try ImageUsers.find(images: store.root + "/images") } catch {
+        do throws(SystemError) { return try ImageUsers.find(images: store.directory.root + "/images") } catch {
             throw StoreError(error, "find the users of images")
         }
     }
@@ -35,10 +35,10 @@ extension ImageAdmin {
     }
 
     func mount(_ image: StoredImage) throws(StoreError) {
-        try store.refuseFalseLayers(among: image.layers)
+        try store.trust.refuseFalseLayers(among: image.layers)
         if isMounted(image.digest, in: try entries()) { return }
         let open = image.blobs.map { blobs.open($0) }
-        try store.withBootstrap(of: image) { bootstrap throws(StoreError) in
+        try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
             do throws(SystemError) {
                 // The files are marked first. When the kernel opens a device, it decides whether reads of it will ever
                 // raise events (law 1).
@@ -73,7 +73,7 @@ extension ImageAdmin {
     /// make chunkd fetch all absent chunks. The next mount sets the marks again.
     private func unmarkUnused(_ digest: Digest) {
         do throws(StoreError) {
-            guard let used = try store.blobsInUse() else { return }
+            guard let used = try store.live.blobsInUse() else { return }
             for blob in try load(digest).blobs where !used.contains(blob.key) {
                 do throws(SystemError) { try engine.unmark(blob.data, in: blobs.open(blob).shard) } catch {
                     throw StoreError(error, "unmark blob \(blob.key.blob)")
@@ -98,7 +98,7 @@ extension ImageAdmin {
                 let image = try load(digest)
                 guard image.blobs.contains(where: { $0.key == key }) else { continue }
                 do throws(StoreError) {
-                    try store.withBootstrap(of: image) { bootstrap throws(StoreError) in
+                    try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
                         try MountProof.require(
                             image, image.blobs.map { blobs.open($0) }, bootstrap: bootstrap,
                             hasEvents: engine.needsMarks)
@@ -130,7 +130,7 @@ extension ImageAdmin {
 
     /// Unmounts an image that has no users.
     func unmountFiles(of digest: Digest, lazily: Bool = false) throws(SystemError) {
-        let target = store.imageDirectory(digest) + "/mnt"
+        let target = store.directory.mountPoint(digest)
         if engine.blocksMounts { failReadsAhead(of: digest) }
         try engine.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
     }
@@ -140,7 +140,7 @@ extension ImageAdmin {
     private func failReadsAhead(of digest: Digest) {
         do throws(StoreError) {
             var shared: Set<ResidencyMap.Key> = []
-            for other in try store.livingImages() where other != digest {
+            for other in try store.live.all() where other != digest {
                 shared.formUnion(try load(other).blobs.map(\.key))
             }
             for blob in try load(digest).blobs where !shared.contains(blob.key) {
@@ -196,7 +196,7 @@ extension ImageAdmin {
     private func unmountAll() throws(StoreError) {
         let entries = try entries()
         // Mounted images are added to those on disk, since a failing disk may not list them.
-        let onDisk = (try? store.imageDigests()) ?? []
+        let onDisk = (try? store.directory.imageDigests()) ?? []
         let mounted = mountedImages(in: entries)
         let guarded = Set(onDisk + mounted).filter { !isComplete($0, entries) }
         let users = try users()
@@ -216,7 +216,7 @@ extension ImageAdmin {
             }
             // Some uses are in no mount table: open files on a mount that is gone, and mount namespaces without a
             // process.
-            for digest in guarded.sorted() where store.isAlive(digest) {
+            for digest in guarded.sorted() where store.live.isAlive(digest) {
                 throw StoreError(.busy, "image \(digest) is in use: \(Self.unnamedUse)", errno: EBUSY)
             }
         } catch {
@@ -226,7 +226,7 @@ extension ImageAdmin {
     }
 
     func mountedImages(in entries: [MountEntry]) -> [Digest] {
-        let parent = store.root + "/images/"
+        let parent = store.directory.root + "/images/"
         return entries.filter { $0.isOfImage && $0.mountPoint.hasPrefix(parent) }
             .compactMap { Digest(hex: $0.mountPoint.dropFirst(parent.count).prefix { $0 != "/" }) }
     }

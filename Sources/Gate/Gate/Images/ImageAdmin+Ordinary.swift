@@ -12,7 +12,7 @@ extension ImageAdmin {
     /// `.notFound` names one that is missing.
     func openOrdinary(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
-            guard error.code == .notFound || error.isDamage && !store.isAlive(digest), files.count == 2 else {
+            guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count == 2 else {
                 throw error
             }
         }
@@ -27,14 +27,14 @@ extension ImageAdmin {
             archives = try ImageDocument.diffIDs(ofConfig: bytes)
         } catch { throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL) }
         var layers: [OrdinaryParts.Layer] = []
-        for archive in archives { layers.append(try store.layer(archive)) }
+        for archive in archives { layers.append(try store.layers.layer(archive)) }
         guard OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
             throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
         }
-        try blobs.requireRoom(for: [], besides: try store.imageDigests().count)
+        try blobs.requireRoom(for: [], besides: try store.directory.imageDigests().count)
         let bootstrap: [UInt8]
         do throws(StoreError) { bootstrap = try self.bootstrap(of: layers, uuid: digest) } catch {
-            let vouched = archives.filter(store.isVouched)
+            let vouched = archives.filter(store.trust.isVouched)
             guard error.errno == EINVAL, !vouched.isEmpty else { throw error }
             // These layers would be in the way of a right index.
             newLayers.withLock { layers in for archive in vouched { layers[archive] = nil } }
@@ -43,7 +43,7 @@ extension ImageAdmin {
         }
         let parts = OrdinaryParts(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
-        _ = try store.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)
+        _ = try store.images.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)
         newLayers.withLock { layers in for archive in archives { layers[archive] = nil } }
         return try openKnown(digest, mount: mount)
     }
@@ -80,12 +80,12 @@ extension ImageAdmin {
         for layer in layers {
             let device = keys.firstIndex { $0.blob == layer.archive }.map { UInt16($0 + 1) } ?? 0
             tree.begin(device: device)
-            try store.apply(layer.archive, to: &tree)
+            try store.directory.layer(layer.archive).eachEntry { entry throws(LayerError) in try tree.apply(entry) }
         }
         var devices: [BootstrapWriter.Device] = []
         for key in keys {
-            let blob = try store.blob(key)
-            try store.refuseFalseLayers(among: [blob])
+            let blob = try store.blobs.blob(key)
+            try store.trust.refuseFalseLayers(among: [blob])
             devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
         }
         do throws(ErofsError) {

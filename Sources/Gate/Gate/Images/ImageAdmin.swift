@@ -72,7 +72,7 @@ final class ImageAdmin: Sendable {
                 outbox.send(.reply(errno: 0, value: 0, message: ""), number: number)
             case .list:
                 let entries = try entries()
-                for digest in try store.imageDigests() { reportIfGood(digest, entries, number) }
+                for digest in try store.directory.imageDigests() { reportIfGood(digest, entries, number) }
                 outbox.send(.end, number: number)
             case .verify(let handle, let first, let count):
                 outbox.send(try verify(handle, first: Int(first), count: Int(count)), number: number)
@@ -81,7 +81,7 @@ final class ImageAdmin: Sendable {
             case .removeLayers:
                 outbox.send(.reply(errno: 0, value: try removeLayers(but: files.first), message: ""), number: number)
             case .bootstrapFile(let digest):
-                let file = try store.bootstrap(of: digest)
+                let file = try store.records.bootstrap(of: digest)
                 outbox.send(.reply(errno: 0, value: 0, message: ""), number: number, file: file)
             default: break
             }
@@ -113,7 +113,7 @@ final class ImageAdmin: Sendable {
 
     /// Loads an image and serves its blobs.
     func load(_ digest: Digest) throws(StoreError) -> StoredImage {
-        let image = try store.image(digest)
+        let image = try store.images.image(digest)
         for blob in image.blobs {
             let known = blobs.open(blob)
             if known.blob.mapCondition != .good { counters.add(.mapFallbacks) }
@@ -129,7 +129,7 @@ final class ImageAdmin: Sendable {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
             if error.code != .notFound {
                 forgetMisplaced()
-                guard error.isDamage, !store.isAlive(digest) else { throw error }
+                guard error.isDamage, !store.live.isAlive(digest) else { throw error }
                 log.log(.warning, "damaged image is replaced", ["image": "\(digest)", "error": "\(error)"])
             }
             guard !files.isEmpty else { throw StoreError(.notFound, error.message, errno: ENOENT) }
@@ -140,7 +140,7 @@ final class ImageAdmin: Sendable {
 
     /// Closes files that were removed or replaced on disk, so that the next try opens the files that are there.
     private func forgetMisplaced() {
-        do throws(StoreError) { for blob in try store.forgetMisplacedBlobs() { try release(blob) } } catch {
+        do throws(StoreError) { for blob in try store.blobs.forgetMisplaced() { try release(blob) } } catch {
             log.log(.warning, "files that were replaced stay open until the next worker", ["error": "\(error)"])
         }
     }
@@ -159,8 +159,10 @@ final class ImageAdmin: Sendable {
             throw StoreError(
                 .manifestMismatch, "a file that is not a sealed memory file was passed", errno: EINVAL)
         }
-        try blobs.requireRoom(for: files[2...], besides: try store.imageDigests().count)
-        _ = try store.add(digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names) {
+        try blobs.requireRoom(for: files[2...], besides: try store.directory.imageDigests().count)
+        _ = try store.images.add(
+            digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names
+        ) {
             map, sizes throws(StoreError) in
             try Self.validate(map, sizes)
         }
@@ -181,7 +183,7 @@ final class ImageAdmin: Sendable {
     private func info(_ image: StoredImage, in entries: [MountEntry]) -> GateProtocol.ImageInfo {
         .init(
             manifest: image.digest, mounted: isMounted(image.digest, in: entries),
-            tainted: taints.contains(image.digest) || store.falseLayer(among: image.layers) != nil,
+            tainted: taints.contains(image.digest) || store.trust.falseLayer(among: image.layers) != nil,
             bootstrapSize: image.bootstrapSize, path: image.mountPath,
             blobs: image.blobs.map { blob in
                 .init(
@@ -196,11 +198,11 @@ final class ImageAdmin: Sendable {
             throw StoreError(.busy, "image \(digest) is mounted: unmount it first", errno: EBUSY)
         }
         // Never unlink a file that a file system may still read (law 7).
-        if store.isAlive(digest) {
+        if store.live.isAlive(digest) {
             let user = try user(of: digest) ?? Self.unnamedUse
             throw StoreError(.busy, "image \(digest) is in use: \(user)", errno: EBUSY)
         }
-        let bytes = try store.removeImage(digest) + removeUnneeded()
+        let bytes = try store.images.remove(digest) + removeUnneeded()
         log.log(.info, "removed", ["image": "\(digest)", "bytes": "\(bytes)"])
         return bytes
     }
@@ -236,14 +238,14 @@ final class ImageAdmin: Sendable {
             })
         for blob in removed { try release(blob) }
         // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
-        for open in blobs.all where open.blob.isVouched && !store.isVouched(blob: open.blob.key) {
+        for open in blobs.all where open.blob.isVouched && !store.trust.isVouched(blob: open.blob.key) {
             open.blob.noteProven()
             if open.blob.isGraduated { syncer.graduate(open) }
         }
         return bytes
     }
 
-    private func release(_ blob: Store.RemovedBlob) throws(StoreError) {
+    private func release(_ blob: RemovedBlob) throws(StoreError) {
         do throws(SystemError) {
             if let open = blob.open, let served = blobs.close(open) { try engine.unmark(open.data, in: served.shard) }
             // The file's disk space and its mark go when the last descriptor is closed.

@@ -6,7 +6,7 @@ import LinuxSystem
 /// in other mount namespaces. They are read from the kernel's mount tables each time, since notes of ours could be
 /// lost, old or wrong.
 ///
-/// A namespace without a process has no table to read. `Store.isAlive` notices its mounts too, but cannot name them.
+/// A namespace without a process has no table to read. `LiveImages.isAlive` notices its mounts too, but cannot name them.
 package struct ImageUsers {
     private struct User {
         /// Text for an error message.

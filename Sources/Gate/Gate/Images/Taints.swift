@@ -28,13 +28,13 @@ package final class Taints: Sendable {
     private let images: Mutex<Set<Digest>>
 
     /// Reads the marks of images that are still in use.
-    package init(store: Store) {
+    init(store: Store) {
         self.store = store
-        let marked = ((try? store.livingImages()) ?? []).filter { Directory.exists(Self.marker(store, $0)) }
+        let marked = ((try? store.live.all()) ?? []).filter { Directory.exists(Self.marker(store, $0)) }
         images = Mutex(Set(marked))
     }
 
-    private static func marker(_ store: Store, _ image: Digest) -> String { store.imageDirectory(image) + "/tainted" }
+    private static func marker(_ store: Store, _ image: Digest) -> String { store.directory.image(image) + "/tainted" }
 
     /// Taints an image. An error means that a later process may not know of it.
     package func set(_ image: Digest) throws(SystemError) {
@@ -47,7 +47,7 @@ package final class Taints: Sendable {
 
     /// Forgets images whose file systems are gone; returns how many are left.
     package func count() -> Int {
-        let gone = images.withLock { $0 }.filter { !store.isAlive($0) }
+        let gone = images.withLock { $0 }.filter { !store.live.isAlive($0) }
         for image in gone { unlink(Self.marker(store, image)) }
         return images.withLock { images in
             images.subtract(gone)

@@ -87,7 +87,7 @@ final class LayerAdmin: Sendable {
             guard drafts.all.count < Self.maxDrafts else {
                 throw StoreError(.limit, "\(Self.maxDrafts) layers are being written", errno: EAGAIN)
             }
-            do throws(StoreError) { drafts.all[layer] = try images.store.beginLayer(layer) } catch {
+            do throws(StoreError) { drafts.all[layer] = try images.store.layers.begin(layer) } catch {
                 // Removals must spare a layer that chunkd counts on.
                 if error.errno == EEXIST { images.newLayers.withLock { $0[layer] = .now } }
                 throw error
@@ -103,7 +103,7 @@ final class LayerAdmin: Sendable {
             drafts.all[layer] = nil
             // A removal that is under way would take a layer that no image names yet.
             try images.turn.withLock { _ throws(StoreError) in
-                if let blob = try images.store.finish(draft) {
+                if let blob = try images.store.layers.finish(draft) {
                     _ = images.blobs.open(blob)
                     syncer.wrote(complete: true)
                 }
@@ -111,8 +111,8 @@ final class LayerAdmin: Sendable {
             }
             log.log(.info, "layer written", ["layer": "\(layer)"])
         case .offerLayer(let layer): try take(layer, files)
-        case .layerHeaders(let layer): return try images.store.headers(of: layer)
-        case .layerIndex(let layer): return try images.store.index(of: try images.store.layer(layer))
+        case .layerHeaders(let layer): return try images.store.layers.headers(of: layer)
+        case .layerIndex(let layer): return try images.store.layers.index(of: try images.store.layers.layer(layer))
         default: break
         }
         return nil
@@ -136,7 +136,7 @@ final class LayerAdmin: Sendable {
     }
 
     private func take(_ layer: Digest, _ files: [File]) throws(StoreError) {
-        if (try? images.store.layer(layer)) != nil {
+        if (try? images.store.layers.layer(layer)) != nil {
             images.newLayers.withLock { $0[layer] = .now }
             throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
@@ -156,8 +156,10 @@ final class LayerAdmin: Sendable {
         }
         try images.turn.withLock { _ throws(StoreError) in
             let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
-            if images.store.distrusts(signer) { throw refusal }
-            guard try images.store.addVouched(voucher, by: signer, headers: files[0], index: files.dropFirst(2).first)
+            if images.store.trust.distrusts(signer) { throw refusal }
+            guard
+                try images.store.layers.addVouched(
+                    voucher, by: signer, headers: files[0], index: files.dropFirst(2).first)
             else {
                 proofs.blame(signer, for: layer)
                 throw refusal
@@ -166,7 +168,7 @@ final class LayerAdmin: Sendable {
         }
         guard let index = voucher.index else { return }
         // An earlier image may have left the layer's data here. It proves nothing about these headers.
-        let open = images.blobs.open(try images.store.blob(.init(blob: layer, index: index)))
+        let open = images.blobs.open(try images.store.blobs.blob(.init(blob: layer, index: index)))
         open.blob.noteVouched()
         if open.blob.isComplete { proofs.add(open) }
     }

@@ -21,8 +21,8 @@ struct LayerProofs: Sendable {
 
     private func prove(_ open: OpenBlob) throws(StoreError) {
         let (store, layer) = (images.store, open.blob.key.blob)
-        if store.isFalse(layer) { return }
-        if try !store.prove(open.blob) {
+        if store.trust.isFalse(layer) { return }
+        if try !store.layers.prove(open.blob) {
             // The disk may be at fault. Damaged chunks are fetched again, and the proof follows.
             for first in stride(from: 0, to: open.blob.boundaries.count, by: GateProtocol.maxVerifyChunks) {
                 let result = try images.turn.withLock { _ throws(StoreError) in
@@ -31,8 +31,8 @@ struct LayerProofs: Sendable {
                 guard case .verified(_, _, absent: 0, bad: []) = result else { return }
             }
             // Damage may also have been repaired since the first try.
-            guard try store.prove(open.blob) else {
-                let indexer = store.indexer(of: layer) ?? "unknown"
+            guard try store.layers.prove(open.blob) else {
+                let indexer = store.trust.indexer(of: layer) ?? "unknown"
                 return images.turn.withLock { _ in
                     images.taintImages(of: open, "its layer \(layer) does not match what \(indexer) signed")
                     blame(indexer, for: layer)
@@ -45,7 +45,7 @@ struct LayerProofs: Sendable {
 
     /// Records that an indexer has vouched for a false layer.
     func blame(_ indexer: String, for layer: Digest) {
-        do throws(SystemError) { try images.store.distrust(indexer, for: layer) } catch {
+        do throws(SystemError) { try images.store.trust.distrust(indexer, for: layer) } catch {
             images.log.log(.warning, "distrust not written: the next worker will not know of it", ["error": "\(error)"])
         }
         images.counters.add(.falseVouchers)

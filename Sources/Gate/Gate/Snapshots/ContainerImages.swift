@@ -42,7 +42,7 @@ final class ContainerImages: Sendable {
             switch request {
             case .openImage(let digest, let mount, _):
                 // Pods may run on the lower layers of an ordinary image alone, so chunksnap names those by their chain.
-                guard try images.store.ordinaryParts(of: digest) == nil else {
+                guard try images.store.records.ordinaryParts(of: digest) == nil else {
                     throw StoreError(.notFound, "image \(digest) is an OCI image", errno: ENOENT)
                 }
                 answer(.image(try open(digest, mount: mount)))
@@ -89,7 +89,7 @@ final class ContainerImages: Sendable {
     /// The chain IDs of an ordinary image's layers, lowest first. Empty for other images and for those that are not here.
     private func chains(of digest: Digest) throws(StoreError) -> [Digest] {
         if let known = chains.withLock({ $0[digest] }) { return known }
-        let found = ChainID.all(of: try images.store.ordinaryParts(of: digest)?.layers.map(\.archive) ?? [])
+        let found = ChainID.all(of: try images.store.records.ordinaryParts(of: digest)?.layers.map(\.archive) ?? [])
         // An image that is not here may come.
         if !found.isEmpty {
             chains.withLock { chains in
@@ -103,7 +103,8 @@ final class ContainerImages: Sendable {
     /// The image whose layers are exactly those of a chain. Images that containers use already come first.
     private func image(of chain: Digest) throws(StoreError) -> Digest? {
         let used = held.withLock { $0 }
-        let candidates = used.sorted() + (try images.store.imageDigests()).filter { !used.contains($0) }.sorted()
+        let candidates =
+            used.sorted() + (try images.store.directory.imageDigests()).filter { !used.contains($0) }.sorted()
         for digest in candidates {
             // A damaged image does not hide the others.
             if let chains = try? chains(of: digest), chains.last == chain { return digest }

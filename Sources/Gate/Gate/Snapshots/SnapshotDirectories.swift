@@ -24,11 +24,11 @@ package final class SnapshotDirectories: Sendable {
     init(store: Store, counters: GateCounters, log: GateLog, engine: any Engine) {
         self.engine = engine
         (self.store, self.counters, self.log) = (store, counters, log)
-        path = store.root + "/snapshots"
-        trash = SnapshotTrash(store.root + "/trash", counters: counters, log: log)
+        path = store.directory.root + "/snapshots"
+        trash = SnapshotTrash(store.directory.root + "/trash", counters: counters, log: log)
         do throws(SystemError) {
             try Directory.create(path, mode: 0o700)
-            try Directory.create(store.root + "/trash", mode: 0o700)
+            try Directory.create(store.directory.root + "/trash", mode: 0o700)
             let directory = try opened()
             for name in try Directory.names(path) where name.hasPrefix(Self.unfinished) {
                 _ = try trash.take(name, from: directory)
@@ -192,7 +192,7 @@ package final class SnapshotDirectories: Sendable {
         case .none: return nil
         case .snapshot(let id): return try Directory.open("\(id)/fs", beneath: opened()).status()
         case .image(let digest):
-            let path = store.imageDirectory(digest) + "/mnt"
+            let path = store.directory.mountPoint(digest)
             return try engine.aside { () throws(SystemError) in
                 let root = try Directory.open(path)
                 guard try root.fileSystem().isOfImage else { throw SystemError(ENOENT, "image mount", path) }

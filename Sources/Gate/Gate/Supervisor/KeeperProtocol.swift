@@ -29,7 +29,7 @@ package enum KeeperProtocol {
     static let refused = "N"
 }
 
-/// Names of descriptors the keeper holds. Blobs have theirs from `Store`.
+/// Names of descriptors the keeper holds. Blobs have theirs from `BlobStore`.
 package enum KeptName {
     package static let journal = "journal"
     /// Held from the first start without groups until recovery is over. A worker that finds it begins recovery anew.

@@ -11,7 +11,7 @@ extension GateCore {
     /// failure here ends the start: an image that cannot be served has its reads denied, and the others go on (I5).
     func recover(fresh: Bool) {
         let living: [Digest]
-        do throws(StoreError) { living = try store.livingImages() } catch {
+        do throws(StoreError) { living = try store.live.all() } catch {
             return log.log(.error, "images cannot be listed: their reads are denied", ["error": "\(error)"])
         }
         if fresh && !living.isEmpty && engine.needsMarks {
@@ -20,7 +20,7 @@ extension GateCore {
         }
         for image in living { resume(image, fresh: fresh) }
         guard fresh else { return }
-        do throws(SystemError) { try Epoch.write(epoch, root: store.root) } catch {
+        do throws(SystemError) { try Epoch.write(epoch, root: store.directory.root) } catch {
             log.log(.warning, "epoch not written", ["error": "\(error)"])
         }
     }
@@ -30,7 +30,7 @@ extension GateCore {
         do throws(StoreError) {
             for name in try store.blobDirectories(of: image) {
                 do throws(SystemError) {
-                    let data = try store.openData(inDirectory: name)
+                    let data = try store.blobs.openData(inDirectory: name)
                     try engine.mark(data, in: engine.shard(for: try FileIdentity(descriptor: data.descriptor)))
                 } catch { reportUnguarded(image, error) }
             }

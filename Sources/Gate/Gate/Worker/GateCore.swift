@@ -39,11 +39,10 @@ final class GateCore: Sendable {
             !KeptName.ofStart.contains($0.key) && !KeptName.isTree($0.key)
         }
         let root = options.stateDirectory + "/gate"
-        store = try Store(root: root, kept: kept, needsMarks: engine.needsMarks) {
+        store = try Store(root: root, kept: kept, needsMarks: engine.needsMarks, hasTree: engine.hasFileSystem) {
             name, file throws(SystemError) in try keeper.store(name, file)
         }
         epoch = Epoch.current(root: root) + (fresh ? 1 : 0)
-        store.askForTrees(engine.hasFileSystem)
         deadlines = DeadlineWatch(
             ReaderDeadline(
                 connectedMilliseconds: options.deadlineMilliseconds,

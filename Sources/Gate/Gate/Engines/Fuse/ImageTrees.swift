@@ -79,7 +79,7 @@ final class ImageTrees: ReaderLoop {
                     let digest = Digest(hex: try bootstrap.path().split(separator: "/").dropLast().last ?? "")
                 else { throw SystemError(ENOENT, "find the image", name) }
                 let image = try images.load(digest)
-                try images.store.withBootstrap(of: image) { bytes throws(StoreError) in
+                try images.store.records.withBootstrap(of: image) { bytes throws(StoreError) in
                     do throws(SystemError) {
                         let served = try served(number, image, bytes, requests: requests)
                         table.withLock { $0.served[number] = served }

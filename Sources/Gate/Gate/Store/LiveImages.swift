@@ -1,29 +1,30 @@
 import ChunkModel
 import Glibc
 import LinuxSystem
-import Synchronization
 
-// The images that the kernel has in memory.
-extension Store {
+/// The images that the kernel has in memory.
+struct LiveImages {
+    let records: ImageRecords
+    let needsMarks: Bool
+    /// Says whether this process serves an image in place of EROFS.
+    let hasTree: @Sendable (Digest) -> Bool
+
     /// Whether the kernel has an image's file system: mounted anywhere, below an overlay, or held by an open file
     /// (docs/internals/kernel.md, law 18). True also when that cannot be found out.
     ///
     /// EROFS keeps the bootstrap open as long as a superblock of it lives, and the kernel says whether a file is open
     /// elsewhere. So neither a mount table, a note on disk nor a clock is needed. This process and chunkd share one
     /// open file, which does not count.
-    package func isAlive(_ digest: Digest) -> Bool {
+    func isAlive(_ digest: Digest) -> Bool {
         guard mayHaveFileSystems else { return false }
-        if hasTree.withLock({ $0 })(digest) { return true }
+        if hasTree(digest) { return true }
         do throws(SystemError) {
-            return try bootstrapFile(digest).isOpenElsewhere()
+            return try records.bootstrapFile(digest).isOpenElsewhere()
         } catch  where error.errno == ENOENT {
             // The bootstrap is missing, after a power cut or because it was deleted. Then the mount table is asked.
             return Self.isInMountTable(digest)
         } catch { return true }
     }
-
-    /// Makes images count as alive that this process serves in place of EROFS.
-    package func askForTrees(_ isAlive: @escaping @Sendable (Digest) -> Bool) { hasTree.withLock { $0 = isAlive } }
 
     /// Whether a mount, or a container's overlay, names the image.
     private static func isInMountTable(_ digest: Digest) -> Bool {
@@ -32,9 +33,9 @@ extension Store {
     }
 
     /// Images on disk that the kernel has in memory.
-    package func livingImages() throws(StoreError) -> [Digest] {
+    func all() throws(StoreError) -> [Digest] {
         guard mayHaveFileSystems else { return [] }
-        return try imageDigests().filter { isAlive($0) }
+        return try records.directory.imageDigests().filter { isAlive($0) }
     }
 
     /// Without pre-content marks chunkgate may serve images itself, in place of EROFS.
@@ -42,7 +43,7 @@ extension Store {
 
     /// Whether there is any EROFS file system of ours: on files, which has a backing device `erofs-N`, or on loop
     /// devices.
-    package static func hasFileSystems() -> Bool {
+    static func hasFileSystems() -> Bool {
         guard let names = try? Directory.names("/sys/class/bdi") else { return true }
         if names.contains(where: { $0.hasPrefix("erofs-") }) { return true }
         return (try? LoopDevice.all())?.contains { $0.backing.hasSuffix("/bootstrap.erofs") } ?? true
@@ -53,10 +54,10 @@ extension Store {
 
     /// The blobs under living file systems. Nil when the manifest of a living image cannot be read: then any blob may
     /// be in use.
-    package func blobsInUse() throws(StoreError) -> Set<ResidencyMap.Key>? {
+    func blobsInUse() throws(StoreError) -> Set<ResidencyMap.Key>? {
         var used: Set<ResidencyMap.Key> = []
-        for digest in try livingImages() {
-            guard let named = try? manifestDigests(of: digest).blobs else { return nil }
+        for digest in try all() {
+            guard let named = try? records.manifestDigests(of: digest).blobs else { return nil }
             used.formUnion(named)
         }
         return used

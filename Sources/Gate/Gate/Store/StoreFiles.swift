@@ -3,7 +3,53 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-extension Store {
+/// Reads and writes the files of the store.
+enum StoreFiles {
+    /// Prefixes of directories that are being written or removed. If that is interrupted, they go at the next start.
+    static let (newPrefix, removedPrefix): (String, String) = (".new-", ".old-")
+
+    static func read(_ path: String, limit: Int) throws(SystemError) -> [UInt8] {
+        try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: limit)
+    }
+
+    /// The path beside `path` whose name has a prefix.
+    static func sibling(of path: String, _ prefix: String = newPrefix) -> String {
+        let name: Int = path.reversed().prefix { $0 != "/" }.count
+        return path.dropLast(name) + prefix + path.suffix(name)
+    }
+
+    /// Makes an empty directory in which the new contents of `path` are written.
+    static func stage(_ path: String) throws(SystemError) -> String {
+        let temporary: String = sibling(of: path)
+        try Directory.removeFlat(temporary)
+        try Directory.create(temporary, mode: 0o700)
+        return temporary
+    }
+
+    /// Replaces `path` with its staged directory.
+    static func commit(_ path: String) throws(SystemError) {
+        try Directory.removeFlat(path)
+        try Directory.rename(sibling(of: path), to: path)
+    }
+
+    /// Removes a directory, under another name first: if this is interrupted at any point, the directory is complete or
+    /// gone. Returns the bytes that its files took on disk.
+    static func removeDirectory(_ path: String) throws(StoreError) -> UInt64 {
+        try attempt("remove \(path)") { () throws(SystemError) in
+            let away = sibling(of: path, removedPrefix)
+            try Directory.removeFlat(away)
+            try Directory.rename(path, to: away)
+            var bytes: UInt64 = 0
+            for name in try Directory.names(away) {
+                var value = stat()
+                // A block here is 512 bytes, whatever the file system's own are (stat(2)).
+                if lstat(away + "/" + name, &value) == 0 { bytes += UInt64(value.st_blocks) * 512 }
+            }
+            try Directory.removeFlat(away)
+            return bytes
+        }
+    }
+
     static func writeNew(_ path: String, _ bytes: [UInt8]) throws(SystemError) {
         let file = try File(path: path, flags: O_WRONLY | O_CREAT | O_EXCL)
         try file.writeAll(bytes, at: 0)

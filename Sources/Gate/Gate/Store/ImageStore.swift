@@ -1,0 +1,108 @@
+import ChunkModel
+import Glibc
+import LinuxSystem
+
+/// Loads, adds and removes images.
+struct ImageStore {
+    let records: ImageRecords
+    let blobs: BlobStore
+
+    /// Loads an image: its manifest is checked, its blobs are opened. `.notFound` when there is none.
+    func image(_ digest: Digest) throws(StoreError) -> StoredImage {
+        let path: String = try records.path(of: digest)
+        let bootstrapSize = try attempt("load image \(digest)") { () throws(SystemError) in
+            try records.bootstrapFile(digest).size()
+        }
+        let digests = try records.manifestDigests(of: digest)
+        var opened: [Blob] = []
+        for key in digests.blobs { opened.append(try blobs.blob(key)) }
+        return StoredImage(
+            digest: digest, digests: digests, directory: path, bootstrapSize: bootstrapSize, blobs: opened,
+            isOrdinary: try records.ordinaryParts(of: digest) != nil)
+    }
+
+    /// Adds an image from files that an unprivileged process handed over. Everything is copied, hashed from the copy
+    /// and checked against the manifest, which must hash to `digest`. `validate` gets the bootstrap's bytes and the raw
+    /// size of each device. `names` replace the digests of the blobs. They need no trust, since a blob's chunk index
+    /// decides on its bytes, and is a part of its key.
+    func add(
+        _ digest: Digest, manifest: File, bootstrap: File, indexes: [File], names: [Digest]? = nil,
+        validate: (UnsafeRawBufferPointer, [UInt64]) throws(StoreError) -> Void
+    ) throws(StoreError) -> StoredImage {
+        let bytes = try attempt("read manifest of \(digest)") { () throws(SystemError) in
+            try manifest.contents(limit: Limits.maxManifestSize)
+        }
+        var digests = try ImageRecords.digests(of: bytes, expecting: digest)
+        guard digests.blobs.count == indexes.count else {
+            throw StoreError(
+                .manifestMismatch,
+                "image \(digest) has \(digests.blobs.count) blobs, \(indexes.count) chunk indexes were given",
+                errno: EINVAL)
+        }
+        if let names {
+            guard let named = digests.named(names) else {
+                throw StoreError(
+                    .manifestMismatch, "image \(digest) needs a distinct name for each blob", errno: EINVAL)
+            }
+            digests = named
+        }
+        var sizes: [UInt64] = []
+        for (key, file) in zip(digests.blobs, indexes) { sizes.append(try blobs.addBlob(key, index: file)) }
+        return try addImage(digest, manifest: bytes) { directory throws(StoreError) in
+            let path = directory + "/bootstrap.erofs"
+            try StoreFiles.copyChecked(bootstrap, to: path, limit: Limits.maxBootstrapSize, digest: digests.bootstrap)
+            let copy = try attempt("open \(path)") { () throws(SystemError) in
+                try File(path: path, flags: O_RDONLY | O_NOFOLLOW)
+            }
+            try StoreFiles.withMapped(copy) { map throws(StoreError) in try validate(map, sizes) }
+            if names != nil { try Self.write(OrdinaryParts(built: digest, digests), in: directory) }
+        }
+    }
+
+    /// Adds an ordinary image whose layers are here. `bootstrap` was made of them.
+    func addOrdinary(_ parts: OrdinaryParts, manifest: [UInt8], bootstrap: [UInt8]) throws(StoreError)
+        -> StoredImage
+    {
+        try addImage(parts.manifest, manifest: manifest) { directory throws(StoreError) in
+            try attempt("add image \(parts.manifest)") { () throws(SystemError) in
+                try StoreFiles.writeNew(directory + "/bootstrap.erofs", bootstrap)
+            }
+            try Self.write(parts, in: directory)
+        }
+    }
+
+    private static func write(_ parts: OrdinaryParts, in directory: String) throws(StoreError) {
+        try attempt("add image \(parts.manifest)") { () throws(SystemError) in
+            try StoreFiles.writeNew(directory + "/parts", parts.encoded())
+        }
+    }
+
+    /// Makes an image's directory. `fill` writes the bootstrap, and what else belongs there.
+    private func addImage(
+        _ digest: Digest, manifest bytes: [UInt8], fill: (_ directory: String) throws(StoreError) -> Void
+    ) throws(StoreError) -> StoredImage {
+        let path = records.directory.image(digest)
+        let temporary = try attempt("add image \(digest)") { () throws(SystemError) in
+            let temporary: String = try StoreFiles.stage(path)
+            try Directory.create(temporary + "/mnt", mode: 0o755)
+            try StoreFiles.writeNew(temporary + "/manifest", bytes)
+            return temporary
+        }
+        try fill(temporary)
+        records.forgetBootstrap(digest)
+        try attempt("add image \(digest)") { () throws(SystemError) in
+            // A disk that cannot be written any more is noticed here, not when the image is in use.
+            try File(path: temporary + "/manifest", flags: O_RDONLY).sync()
+            try StoreFiles.commit(path)
+        }
+        return try image(digest)
+    }
+
+    /// Removes an image, also one that does not load any more; returns the bytes that its files took on disk. Its blobs
+    /// stay until `Store.removeUnnamedBlobs`.
+    func remove(_ digest: Digest) throws(StoreError) -> UInt64 {
+        let path: String = try records.path(of: digest)
+        records.forgetBootstrap(digest)
+        return try StoreFiles.removeDirectory(path)
+    }
+}

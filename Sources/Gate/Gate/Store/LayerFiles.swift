@@ -1,0 +1,161 @@
+import ChunkModel
+import Glibc
+import ImageFormat
+import Integrity
+import LinuxSystem
+import Zstandard
+
+/// Layers of ordinary images: `layers/ARCHIVE/{headers.zst,index,sum}` has what the gate knows of a layer besides its file
+/// data, which is a blob like any other. `index` is the digest of the blob's chunk index, or empty.
+struct LayerFiles {
+    let layer: Digest
+    let path: String
+
+    /// The directory in which the layer is written before it takes its place.
+    var staged: LayerFiles { LayerFiles(layer: layer, path: StoreFiles.sibling(of: path)) }
+
+    private func contents(_ name: String) throws(SystemError) -> [UInt8] {
+        try StoreFiles.read("\(path)/\(name)", limit: Limits.maxBootstrapSize)
+    }
+
+    func sum() throws(SystemError) -> [UInt8] {
+        var sum = SHA256()
+        for name in ["index", "headers.zst"] {
+            let bytes = try contents(name)
+            bytes.withUnsafeBytes { sum.update($0) }
+        }
+        return Array(sum.finalize().hex.utf8)
+    }
+
+    /// Whether a layer's files are as they were written. Earlier releases wrote no sum.
+    func isWhole() throws(SystemError) -> Bool {
+        guard Directory.exists(path + "/sum") else {
+            return try File(path: path + "/headers.zst", flags: O_RDONLY | O_NOFOLLOW).size() > 0
+        }
+        return try sum() == contents("sum")
+    }
+
+    /// The digest of a layer's chunk index; nil for a layer without data.
+    func indexDigest() throws(StoreError) -> Digest? {
+        let bytes = try attempt("layer \(layer)") { () throws(SystemError) in
+            try StoreFiles.read(path + "/index", limit: 64)
+        }
+        let index = Digest(hex: String(decoding: bytes, as: UTF8.self))
+        guard index != nil || bytes.isEmpty else {
+            throw StoreError(.digestMismatch, "layer \(layer) is damaged", errno: EIO)
+        }
+        return index
+    }
+
+    func eachEntry(_ take: (LayerEntry) throws(LayerError) -> Void) throws(StoreError) {
+        var parser = TarParser()
+        do {
+            try eachHeader { piece in
+                try parser.read(headers: piece) { entry throws(LayerError) in try take(entry) }
+            }
+            try parser.checkEnd()
+        } catch let error as StoreError { throw error } catch let error as LayerError {
+            throw StoreError(.invalidLayer, "layer \(layer): \(error.message)", errno: EINVAL)
+        } catch { throw StoreError(.digestMismatch, "layer \(layer): \(error)", errno: EIO) }
+    }
+
+    /// Decompresses the headers of a layer.
+    func eachHeader(_ take: (UnsafeRawBufferPointer) throws -> Void) throws {
+        let bytes = try attempt("layer \(layer)") { () throws(SystemError) in try contents("headers.zst") }
+        var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
+        try bytes.withUnsafeBytes { raw in try decompressor.feed(raw) { piece in try take(piece) } }
+    }
+
+    func headersAreWholeArchive() throws(StoreError) -> Bool {
+        var archive = SHA256()
+        do { try eachHeader { archive.update($0) } } catch let error as StoreError {
+            throw error
+        } catch { return false }
+        return archive.finalize() == layer
+    }
+
+    /// Puts the archive together again, from its headers and its complete blob, and compares its digest.
+    ///
+    /// The archive does not cover the whole device: between files there are bytes that a program could map. They must
+    /// be zeros.
+    func matches(_ blob: Blob) throws(StoreError) -> Bool {
+        var parser = TarParser()
+        var archive = SHA256()
+        var reader = DeviceReader(blob)
+        do {
+            try eachHeader { piece in
+                var rest = piece[...]
+                while !rest.isEmpty {
+                    switch parser.next {
+                    case .headers(let limit):
+                        let part = UnsafeRawBufferPointer(rebasing: rest.prefix(limit))
+                        archive.update(part)
+                        try parser.take(part)
+                        _ = parser.takeEntries()
+                        rest = rest.dropFirst(part.count)
+                    case .data(let section):
+                        try reader.hash(section, into: &archive)
+                        parser.pass(section.count)
+                    }
+                }
+            }
+            while case .data(let section) = parser.next {
+                try reader.hash(section, into: &archive)
+                parser.pass(section.count)
+            }
+            try reader.skip(to: blob.boundaries.rawSize)
+        } catch let error as StoreError { throw error } catch let error as SystemError {
+            throw StoreError(error, "read layer \(layer)")
+        } catch { return false }
+        return archive.finalize() == layer && reader.fits
+    }
+}
+
+/// Reads a device in order, and looks at the bytes between files.
+private struct DeviceReader {
+    private let file: File
+    private let buffer: UnsafeMutableRawBufferPointer
+    private var end: UInt64 = 0
+    private let size: UInt64
+    /// Whether all files lie within the device, with only zeros between them.
+    private(set) var fits = true
+    private let owner: Owner
+
+    private final class Owner {
+        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 1 << 20, alignment: 4096)
+        deinit { buffer.deallocate() }
+    }
+
+    init(_ blob: Blob) {
+        file = blob.reader
+        size = blob.boundaries.rawSize
+        owner = Owner()
+        buffer = owner.buffer
+    }
+
+    private mutating func read(_ count: UInt64, _ take: (UnsafeRawBufferPointer) -> Void) throws(SystemError) {
+        var left = count
+        while left > 0 {
+            let room = UnsafeMutableRawBufferPointer(rebasing: buffer.prefix(Int(clamping: left)))
+            guard try file.readAll(into: room, at: end) == room.count else {
+                throw SystemError(EIO, "read", "a layer's file is too short")
+            }
+            take(UnsafeRawBufferPointer(room))
+            end += UInt64(room.count)
+            left -= UInt64(room.count)
+        }
+    }
+
+    mutating func skip(to offset: UInt64) throws(SystemError) {
+        var isZero = true
+        try read(offset - min(offset, end)) { bytes in isZero = isZero && bytes.allSatisfy { $0 == 0 } }
+        fits = fits && isZero
+    }
+
+    mutating func hash(_ section: DataSection, into archive: inout SHA256) throws(SystemError) {
+        fits = fits && section.device + section.count <= size
+        guard fits else { return }
+        try skip(to: section.device)
+        try read(section.count) { archive.update($0) }
+    }
+}

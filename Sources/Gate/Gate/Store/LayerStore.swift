@@ -1,0 +1,123 @@
+import ChunkModel
+import Glibc
+import ImageFormat
+import Integrity
+import LinuxSystem
+
+/// Adds and opens the layers of ordinary images.
+struct LayerStore {
+    let directory: StoreDirectory
+    let trust: LayerTrust
+    let blobs: BlobStore
+
+    /// Begins to write a layer. Throws EEXIST when the gate has it.
+    func begin(_ layer: Digest) throws(StoreError) -> LayerDraft {
+        if (try? self.layer(layer)) != nil {
+            throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
+        }
+        return try LayerDraft(layer, path: directory.layer(layer).staged.path)
+    }
+
+    /// Puts a complete layer in its place. Its blob, if it has data, is complete in memory, and not yet durable.
+    func finish(_ draft: LayerDraft) throws(StoreError) -> Blob? {
+        let index = try draft.finish()
+        let temporary = directory.layer(draft.layer).staged.path
+        var key: ResidencyMap.Key?
+        if index.count > 0 {
+            let sizes = ContentChunker.Parameters.standard
+            let file = index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max))
+            key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(file))
+            try attempt("add layer \(draft.layer)") { () throws(SystemError) in
+                try StoreFiles.writeNew(temporary + "/index.caibx", file)
+            }
+        }
+        var blob: Blob?
+        if let key { blob = try blobs.addComplete(key, index, from: temporary) }
+        try attempt("add layer \(draft.layer)") { () throws(SystemError) in
+            // These are left when the layer has no data, or another image has brought its blob.
+            for name in ["data", "index.caibx"] { unlink("\(temporary)/\(name)") }
+            try StoreFiles.writeNew(temporary + "/index", Array((key?.index.hex ?? "").utf8))
+            try placeLayer(draft.layer)
+        }
+        return blob
+    }
+
+    /// Adds a layer without its data. `voucher` was checked, and `indexer` has signed it. Returns false, and
+    /// adds nothing, when the layer has no data and its headers are not its archive.
+    func addVouched(
+        _ voucher: LayerVoucher, by indexer: String, headers: File, index: File?
+    ) throws(StoreError) -> Bool {
+        if let digest = voucher.index {
+            guard let index else {
+                throw StoreError(.manifestMismatch, "layer \(voucher.archive) has no chunk index", errno: EINVAL)
+            }
+            _ = try blobs.addBlob(.init(blob: voucher.archive, index: digest), index: index)
+        }
+        let files: LayerFiles = directory.layer(voucher.archive)
+        let temporary: String = files.staged.path
+        try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
+            _ = try StoreFiles.stage(files.path)
+            if voucher.index != nil { try StoreFiles.writeNew(temporary + "/voucher", Array(indexer.utf8)) }
+            try StoreFiles.writeNew(temporary + "/index", Array((voucher.index?.hex ?? "").utf8))
+        }
+        try StoreFiles.copyChecked(
+            headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: voucher.headers)
+        // Once it is in its place there is nothing to remove. What stays otherwise goes at the next start.
+        defer { try? Directory.removeFlat(temporary) }
+        if voucher.index == nil, try !files.staged.headersAreWholeArchive() { return false }
+        // Headers that cannot be read would be in the way of the archive itself.
+        try files.staged.eachEntry { _ in }
+        try attempt("add layer \(voucher.archive)") { () throws(SystemError) in try placeLayer(voucher.archive) }
+        return true
+    }
+
+    /// Puts a layer's directory in its place. Its files are not synced, so a power cut may leave them torn or empty.
+    /// Their digest beside them tells.
+    private func placeLayer(_ layer: Digest) throws(SystemError) {
+        let files: LayerFiles = directory.layer(layer)
+        try StoreFiles.writeNew(files.staged.path + "/sum", try files.staged.sum())
+        try StoreFiles.commit(files.path)
+        trust.noteReplaced(layer)
+    }
+
+    /// A layer's record; `.notFound` when the layer is not here, or damaged, so that it has to be brought again.
+    func layer(_ layer: Digest) throws(StoreError) -> OrdinaryParts.Layer {
+        guard try attempt("layer \(layer)", { () throws(SystemError) in try directory.layer(layer).isWhole() }) else {
+            throw StoreError(.notFound, "the metadata of layer \(layer) is damaged", errno: ENOENT)
+        }
+        guard let index = try directory.layer(layer).indexDigest() else { return .init(archive: layer, index: nil) }
+        do throws(StoreError) { _ = try blobs.blob(.init(blob: layer, index: index)) } catch {
+            guard error.isDamage else { throw error }
+            throw StoreError(.notFound, "the data of layer \(layer) is not on this node: \(error)", errno: ENOENT)
+        }
+        return .init(archive: layer, index: index)
+    }
+
+    /// The headers of a layer, as they are on disk.
+    func headers(of layer: Digest) throws(StoreError) -> File {
+        _ = try self.layer(layer)
+        return try attempt("layer \(layer)") { () throws(SystemError) in
+            try File(path: directory.layer(layer).path + "/headers.zst", flags: O_RDONLY | O_NOFOLLOW)
+        }
+    }
+
+    /// The chunk index of a layer's blob.
+    func index(of layer: OrdinaryParts.Layer) throws(StoreError) -> File? {
+        guard let index = layer.index else { return nil }
+        let path = directory.blob(.init(blob: layer.archive, index: index)) + "/index.caibx"
+        return try attempt("layer \(layer.archive)") { () throws(SystemError) in try File(path: path, flags: O_RDONLY) }
+    }
+
+    /// Checks a complete blob against its layer's digest. If it is right, the layer needs no indexer's word any more.
+    func prove(_ blob: Blob) throws(StoreError) -> Bool {
+        let layer = blob.key.blob
+        // Headers that the disk has damaged say nothing about the indexer.
+        guard try self.layer(layer).index == blob.key.index else {
+            throw StoreError(.manifestMismatch, "layer \(layer) does not match this blob", errno: EINVAL)
+        }
+        guard try directory.layer(layer).matches(blob) else { return false }
+        trust.noteProven(layer)
+        blob.noteProven()
+        return true
+    }
+}

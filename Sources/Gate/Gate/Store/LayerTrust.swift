@@ -1,0 +1,83 @@
+import ChunkModel
+import Glibc
+import Integrity
+import LinuxSystem
+import Synchronization
+
+/// Which layers only an indexer has vouched for, and which of them were false. `layers/ARCHIVE/voucher` names the
+/// indexer until the layer is proven. Thread-safe.
+///
+/// False layers and their indexers: docs/internals/formats/lazy.md, "Invalid indexes". Each is marked by a file. The mark of a layer
+/// goes with the layer, and that of an indexer stays until the operator removes it.
+final class LayerTrust: Sendable {
+    private let directory: StoreDirectory
+    /// Paths of marks of distrust that the disk has not taken.
+    private let unwrittenMarks = Mutex<Set<String>>([])
+
+    init(_ directory: StoreDirectory) { self.directory = directory }
+
+    private func voucherPath(_ layer: Digest) -> String { directory.layer(layer).path + "/voucher" }
+
+    /// Whether only an indexer's word stands for a layer. True also when that cannot be found out.
+    func isVouched(_ layer: Digest) -> Bool { isSet(voucherPath(layer)) }
+
+    /// Whether a blob is the data of such a layer. Any image may name the archive's digest with another chunk index, and
+    /// that blob says nothing about the indexer. If the layer's record cannot be read, the blob may be the layer's.
+    func isVouched(blob key: ResidencyMap.Key) -> Bool {
+        isVouched(key.blob) && ((try? directory.layer(key.blob).indexDigest()) ?? key.index) == key.index
+    }
+
+    /// The indexer that vouches for a layer; nil when the layer is proven.
+    func indexer(of layer: Digest) -> String? {
+        let bytes = try? StoreFiles.read(voucherPath(layer), limit: 4096)
+        return bytes.map { String(decoding: $0, as: UTF8.self) }
+    }
+
+    /// Notes that a layer needs no indexer's word any more.
+    func noteProven(_ layer: Digest) { unlink(voucherPath(layer)) }
+
+    /// Notes that a layer's directory was replaced, together with its mark.
+    func noteReplaced(_ layer: Digest) { unwrittenMarks.withLock { _ = $0.remove(falseMark(layer)) } }
+
+    private func falseMark(_ layer: Digest) -> String { directory.layer(layer).path + "/false" }
+
+    private func distrustMark(_ indexer: String) -> String {
+        "\(directory.root)/distrusted/\(SHA256.hash(Array(indexer.utf8)).hex)"
+    }
+
+    /// A mark that cannot be looked for counts as set.
+    private func isSet(_ mark: String) -> Bool {
+        unwrittenMarks.withLock { $0.contains(mark) } || access(mark, F_OK) == 0 || errno != ENOENT
+    }
+
+    /// Whether an indexer has vouched for a false layer on this node.
+    func distrusts(_ indexer: String) -> Bool { isSet(distrustMark(indexer)) }
+
+    /// Whether a layer on this node is not the archive that its indexer named.
+    func isFalse(_ layer: Digest) -> Bool { isSet(falseMark(layer)) }
+
+    /// Marks an indexer, and its false layer if that is on this node. After an error only this process knows of them.
+    func distrust(_ indexer: String, for layer: Digest) throws(SystemError) {
+        let marks = (isVouched(layer) ? [falseMark(layer)] : []) + [distrustMark(indexer)]
+        unwrittenMarks.withLock { $0.formUnion(marks) }
+        try Directory.create(directory.root + "/distrusted", mode: 0o700)
+        for mark in marks {
+            try Directory.replaceFile(mark, Array("\(indexer) \(layer)\n".utf8))
+            unwrittenMarks.withLock { _ = $0.remove(mark) }
+        }
+    }
+
+    /// The first false layer among blobs.
+    func falseLayer(among blobs: [Blob]) -> Digest? {
+        blobs.first { $0.isVouched && isFalse($0.key.blob) }?.key.blob
+    }
+
+    /// Throws if one of the blobs belongs to a false layer.
+    func refuseFalseLayers(among blobs: [Blob]) throws(StoreError) {
+        guard let layer = falseLayer(among: blobs) else { return }
+        throw StoreError(
+            .untrusted,
+            "the lazy index of layer \(layer) was invalid: remove the images that `chunkctl images` shows as TAINTED, "
+                + "then try again", errno: EACCES)
+    }
+}
