@@ -37,7 +37,7 @@ protocol Engine: Sendable {
     /// Mounts an image at its `mountPath`. `bootstrap` has its verified bytes.
     func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError)
     /// Takes over the file systems that an earlier worker served itself, without EROFS.
-    func adopt(_ kept: [String: File], _ images: ImageAdmin)
+    func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords)
     /// Whether the kernel has such a file system of the image.
     func hasFileSystem(of image: Digest) -> Bool
     /// Whether a complete image can be read when this process is gone. `mounts` are those at its `mountPath`.

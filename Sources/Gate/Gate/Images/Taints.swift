@@ -25,22 +25,31 @@ package enum Epoch {
 /// stay.
 package final class Taints: Sendable {
     private let store: Store
+    private let counters: GateCounters
+    private let log: GateLog
     private let images: Mutex<Set<Digest>>
 
     /// Reads the marks of images that are still in use.
-    init(store: Store) {
-        self.store = store
+    init(store: Store, counters: GateCounters, log: GateLog) {
+        (self.store, self.counters, self.log) = (store, counters, log)
         let marked = ((try? store.live.all()) ?? []).filter { Directory.exists(Self.marker(store, $0)) }
         images = Mutex(Set(marked))
     }
 
     private static func marker(_ store: Store, _ image: Digest) -> String { store.directory.image(image) + "/tainted" }
 
-    /// Taints an image. An error means that a later process may not know of it.
-    package func set(_ image: Digest) throws(SystemError) {
+    /// Records that readers of an image may have got wrong bytes, and may still get them.
+    func set(_ image: Digest, _ reason: String) {
+        counters.add(.integrityGaps)
+        log.log(
+            .error, "integrity gap: \(reason). Restart the image's containers, then unmount it", ["image": "\(image)"])
         images.withLock { _ = $0.insert(image) }
-        try Directory.replaceFile(
-            Self.marker(store, image), Array("chunkgate was away while this image was in use\n".utf8))
+        do throws(SystemError) {
+            try Directory.replaceFile(
+                Self.marker(store, image), Array("chunkgate was away while this image was in use\n".utf8))
+        } catch {
+            log.log(.warning, "taint not written: the next worker will not know of it", ["error": "\(error)"])
+        }
     }
 
     package func contains(_ image: Digest) -> Bool { images.withLock { $0.contains(image) } }

@@ -3,26 +3,27 @@ import Glibc
 import LinuxSystem
 
 /// Hashes chunks on disk, and makes sure that damaged ones are not used any more.
-final class Verification: Sendable {
-    private let blobs: BlobTable
-    private let counters: GateCounters
-    private let outbox: Outbox
-    private let syncer: Syncer
-    private let log: GateLog
-
-    init(
-        blobs: BlobTable, counters: GateCounters, outbox: Outbox, syncer: Syncer, log: GateLog
-    ) {
-        self.blobs = blobs
-        self.counters = counters
-        self.outbox = outbox
-        self.syncer = syncer
-        self.log = log
-    }
+struct Verification {
+    let store: Store
+    let blobs: BlobTable
+    let mounts: ImageMounts
+    let taints: Taints
+    let counters: GateCounters
+    let outbox: Outbox
+    let syncer: Syncer
+    let log: GateLog
 
     /// Hashes up to `GateProtocol.maxVerifyChunks` resident chunks. Damaged ones are absent when this returns: the next
     /// read of them is a miss, and chunkd has been told.
     func verify(_ handle: UInt32, first: Int, count: Int) throws(StoreError) -> GateProtocol.Event {
+        let verified: GateProtocol.Event = try hash(handle, first: first, count: count)
+        if case .verified(_, _, _, let bad) = verified, !bad.isEmpty, let open = blobs[handle] {
+            requireGuards(of: open.blob.key)
+        }
+        return verified
+    }
+
+    private func hash(_ handle: UInt32, first: Int, count: Int) throws(StoreError) -> GateProtocol.Event {
         guard let open = blobs[handle], first <= open.blob.boundaries.count else {
             throw StoreError(.notFound, "no blob \(handle)", errno: ENOENT)
         }
@@ -58,6 +59,33 @@ final class Verification: Sendable {
         do throws(SystemError) { try PageCache.drop() } catch {
             log.log(.error, "page cache not dropped: damaged bytes may be read from it", ["error": "\(error)"])
         }
+    }
+
+    /// Checks the mounts of a blob in which damage was found. Their reads of the damaged chunks, which are absent now,
+    /// must raise events. Mounts made by a release that did not mark complete blobs raise none and return the damaged
+    /// bytes, so their images are tainted.
+    private func requireGuards(of key: ResidencyMap.Key) {
+        do throws(StoreError) {
+            for digest in try MountTable(store.directory).images {
+                let image = try blobs.load(digest)
+                guard image.blobs.contains(where: { $0.key == key }) else { continue }
+                do throws(StoreError) {
+                    try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
+                        try mounts.prove(image, bootstrap)
+                    }
+                } catch { taints.set(digest, "its reads cannot be intercepted, and part of it is damaged on disk") }
+            }
+        } catch { log.log(.error, "mounts of a damaged blob not tried", ["error": "\(error)"]) }
+    }
+
+    /// Taints the mounted images that rely on the layer of a blob.
+    func taintImages(of open: OpenBlob, _ reason: String) {
+        do throws(StoreError) {
+            for digest in try MountTable(store.directory).images
+            where try blobs.load(digest).layers.contains(where: { $0.key == open.blob.key }) {
+                taints.set(digest, reason)
+            }
+        } catch { log.log(.error, "images not tainted", ["error": "\(error)"]) }
     }
 }
 

@@ -37,13 +37,14 @@ final class LayerAdmin: Sendable {
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: LayerAdmin.copySize, alignment: 4096)
     }
 
-    init(images: ImageAdmin, authorities: String, syncer: Syncer, outbox: Outbox, log: GateLog) {
+    init(images: ImageAdmin, authorities: String, syncer: Syncer, counters: GateCounters, outbox: Outbox, log: GateLog)
+    {
         self.images = images
         self.authorities = authorities
         self.syncer = syncer
         self.outbox = outbox
         self.log = log
-        proofs = LayerProofs(images: images, syncer: syncer)
+        proofs = LayerProofs(images: images, syncer: syncer, counters: counters, log: log)
         drafts = Drafts()
     }
 
@@ -76,7 +77,7 @@ final class LayerAdmin: Sendable {
         // If the queue is full, they are forgotten with the next connection.
         _ = lane.add { [self] in
             drafts.all = [:]
-            images.newLayers.withLock { $0 = [:] }
+            images.remover.newLayers.forget { _ in true }
         }
     }
 
@@ -89,7 +90,7 @@ final class LayerAdmin: Sendable {
             }
             do throws(StoreError) { drafts.all[layer] = try images.store.layers.begin(layer) } catch {
                 // Removals must spare a layer that chunkd counts on.
-                if error.errno == EEXIST { images.newLayers.withLock { $0[layer] = .now } }
+                if error.errno == EEXIST { images.remover.newLayers.note(layer) }
                 throw error
             }
         case .appendLayer(let layer, count: 0): drafts.all[layer] = nil
@@ -107,7 +108,7 @@ final class LayerAdmin: Sendable {
                     _ = images.blobs.open(blob)
                     syncer.wrote(complete: true)
                 }
-                images.newLayers.withLock { $0[layer] = .now }
+                images.remover.newLayers.note(layer)
             }
             log.log(.info, "layer written", ["layer": "\(layer)"])
         case .offerLayer(let layer): try take(layer, files)
@@ -137,7 +138,7 @@ final class LayerAdmin: Sendable {
 
     private func take(_ layer: Digest, _ files: [File]) throws(StoreError) {
         if (try? images.store.layers.layer(layer)) != nil {
-            images.newLayers.withLock { $0[layer] = .now }
+            images.remover.newLayers.note(layer)
             throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
         guard files.count >= 2 else { throw StoreError(.manifestMismatch, "files are missing", errno: EINVAL) }
@@ -164,7 +165,7 @@ final class LayerAdmin: Sendable {
                 proofs.blame(signer, for: layer)
                 throw refusal
             }
-            images.newLayers.withLock { $0[layer] = .now }
+            images.remover.newLayers.note(layer)
         }
         guard let index = voucher.index else { return }
         // An earlier image may have left the layer's data here. It proves nothing about these headers.

@@ -6,6 +6,8 @@ import Synchronization
 struct LayerProofs: Sendable {
     let images: ImageAdmin
     let syncer: Syncer
+    let counters: GateCounters
+    let log: GateLog
     /// Proofs read whole layers, for which chunkd's requests must not wait.
     let thread = JobThread("proofs", capacity: 256)
 
@@ -13,7 +15,7 @@ struct LayerProofs: Sendable {
         // If the queue is full, the layer is proven by a later process. Until then its reads ask this one.
         _ = thread.add {
             do throws(StoreError) { try prove(open) } catch {
-                images.log.log(
+                log.log(
                     .warning, "layer verification failed", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])
             }
         }
@@ -26,7 +28,7 @@ struct LayerProofs: Sendable {
             // The disk may be at fault. Damaged chunks are fetched again, and the proof follows.
             for first in stride(from: 0, to: open.blob.boundaries.count, by: GateProtocol.maxVerifyChunks) {
                 let result = try images.turn.withLock { _ throws(StoreError) in
-                    try images.verify(open.handle, first: first, count: GateProtocol.maxVerifyChunks)
+                    try images.verification.verify(open.handle, first: first, count: GateProtocol.maxVerifyChunks)
                 }
                 guard case .verified(_, _, absent: 0, bad: []) = result else { return }
             }
@@ -34,22 +36,23 @@ struct LayerProofs: Sendable {
             guard try store.layers.prove(open.blob) else {
                 let indexer = store.trust.indexer(of: layer) ?? "unknown"
                 return images.turn.withLock { _ in
-                    images.taintImages(of: open, "its layer \(layer) does not match what \(indexer) signed")
+                    images.verification.taintImages(
+                        of: open, "its layer \(layer) does not match what \(indexer) signed")
                     blame(indexer, for: layer)
                 }
             }
         }
         syncer.graduate(open)
-        images.log.log(.info, "layer verified", ["layer": "\(layer)"])
+        log.log(.info, "layer verified", ["layer": "\(layer)"])
     }
 
     /// Records that an indexer has vouched for a false layer.
     func blame(_ indexer: String, for layer: Digest) {
         do throws(SystemError) { try images.store.trust.distrust(indexer, for: layer) } catch {
-            images.log.log(.warning, "distrust not written: the next worker will not know of it", ["error": "\(error)"])
+            log.log(.warning, "distrust not written: the next worker will not know of it", ["error": "\(error)"])
         }
-        images.counters.add(.falseVouchers)
-        images.log.log(
+        counters.add(.falseVouchers)
+        log.log(
             .error, "an indexer signed an index that does not match this layer: its indexes are no longer trusted",
             ["layer": "\(layer)", "indexer": indexer])
     }

@@ -23,8 +23,19 @@ package final class BlobTable: Sendable {
 
     private let state = Mutex(State())
     private let engine: any Engine
+    private let images: ImageStore
+    private let counters: GateCounters
 
-    init(engine: any Engine) { self.engine = engine }
+    init(engine: any Engine, images: ImageStore, counters: GateCounters) {
+        (self.engine, self.images, self.counters) = (engine, images, counters)
+    }
+
+    /// Loads an image and serves its blobs.
+    func load(_ digest: Digest) throws(StoreError) -> StoredImage {
+        let image = try images.image(digest)
+        for blob in image.blobs where open(blob).blob.mapCondition != .good { counters.add(.mapFallbacks) }
+        return image
+    }
 
     /// The blob that an address names; nil when the handle is unknown or the chunk is past the end.
     subscript(address: GateProtocol.ChunkAddress) -> OpenBlob? {

@@ -74,11 +74,11 @@ final class ContainerImages: Sendable {
     }
 
     private func open(_ digest: Digest, mount: Bool) throws(StoreError) -> GateProtocol.ImageInfo {
-        let image = try images.load(digest)
+        let image = try images.blobs.load(digest)
         var info = try images.info(image)
         guard mount else { return info }
         if !info.mounted {
-            try images.mount(image)
+            try images.mounts.mount(image)
             info = try images.info(image)
             outbox.send(.image(info))
         }
@@ -114,7 +114,7 @@ final class ContainerImages: Sendable {
 
     private func close(_ digest: Digest) throws(StoreError) {
         held.withLock { _ = $0.remove(digest) }
-        try images.unmount(digest)
-        outbox.send(.image(try images.info(try images.load(digest))))
+        try images.mounts.unmount(digest)
+        outbox.send(.image(try images.info(try images.blobs.load(digest))))
     }
 }

@@ -52,7 +52,7 @@ extension GateCore {
     /// Loads an image in use, so that its events are answered. Taints it if its readers may have seen zeros.
     private func resume(_ digest: Digest, fresh: Bool) {
         do throws(StoreError) {
-            let image = try images.load(digest)
+            let image = try blobs.load(digest)
             var isHarmed = false
             for blob in image.blobs {
                 let open = blobs.open(blob)
@@ -76,6 +76,6 @@ extension GateCore {
     }
 
     private func taint(_ image: Digest) {
-        images.taint(image, "the image was in use, partly fetched and unprotected; readers may have seen zeros")
+        images.taints.set(image, "the image was in use, partly fetched and unprotected; readers may have seen zeros")
     }
 }

@@ -2,6 +2,7 @@ import ChunkModel
 import Glibc
 import LinuxSystem
 import PreContent
+import Synchronization
 
 /// The parts of the working process, put together. It has four threads that take reads, two that fill, one each that sends,
 /// syncs, administers, accepts, logs and watches deadlines, three for snapshots, and one for the connected chunkd.
@@ -48,17 +49,13 @@ final class GateCore: Sendable {
                 connectedMilliseconds: options.deadlineMilliseconds,
                 awayMilliseconds: options.agentAwayDeadlineMilliseconds),
             kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: engine.shards, log: log)
-        blobs = BlobTable(engine: engine)
+        blobs = BlobTable(engine: engine, images: store.images, counters: counters)
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
         fills = FillPool(blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log)
-        images = ImageAdmin(
-            store: store, blobs: blobs, counters: counters, outbox: outbox, keeper: keeper,
-            verification: Verification(
-                blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log),
-            syncer: syncer, log: log, engine: engine)
+        images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         layers = LayerAdmin(
-            images: images, authorities: options.indexers, syncer: syncer, outbox: outbox, log: log)
+            images: images, authorities: options.indexers, syncer: syncer, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(keeper: keeper)
         containerImages = ContainerImages(images: images, outbox: outbox, log: log)
     }
@@ -81,7 +78,7 @@ final class GateCore: Sendable {
             }
         }
         // Device files can be opened now, and no request can come yet.
-        images.reviveMounts(isFresh: isFresh)
+        images.turn.withLock { _ in images.mounts.revive(isFresh: isFresh) }
         try AgentServer(listener: listener, allowed: allowed, gate: self).start()
     }
 

@@ -43,7 +43,7 @@ enum Worker {
         // says so.
         if kept[KeptName.group(0)] == nil && kept[KeptName.requests] == nil { try engine.keep(keeper) }
         if !fresh { core.counters.add(.restarts) }
-        engine.adopt(kept, core.images)
+        engine.adopt(kept, blobs: core.blobs, records: core.store.records)
         core.recover(fresh: fresh)
         let isRecovered = engine.needsMarks
         if fresh && isRecovered { try keeper.drop(KeptName.recovering) }

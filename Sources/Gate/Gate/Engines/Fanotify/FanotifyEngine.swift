@@ -42,7 +42,7 @@ struct FanotifyEngine: Engine {
 
     // Mounts depend on no process. They need only their marks, which `GateCore.recover` restores.
     func renew(_ blob: Blob) {}
-    func adopt(_ kept: [String: File], _ images: ImageAdmin) {}
+    func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords) {}
     func hasFileSystem(of image: Digest) -> Bool { false }
     func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool { true }
     func hasLost(_ image: Digest, mounts: [MountEntry], isFresh: Bool) -> Bool { false }

@@ -131,7 +131,9 @@ extension FuseBased {
         try server.trees.mount(image, bootstrap: bootstrap, readAheadKiB: server.erofs.readAheadKiB)
     }
 
-    func adopt(_ kept: [String: File], _ images: ImageAdmin) { server.trees.adopt(kept, images) }
+    func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords) {
+        server.trees.adopt(kept, blobs: blobs, records: records)
+    }
 
     func hasFileSystem(of image: Digest) -> Bool { server.trees.isAlive(image) }
 

@@ -65,7 +65,7 @@ final class ImageTrees: ReaderLoop {
 
     /// Takes over the file systems of an earlier process. One that cannot be served ends, so that its readers fail and do
     /// not wait.
-    func adopt(_ kept: [String: File], _ images: ImageAdmin) {
+    func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords) {
         let numbers = kept.keys.compactMap { KeptName.number(ofTree: $0) }
         table.withLock { $0.last = max($0.last, numbers.max() ?? 0) }
         for name in kept.keys where KeptName.isTree(name) && KeptName.number(ofTree: name) == nil {
@@ -78,8 +78,8 @@ final class ImageTrees: ReaderLoop {
                 guard let requests = kept[name], let bootstrap = kept[KeptName.treeBootstrap(number)],
                     let digest = Digest(hex: try bootstrap.path().split(separator: "/").dropLast().last ?? "")
                 else { throw SystemError(ENOENT, "find the image", name) }
-                let image = try images.load(digest)
-                try images.store.records.withBootstrap(of: image) { bytes throws(StoreError) in
+                let image = try blobs.load(digest)
+                try records.withBootstrap(of: image) { bytes throws(StoreError) in
                     do throws(SystemError) {
                         let served = try served(number, image, bytes, requests: requests)
                         table.withLock { $0.served[number] = served }

@@ -3,11 +3,67 @@ import Glibc
 import ImageFormat
 import Integrity
 import LinuxSystem
-import Synchronization
 
-// Ordinary images. The gate makes the bootstrap itself from the headers of the layers that the image's config names, so
-// no other process can give a file another one's content.
-extension ImageAdmin {
+/// Opens images for chunkd, and adds those that are missing or damaged. The caller holds `ImageAdmin.turn`.
+///
+/// The gate makes the bootstrap of an ordinary image itself, from the headers of the layers that its config names, so
+/// no other process can give a file another one's content.
+struct ImageOpener {
+    let store: Store
+    let blobs: BlobTable
+    let mounts: ImageMounts
+    let remover: ImageRemover
+    let log: GateLog
+
+    /// Opens an image, and mounts it if `mount` is true. A missing image, or a damaged one that is not in use, is added
+    /// from `files`. Without files the error is `.notFound`, and chunkd brings them.
+    func open(
+        _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool
+    ) throws(StoreError) -> StoredImage {
+        do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
+            if error.code != .notFound {
+                remover.forgetMisplaced()
+                guard error.isDamage, !store.live.isAlive(digest) else { throw error }
+                log.log(.warning, "damaged image is replaced", ["image": "\(digest)", "error": "\(error)"])
+            }
+            guard !files.isEmpty else { throw StoreError(.notFound, error.message, errno: ENOENT) }
+        }
+        try add(digest, files, blobCount: blobCount, names: names)
+        return try openKnown(digest, mount: mount)
+    }
+
+    private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> StoredImage {
+        let image = try blobs.load(digest)
+        if mount { try mounts.mount(image) }
+        return image
+    }
+
+    private func add(_ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]?) throws(StoreError) {
+        guard files.count == 2 + blobCount, blobCount <= Limits.maxBlobsPerImage else {
+            throw StoreError(.manifestMismatch, "\(files.count) files for \(blobCount) blobs", errno: EINVAL)
+        }
+        for file in files where file.seals & 0xE != 0xE {
+            throw StoreError(
+                .manifestMismatch, "a file that is not a sealed memory file was passed", errno: EINVAL)
+        }
+        try blobs.requireRoom(for: files[2...], besides: try store.directory.imageDigests().count)
+        _ = try store.images.add(
+            digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names
+        ) {
+            map, sizes throws(StoreError) in
+            try Self.validate(map, sizes)
+        }
+    }
+
+    /// Checks a bootstrap completely before the kernel sees it, since the kernel trusts what it mounts.
+    private static func validate(_ map: UnsafeRawBufferPointer, _ sizes: [UInt64]) throws(StoreError) {
+        do {
+            _ = try BootstrapValidator.validate(map, devices: sizes)
+        } catch { throw StoreError(.invalidBootstrap, "bootstrap rejected: \(error)", errno: EINVAL) }
+    }
+
+    // MARK: Ordinary images
+
     /// Opens an ordinary image, and mounts it if `mount` is true. An image that is not here is made of its layers;
     /// `.notFound` names one that is missing.
     func openOrdinary(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
@@ -37,28 +93,15 @@ extension ImageAdmin {
             let vouched = archives.filter(store.trust.isVouched)
             guard error.errno == EINVAL, !vouched.isEmpty else { throw error }
             // These layers would be in the way of a right index.
-            newLayers.withLock { layers in for archive in vouched { layers[archive] = nil } }
-            _ = removeUnneeded()
+            remover.newLayers.forget(where: vouched.contains)
+            _ = remover.removeUnneeded()
             throw StoreError(error.code, "\(error); its lazy index may be invalid: recreate it", errno: EINVAL)
         }
         let parts = OrdinaryParts(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
         _ = try store.images.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)
-        newLayers.withLock { layers in for archive in archives { layers[archive] = nil } }
+        remover.newLayers.forget(where: archives.contains)
         return try openKnown(digest, mount: mount)
-    }
-
-    /// Removes the layers of failed pulls, and returns the bytes freed. `list` has a line for each layer that stays.
-    func removeLayers(but list: File?) throws(StoreError) -> UInt64 {
-        guard let bytes = try? list?.contents(limit: Limits.maxManifestSize) else {
-            throw StoreError(.limit, "the list of layers is missing or too long", errno: EINVAL)
-        }
-        let kept = Set(
-            bytes.split(separator: 0x0A, maxSplits: 1 << 16).compactMap {
-                Digest(hex: String(decoding: $0, as: UTF8.self))
-            })
-        newLayers.withLock { layers in layers = layers.filter { kept.contains($0.key) } }
-        return removeUnneeded()
     }
 
     private static func document(_ file: File, expecting digest: Digest, _ what: String) throws(StoreError) -> [UInt8] {

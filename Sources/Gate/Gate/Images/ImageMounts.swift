@@ -1,0 +1,197 @@
+import ChunkModel
+import Glibc
+import LinuxSystem
+import Synchronization
+
+/// Mounts and unmounts images. The caller holds `ImageAdmin.turn`.
+final class ImageMounts: Sendable {
+    private let store: Store
+    private let blobs: BlobTable
+    private let engine: any Engine
+    private let counters: GateCounters
+    private let log: GateLog
+    /// The uses of an image that no mount table shows. For containers in user namespaces, containerd leaves out the
+    /// names of the file systems below them.
+    private static let unnamedUse =
+        "a container or an overlay uses it, a process has one of its files open, or a mount namespace without a process "
+        + "holds it"
+    /// The uses of images that the last search found.
+    private let lastUsers = Mutex<ImageUsers?>(nil)
+
+    init(store: Store, blobs: BlobTable, engine: any Engine, counters: GateCounters, log: GateLog) {
+        (self.store, self.blobs, self.engine, self.counters, self.log) = (store, blobs, engine, counters, log)
+    }
+
+    private func users() throws(StoreError) -> ImageUsers {
+        do throws(SystemError) { return try ImageUsers.find(images: store.directory.root + "/images") } catch {
+            throw StoreError(error, "find the users of images")
+        }
+    }
+
+    /// A use of an image besides the gate's own mount; nil if there is none. A use that was found before is checked
+    /// first, so that a garbage collection does not read all mount tables for each image.
+    private func user(of digest: Digest) throws(StoreError) -> String? {
+        if let user = lastUsers.withLock({ $0 })?.confirmed(digest) { return user }
+        let users = try users()
+        lastUsers.withLock { $0 = users }
+        return users[digest]
+    }
+
+    func mount(_ image: StoredImage) throws(StoreError) {
+        try store.trust.refuseFalseLayers(among: image.layers)
+        if try MountTable(store.directory).isMounted(image.digest) { return }
+        let open = image.blobs.map(blobs.open)
+        try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
+            do throws(SystemError) {
+                // The files are marked first. When the kernel opens a device, it decides whether reads of it will ever
+                // raise events (law 1).
+                let marks = try BlobMark.hold(open.map(\.mark))
+                defer { marks.release() }
+                try engine.mount(image, bootstrap: bootstrap)
+            } catch { throw StoreError(error, "mount \(image.digest)") }
+            do throws(StoreError) { try prove(image, bootstrap) } catch {
+                try? unmountFiles(of: image.digest, lazily: true)  // only the refusal is reported
+                counters.add(.unguardedMounts)
+                log.log(.error, "mount refused", ["image": "\(image.digest)", "error": "\(error)"])
+                throw error
+            }
+        }
+        log.log(.info, "mounted", ["image": "\(image.digest)", "path": image.mountPath])
+    }
+
+    /// Throws unless reads of absent data through an image's mount come to this process.
+    func prove(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(StoreError) {
+        try MountProof.require(image, image.blobs.map(blobs.open), bootstrap: bootstrap, hasEvents: engine.needsMarks)
+    }
+
+    /// Throws while a file system may read the files of an image (law 7).
+    func requireUnused(_ digest: Digest) throws(StoreError) {
+        if try MountTable(store.directory).isMounted(digest) {
+            throw StoreError(.busy, "image \(digest) is mounted: unmount it first", errno: EBUSY)
+        }
+        if store.live.isAlive(digest) { throw Self.inUse(digest, try user(of: digest) ?? Self.unnamedUse) }
+    }
+
+    private static func inUse(_ image: Digest, _ user: String) -> StoreError {
+        StoreError(.busy, "image \(image) is in use: \(user)", errno: EBUSY)
+    }
+
+    /// Unmounts an image unless it is in use elsewhere. An image that does not load any more is unmounted as well.
+    func unmount(_ digest: Digest) throws(StoreError) {
+        guard try MountTable(store.directory).isMounted(digest) else { return }
+        if let user = try user(of: digest) { throw Self.inUse(digest, user) }
+        try detach(digest)
+        log.log(.info, "unmounted", ["image": "\(digest)"])
+        unmarkUnused(digest)
+    }
+
+    /// Removes the marks of blobs that no file system needs any more. Otherwise a backup that reads their files would
+    /// make chunkd fetch all absent chunks. The next mount sets the marks again.
+    private func unmarkUnused(_ digest: Digest) {
+        do throws(StoreError) {
+            guard let used = try store.live.blobsInUse() else { return }
+            for blob in try blobs.load(digest).blobs where !used.contains(blob.key) {
+                do throws(SystemError) { try engine.unmark(blob.data, in: blobs.open(blob).shard) } catch {
+                    throw StoreError(error, "unmark blob \(blob.key.blob)")
+                }
+            }
+        } catch { log.log(.warning, "marks left on an unmounted image", ["image": "\(digest)", "error": "\(error)"]) }
+    }
+
+    private func detach(_ digest: Digest) throws(StoreError) {
+        do throws(SystemError) { try unmountFiles(of: digest) } catch {
+            throw StoreError(error, "unmount \(digest)")
+        }
+    }
+
+    /// Unmounts an image that has no users.
+    private func unmountFiles(of digest: Digest, lazily: Bool = false) throws(SystemError) {
+        let target = store.directory.mountPoint(digest)
+        if engine.blocksMounts { failReadsAhead(of: digest) }
+        try engine.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
+    }
+
+    /// Ends what was read ahead for readers that are gone, since an unmount waits for it. Blobs that other images share are
+    /// left alone, and wait for their deadline.
+    private func failReadsAhead(of digest: Digest) {
+        do throws(StoreError) {
+            var shared: Set<ResidencyMap.Key> = []
+            for other in try store.live.all() where other != digest {
+                shared.formUnion(try blobs.load(other).blobs.map(\.key))
+            }
+            for blob in try blobs.load(digest).blobs where !shared.contains(blob.key) {
+                let open = blobs.open(blob)
+                open.shard.failAll(of: open)
+            }
+        } catch { log.log(.warning, "an unmount may wait for reads", ["image": "\(digest)", "error": "\(error)"]) }
+    }
+
+    // MARK: Starting and stopping
+
+    /// Brings mounts back whose device files went when all of our processes were killed. Loop devices get the new files.
+    /// Other mounts are made again: containers that stand on the old one get errors until they are started again.
+    func revive(isFresh: Bool) {
+        // A predecessor may have ended before it let go of a complete blob.
+        for open in blobs.all where !isFresh { try? open.mark.removeIfComplete() }
+        for open in blobs.all where isFresh {
+            do throws(SystemError) { try open.mark.renew() } catch {
+                log.log(.error, "a loop device has no file", ["blob": "\(open.blob.key.blob)", "error": "\(error)"])
+            }
+        }
+        guard let table = try? MountTable(store.directory) else { return }
+        for image in table.images where engine.hasLost(image, mounts: table[image], isFresh: isFresh) { revive(image) }
+    }
+
+    private func revive(_ digest: Digest) {
+        do throws(SystemError) {
+            try unmountFiles(of: digest, lazily: true)
+            counters.add(.lostMounts)
+            log.log(.warning, "image mounted again: restart its containers", ["image": "\(digest)"])
+            mountAgain(digest)
+        } catch { log.log(.error, "cannot remove a dead mount", ["image": "\(digest)", "error": "\(error)"]) }
+    }
+
+    /// Unmounts everything, so that this process may end. If a partly fetched image is in use, nothing changes and this
+    /// throws, since its readers would get zeros (docs/internals/kernel.md, law 12).
+    func unmountAll() throws(StoreError) {
+        let table: MountTable = try MountTable(store.directory)
+        // Mounted images are added to those on disk, since a failing disk may not list them.
+        let onDisk = (try? store.directory.imageDigests()) ?? []
+        let mounted = table.images
+        let guarded = Set(onDisk + mounted).filter { !isComplete($0, table) }
+        let users = try users()
+        for digest in guarded.sorted() {
+            if let user = users[digest] { throw Self.inUse(digest, user) }
+        }
+        var unmounted: [Digest] = []
+        do throws(StoreError) {
+            // A complete image needs no gate, so its users may go on.
+            for digest in mounted where guarded.contains(digest) || users[digest] == nil {
+                do throws(StoreError) {
+                    try detach(digest)
+                    unmounted.append(digest)
+                } catch { if guarded.contains(digest) { throw error } }
+            }
+            // Some uses are in no mount table: open files on a mount that is gone, and mount namespaces without a
+            // process.
+            for digest in guarded.sorted() where store.live.isAlive(digest) {
+                throw Self.inUse(digest, Self.unnamedUse)
+            }
+        } catch {
+            for digest in unmounted { mountAgain(digest) }
+            throw error
+        }
+    }
+
+    private func isComplete(_ digest: Digest, _ table: MountTable) -> Bool {
+        guard let image = try? blobs.load(digest) else { return false }
+        return image.blobs.allSatisfy { $0.isGraduated } && engine.isIndependent(image, mounts: table[digest])
+    }
+
+    private func mountAgain(_ digest: Digest) {
+        do throws(StoreError) { try mount(try blobs.load(digest)) } catch {
+            log.log(
+                .error, "image not mounted again after a refused stop", ["image": "\(digest)", "error": "\(error)"])
+        }
+    }
+}
