@@ -3,6 +3,7 @@ import ChunkModel
 import Integrity
 import OCISpec
 import RegistryClient
+import Telemetry
 import TestSupport
 import Testing
 
@@ -40,6 +41,31 @@ struct PullFallbackTests {
         return request
     }
 
+    @Test("the outcome of a pull is a value, whatever has failed")
+    func outcomes() async throws {
+        let workshop = try Workshop()
+        let native = try await TestImage.push(
+            [1, 2, 3], to: "\(workshop.host)/test/native:1", compressed: true, host: workshop.host)
+        let odd = try await push(.unknownLayer, to: workshop.host)
+        workshop.gate.setIndexerAuthorities(1)
+        try await workshop.run { agent in
+            func outcome(_ digest: Digest, _ reference: String) async throws -> PullOutcome {
+                let request = ContainerPullRequest(manifestDigest: digest, reference: reference)
+                return try await agent.service.pullForContainers(request) { _ in }.outcome
+            }
+            let first = try await outcome(native.manifest, native.reference)
+            #expect(first == .mounted)
+            #expect(try await outcome(odd.manifestDigest, odd.reference) == .leftToContainerd)
+            #expect(try await outcome(SHA256.hash([1]), native.reference) == .undecided)
+            workshop.registry.stop()
+            #expect(try await outcome(SHA256.hash([2]), native.reference) == .registrySilent)
+            for result in [ContainerImageResult.mounted, .ordinary, .undecided, .postponed] {
+                #expect(agent.metrics.containerImages[result.rawValue].value == 1, "\(result)")
+            }
+        }
+    }
+
+    /// Uses the route of an older chunksnap.
     private func refusal(_ agent: AgentRuntime, _ request: ContainerImageRequest) async -> ControlError? {
         await #expect(throws: ControlError.self) { try await agent.service.containerImage(request) }
     }

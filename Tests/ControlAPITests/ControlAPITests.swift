@@ -284,6 +284,30 @@ private func post(_ path: String, _ body: String, more: String = "") -> [UInt8] 
         #expect(access(fixture.socket, F_OK) != 0)
     }
 
+    @Test func pullsHaveTheirOwnLimitAndNoDeadline() async throws {
+        var limits = ControlServerLimits()
+        (limits.connections, limits.pulls, limits.callDeadline) = (1, 2, .milliseconds(500))
+        let fixture = try await Fixture(limits: limits)
+        @Sendable func pull(_ reference: String, seconds: Int = 20) async throws -> String? {
+            let body = "{\"manifestDigest\":\"\(FakeService.digest)\",\"reference\":\"\(reference)\"}"
+            return try await fixture.exchange(post("/v1/container-pulls", body), seconds: seconds)
+        }
+        var open: [Task<String?, any Error>] = []
+        for _ in 0..<2 {
+            open.append(Task { try await pull("slow", seconds: 5) })
+            #expect(await fixture.service.mountWasCalled())
+        }
+        #expect(try await pull("r/a:1")?.hasPrefix("HTTP/1.1 429") == true)
+        #expect(try await fixture.client.stat() == FakeService.stat, "pulls lock out chunkctl")
+        for task in open {
+            #expect(try await task.value == nil, "the request did not stay open")
+            #expect(await fixture.service.slowMountWasCancelled())
+        }
+        let answer = try #require(try await pull("r/a:1"))
+        #expect(answer.contains("{\"result\":{\"apiVersion\":\"chunkd/v1\",\"outcome\":\"registryBusy\"}}\n"))
+        await fixture.end()
+    }
+
     @Test func connectionsAreBounded() async throws {
         var limits = ControlServerLimits()
         limits.connections = 1

@@ -91,6 +91,14 @@ final class FakeService: ControlService {
         SnapshotterCountersReply()
     }
 
+    /// Pulls of the reference "slow" last until they are cancelled.
+    func pullForContainers(
+        _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
+    ) async throws -> ContainerPullReply {
+        _ = try await mount(MountRequest(reference: request.reference))
+        return ContainerPullReply(outcome: .registryBusy)
+    }
+
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
         ContainerImageReply(manifestDigest: request.manifestDigest)
     }

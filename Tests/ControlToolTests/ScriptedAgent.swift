@@ -93,6 +93,10 @@ final class ScriptedAgent: ControlService {
         SnapshotterCountersReply()
     }
 
+    func pullForContainers(
+        _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
+    ) async throws -> ContainerPullReply { ContainerPullReply(outcome: .mounted) }
+
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
         ContainerImageReply(manifestDigest: request.manifestDigest)
     }

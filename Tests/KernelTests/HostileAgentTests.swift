@@ -99,7 +99,8 @@ struct HostileAgentTests {
     }
 
     /// An answer that would make containerd mount the host's root, if it were believed.
-    private static let lie = "HTTP/1.1 200 OK\r\n\r\n{\"mountPath\":\"/\",\"options\":[\"rw\",\"rbind\"]}"
+    private static let lie =
+        "HTTP/1.1 200 OK\r\n\r\n{\"result\":{\"outcome\":\"mounted\",\"mountPath\":\"/\",\"options\":[\"rw\",\"rbind\"]}}"
 
     @Test func noPathOfTheHostAndNoOtherImageIsMounted() async throws {
         let (wanted, other) = (try image("wanted", 1), try image("other", 2))

@@ -1,3 +1,4 @@
+import ChunkModel
 import OCISpec
 import Testing
 
@@ -35,5 +36,19 @@ struct PullPlanTests {
             }
             #expect(native.method == .lazy, "\(word)")
         }
+    }
+
+    @Test("after an error, containerd proceeds only with an OCI image or when a retry cannot help")
+    func failures() {
+        func outcome(_ kind: PullPlan.Failure.Kind, isChain: Bool = false, _ cause: PullOutcome? = nil) -> PullOutcome {
+            var failure = PullPlan.Failure()
+            (failure.kind, failure.isChain, failure.transientCause) = (kind, isChain, cause)
+            return PullPlan.outcome(after: failure)
+        }
+        #expect(outcome(.oci, .registryBusy) == .leftToContainerd)
+        #expect(outcome(.oci, isChain: true) == .failed)
+        #expect(outcome(.native, .registryBusy) == .failed)
+        #expect(outcome(.unknown, .registryBusy) == .registryBusy)
+        #expect(outcome(.unknown) == .undecided)
     }
 }

@@ -57,11 +57,9 @@ final class ScriptedHost: SnapshotHost {
     func directories() async throws(SnapshotError) -> [UInt64] { try attempt { $0.made.keys.sorted() } }
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         if let failure = state.withLock({ $0.takeFailure }) { throw failure }
-        if state.withLock({ $0.isSlow }), let caller = Caller.current {
-            let end = ContinuousClock.now + .seconds(10)
-            // The server's only thread runs this, so it must not block.
-            while !caller.hasLeft, .now < end { try? await Task.sleep(for: .milliseconds(20)) }
-            state.withLock { $0.hasSeenLeaving = caller.hasLeft }
+        if state.withLock({ $0.isSlow }) {
+            let hasLeft = await Caller.waits { (try? await Task.sleep(for: .seconds(10))) == nil }
+            state.withLock { $0.hasSeenLeaving = hasLeft }
         }
         return try attempt { state in
             if let layer = layer.layer { state.layers.append(layer) }

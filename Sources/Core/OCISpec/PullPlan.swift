@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// How an image is pulled for containers, and why: docs/use/images.md. A value.
 package struct PullPlan: Equatable, Sendable {
     package enum Method: String, Sendable {
@@ -23,7 +25,7 @@ package struct PullPlan: Equatable, Sendable {
         package var isRateLimited: Bool = false
         /// Layers that are not on the node and have no trusted index.
         package var missingLayers: Int = 0
-        /// The caller repeats its request while layers are being downloaded.
+        /// The caller can wait while layers are being downloaded.
         package var mayWait: Bool = true
 
         package init() {}
@@ -51,5 +53,28 @@ package struct PullPlan: Equatable, Sendable {
             } else {
                 (.containerd, "layers have no trusted index, and this chunksnap cannot wait for their download")
             }
+    }
+
+    /// What is known about an image that chunkd could not mount.
+    package struct Failure: Sendable {
+        package enum Kind: Sendable { case native, oci, unknown }
+
+        package var kind: Kind = .unknown
+        /// Only lower layers were requested. containerd has snapshots of them, so it would not unpack them.
+        package var isChain: Bool = false
+        /// The outcome that names the error's cause, if a retry may succeed.
+        package var transientCause: PullOutcome?
+
+        package init() {}
+    }
+
+    /// Who provides an image after an error in chunkd.
+    package static func outcome(after failure: Failure) -> PullOutcome {
+        switch failure.kind {
+        case .oci where !failure.isChain: .leftToContainerd
+        case .oci, .native: .failed
+        // containerd would download a native image in vain, so it proceeds only if waiting cannot help.
+        case .unknown: failure.transientCause ?? .undecided
+        }
     }
 }

@@ -310,7 +310,7 @@ package enum ContainerImageResult: String, CaseIterable {
     case mounted
     /// The image is an ordinary one that containerd unpacks.
     case ordinary
-    /// The image's layers are being pulled. The same request comes again.
+    /// The image's layers are still being pulled. Counted every 20 s for each request that waits.
     case pulling
     /// The registry does not let this node see what the image is. containerd goes on as with an ordinary one.
     case undecided

@@ -23,13 +23,19 @@ final class ControlHandler: ChannelInboundHandler {
     private let limits: ControlServerLimits
     private let refusal: ControlError?
     private let logger: Logger
+    /// Counts this connection as a pull. False if there are too many.
+    private let admitPull: () -> Bool
     private var state = State.waiting
     private var deadline: Scheduled<Void>?
     private var lastProgress: NIODeadline?
     private var number: UInt64 = 0
     private var context: ChannelHandlerContext?
 
-    init(service: any ControlService, limits: ControlServerLimits, refusal: ControlError?, logger: Logger) {
+    init(
+        service: any ControlService, limits: ControlServerLimits, refusal: ControlError?, logger: Logger,
+        admitPull: @escaping () -> Bool
+    ) {
+        self.admitPull = admitPull
         self.service = service
         self.limits = limits
         self.refusal = refusal
@@ -81,6 +87,14 @@ final class ControlHandler: ChannelInboundHandler {
             call = try ControlCall(method: head.method.rawValue, path: path, body: body)
         } catch {
             return refuse(head, error, close: false)
+        }
+        var head: HTTPRequestHead = head
+        if call.name == ControlRoute.containerPull {
+            guard admitPull() else {
+                return refuse(head, ControlError(.busy, "\(limits.pulls) pulls are open"), close: true)
+            }
+            // The connection's place is only for this call.
+            head.headers.replaceOrAdd(name: "connection", value: "close")
         }
         guard let context else { return }
         number += 1

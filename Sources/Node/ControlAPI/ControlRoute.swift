@@ -16,13 +16,18 @@ package struct ControlRoute: Sendable {
     /// Decodes the body of a request.
     let prepare: @Sendable ([UInt8]) throws(ControlError) -> Ask
 
+    static let containerPull: String = "container_pull"
+
     package static let all: [ControlRoute] = [
         post("/v1/mounts", "mount", "Mounts an image below chunkgate's directory. Repeating the call is not an error.")
         { try await $0.mount($1) },
         post("/v1/umounts", "umount", "Unmounts an image, unless directories or containers still use it.") {
             try await $0.umount($1)
         },
-        post("/v1/container-images", "container_image", "For chunksnap: mounts an image that containerd is pulling.") {
+        stream("/v1/container-pulls", containerPull, "For chunksnap: mounts an image that containerd is pulling.") {
+            try await $0.pullForContainers($1, progress: $2)
+        },
+        post("/v1/container-images", "container_image", "For an older chunksnap: the same, by polling.") {
             try await $0.containerImage($1)
         },
         post(

@@ -9,6 +9,9 @@ package struct ControlServerLimits: Sendable {
     /// Limit of connections at once: more than the tools of one administrator need. The same number of further
     /// connections is accepted, only to answer that the server is busy.
     package var connections = 32
+    /// Limit of open pulls for containers: as many as containerd can have calls to chunksnap. They do not count as
+    /// `connections`, so they cannot lock out other clients.
+    package var pulls: Int = 256
     /// Time from accepting a connection, or from the end of its last answer, to the last byte of a request.
     package var requestDeadline = TimeAmount.seconds(10)
     /// Time for a call without streamed progress. A mount over a slow link takes longest.
@@ -49,6 +52,7 @@ package final class ControlServer: Sendable {
         try await SocketPath.prepare(path, group: group)
         let served = ServerConnections(limit: limits.connections)
         let refused = ServerConnections(limit: max(1, limits.connections))
+        let pulls: ServerConnections = ServerConnections(limit: limits.pulls)
         var flow = RequestFlowLimits(idle: limits.requestDeadline, stall: limits.requestDeadline)
         flow.request = limits.requestDeadline
         flow.takesBodies = true
@@ -66,7 +70,9 @@ package final class ControlServer: Sendable {
                     if refusal != nil, !refused.admit(channel) { throw ChannelError.eof }
                     try RequestFlow.configure(channel, flow, refusal == nil ? served : refused)
                     try channel.pipeline.syncOperations.addHandler(
-                        ControlHandler(service: service, limits: limits, refusal: refusal, logger: logger))
+                        ControlHandler(service: service, limits: limits, refusal: refusal, logger: logger) {
+                            served.transfer(channel, to: pulls)
+                        })
                 }
             }
             .bind(unixDomainSocketPath: path).get()
@@ -76,7 +82,7 @@ package final class ControlServer: Sendable {
             try? await channel.close()
             throw ControlError(.internal, "chmod \(path): \(text)")
         }
-        return ControlServer(channel: channel, connections: [served, refused], path: path)
+        return ControlServer(channel: channel, connections: [served, refused, pulls], path: path)
     }
 
     /// Stops accepting, cancels running calls, closes their connections and removes the socket.

@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// The service behind chunkd's control socket. `ControlServer` turns HTTP requests into these calls.
 ///
 /// Calls are concurrent. A `ControlError` reaches the client as it is; any other error becomes `internal` with its
@@ -8,7 +10,11 @@ package protocol ControlService: Sendable {
     func mount(_ request: MountRequest) async throws -> MountReply
     /// The gate removes the image's mount unless other directories or containers still use it.
     func umount(_ request: UmountRequest) async throws -> UmountReply
-    /// Mounts an image for containers; throws `unsupported` for one that containerd has to unpack.
+    /// Mounts an image for containers, or says why not. `progress` shows that layers are still being downloaded.
+    func pullForContainers(
+        _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
+    ) async throws -> ContainerPullReply
+    /// The same for an older chunksnap. Every outcome but `mounted` is thrown.
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply
     /// Publishes chunksnap's counters as metrics.
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply

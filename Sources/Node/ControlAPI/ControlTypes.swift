@@ -81,10 +81,9 @@ package struct UmountReply: Codable, Equatable, Sendable {
     }
 }
 
-/// `POST /v1/container-images`: chunksnap asks for an image that containerd names and that is not on the node. The
-/// answer comes when the image is mounted. The error is `unsupported` when containerd has to unpack the image. It is one of
-/// the `registry…` errors when this could not be found out and the pull must be tried again, and `stillPulling` when the
-/// request has to come again. chunksnap reads only the status.
+/// `POST /v1/container-images`: an older chunksnap asks for an image that containerd names and that is not on the
+/// node. It reads only the status: every outcome of `POST /v1/container-pulls` but `mounted` is an error here, and
+/// `stillPulling` means that the request has to come again.
 package struct ContainerImageRequest: Codable, Equatable, Sendable {
     package var manifestDigest: Digest
     /// The reference that containerd was asked to pull. The image is fetched from there.

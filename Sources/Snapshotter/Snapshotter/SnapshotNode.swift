@@ -1,14 +1,13 @@
 internal import Catalogue
 internal import ChunkModel
 internal import Glibc
-internal import LinuxSystem
 internal import Logging
 
 /// Gets directories and mounts for containerd's snapshots from chunkgate. chunkd only fetches images that are not on
 /// the node. Paths are made from numbers and digests, and never taken from an answer. Thread-safe.
 struct SnapshotNode: SnapshotHost {
     let gate: GateLink
-    let request: ImageRequest
+    let agent: AgentClient
     let stateDirectory: String
     let logger: Logger
 
@@ -165,17 +164,10 @@ struct SnapshotNode: SnapshotHost {
         MountedImage(image: image, path: "\(stateDirectory)/gate/images/\(image.hex)/mnt")
     }
 
-    /// Asks chunkd for an image, on a separate thread, since that blocks.
-    private func fetch(_ image: SnapshotRecord.Image, _ firstLayer: Digest?) async -> ImageRequest.Answer {
-        let caller = Caller.current
-        return await withCheckedContinuation { continuation in
-            do throws(SystemError) {
-                try Thread.start("image") { [request] in
-                    continuation.resume(
-                        returning: request.ask(image, firstLayer: firstLayer) { caller?.hasLeft != true })
-                }.detach()
-            } catch { continuation.resume(returning: .undecided("\(error)")) }
-        }
+    private func fetch(_ image: SnapshotRecord.Image, _ firstLayer: Digest?) async -> AgentClient.Answer {
+        let request: ContainerPullRequest = ContainerPullRequest(
+            manifestDigest: image.manifest, reference: image.reference, firstLayer: firstLayer, chain: image.chain)
+        return await Caller.waits { await agent.pull(request) }
     }
 
     func usage(of image: SnapshotRecord.Image) async throws(SnapshotError) -> SnapshotRecord.Usage {

@@ -17,7 +17,6 @@ final class SnapshotterProgram: Sendable {
     private let idMapsSkipSubmounts: Bool
     private let gate: GateLink
     private let node: SnapshotNode
-    private let agent: ImageRequest
     private let logger: Logger
     private let state = Monitor(State())
 
@@ -27,8 +26,8 @@ final class SnapshotterProgram: Sendable {
         self.stateDirectory = stateDirectory
         self.logger = logger
         gate = GateLink(path: runDirectory + "/snapshots.sock", stateDirectory: stateDirectory, logger: logger)
-        agent = ImageRequest(socket: controlSocket)
-        node = SnapshotNode(gate: gate, request: agent, stateDirectory: stateDirectory, logger: logger)
+        let agent: AgentClient = AgentClient(socket: ControlSocket(path: controlSocket))
+        node = SnapshotNode(gate: gate, agent: agent, stateDirectory: stateDirectory, logger: logger)
     }
 
     /// Serves until `stop`. Throws when it cannot go on.
@@ -68,7 +67,7 @@ final class SnapshotterProgram: Sendable {
         }
         let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, now: now)
-        try Thread.start("counters") { [agent] in service.counters.report(send: agent.report) }
+        Task { try await service.counters.report(send: node.agent.report) }
         return service
     }
 

@@ -73,6 +73,14 @@ package final class ServerConnections: Sendable {
         return losers.count
     }
 
+    /// Moves a connection that is being answered to `other`, freeing its place here. False if `other` is full.
+    package func transfer(_ channel: any Channel, to other: ServerConnections) -> Bool {
+        guard other.admit(channel) else { return false }
+        other.note(channel, isWaiting: false)
+        forget(ObjectIdentifier(channel))
+        return true
+    }
+
     private func forget(_ id: ObjectIdentifier) {
         state.withLock { state in
             state.places.leave(id)

@@ -1,7 +1,6 @@
 import AgentTelemetry
 import ChunkModel
 import Cluster
-import Concurrency
 import ControlAPI
 import Fetching
 import Images
@@ -34,10 +33,8 @@ package final class AgentService: ControlService {
     let cluster: ClusterNode?
     /// The images that are known to be chunkd's or ordinary, from the mirror or from earlier requests.
     let manifests: ManifestNotes
-    /// The end of the pause after Docker Hub's last 429.
-    let dockerHubLimitedUntil: Mutex<ContinuousClock.Instant?> = Mutex(nil)
-    let containerPulls: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
-    let waitingForPulls: Atomic<Int> = Atomic(0)
+    private let puller: ContainerPuller
+    private let legacyPulls: LegacyPullAdapter
     /// Access traces being recorded, by image.
     let recordings = Mutex<[Digest: Recording]>([:])
 
@@ -47,6 +44,10 @@ package final class AgentService: ControlService {
         cluster: ClusterNode?
     ) {
         manifests = mirror?.manifests ?? ManifestNotes()
+        puller = ContainerPuller(
+            images: images, registry: doctorParts.registry, manifests: manifests,
+            mirrored: doctorParts.mirrored, metrics: metrics, logger: logger)
+        legacyPulls = LegacyPullAdapter(puller)
         self.cluster = cluster
         self.images = images
         self.gate = gate
@@ -126,6 +127,16 @@ package final class AgentService: ControlService {
                 "umount failed", metadata: ["manifest": "\(request.manifestDigest)", "error": "\(error)"])
             throw error
         }
+    }
+
+    package func pullForContainers(
+        _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
+    ) async throws -> ContainerPullReply {
+        try await answering { try await puller.pull(request, progress: progress) }
+    }
+
+    package func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
+        try await answering { try await legacyPulls.pull(request) }
     }
 
     package func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {

@@ -1,17 +1,17 @@
 internal import NIOCore
 internal import NIOHTTP1
-internal import Synchronization
 
-/// The client of a call. Tasks that wait long for others find it here.
-final class Caller: Sendable {
-    @TaskLocal static var current: Caller?
+/// The client of the current call.
+enum Caller {
+    /// Completes when the client cancels the call or disconnects.
+    @TaskLocal static var departure: EventLoopFuture<Void>?
 
-    private let left = Atomic(false)
-
-    /// Whether the client has given the call up, or is gone.
-    var hasLeft: Bool { left.load(ordering: .relaxed) }
-
-    func leave() { left.store(true, ordering: .relaxed) }
+    /// Runs a long wait, which is cancelled when the client leaves. The rest of a call always runs to its end.
+    static func waits<Value: Sendable>(for body: @escaping @Sendable () async -> Value) async -> Value {
+        let task: Task<Value, Never> = Task { await body() }
+        departure?.whenComplete { _ in task.cancel() }
+        return await task.value
+    }
 }
 
 /// Answers one gRPC call, which is a stream of an HTTP/2 connection. Requests are one message.
@@ -54,9 +54,9 @@ final class CallHandler: ChannelInboundHandler {
             return Self.write(.failure(error), to: channel)
         }
         let call = Call(answer: answer, path: path, request: request, channel: channel)
-        let caller = Caller()
-        channel.closeFuture.whenComplete { _ in caller.leave() }
-        Task(executorPreference: executor) { await Caller.$current.withValue(caller) { await call.carryOut() } }
+        Task(executorPreference: executor) {
+            await Caller.$departure.withValue(channel.closeFuture) { await call.carryOut() }
+        }
     }
 
     private struct Call: Sendable {

@@ -11,7 +11,7 @@ package final class SnapshotServer: Sendable {
     /// A limit that is never reached: more calls than a client can give up in half a minute.
     private static let manyCalls = 1_000_000
     /// The thread of the server. It lasts as long as the process, so that calls that end late still find it.
-    private static let threads = MultiThreadedEventLoopGroup(numberOfThreads: 1)
+    static let threads = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     /// Calls are carried out on the thread that receives them. Otherwise each would be handed over between threads four
     /// times, which took as long as its work.
     private static let executor = LoopExecutor(loop: threads.next())

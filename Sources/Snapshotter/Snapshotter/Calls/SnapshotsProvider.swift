@@ -21,7 +21,7 @@ struct SnapshotsProvider: Sendable {
                 service.logger.error("a call of the snapshots service failed", metadata: ["error": "\(error)"])
             }
             // `exists` is also how containerd is told that it need not unpack a layer.
-            if known.code != .exists { service.counters.count { $0.errors[known.code, default: 0] += 1 } }
+            if known.code != .exists { service.counters.count { $0.errors[known.code.rawValue, default: 0] += 1 } }
             return .failure(RPCError(known.status, known.message))
         }
     }

@@ -1,0 +1,255 @@
+import AgentTelemetry
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Fetching
+import HTTPTransfer
+import Images
+import LinuxSystem
+import Logging
+import Mirror
+import OCISpec
+import RegistryClient
+import Synchronization
+import Telemetry
+
+/// Mounts the images that chunksnap requests for containerd. It collects facts, and `PullPlan` decides. Thread-safe.
+final class ContainerPuller: Sendable {
+    struct Result {
+        let outcome: PullOutcome
+        /// Nil if the image is mounted.
+        var error: ControlError?
+    }
+
+    /// Waits for the download of an image's layers. Returns false to leave before it has ended.
+    typealias Wait = @Sendable (SingleFlight<String, Void>.Flight) async throws -> Bool
+
+    /// Time between two signs of life during a download. chunksnap gives up after 120 s without one.
+    static let progressInterval: Duration = .seconds(20)
+    /// Time after which a registry in trouble is not asked again, since the pull shows no progress meanwhile.
+    private static let manifestPatience: Duration = .seconds(5)
+    /// Time after a 429 of Docker Hub for which chunkd leaves the remaining manifest requests to containerd.
+    private static let rateLimitPause: Duration = .seconds(600)
+
+    private let images: ImageService
+    private let registry: RegistryClient
+    /// The images that are known to be native or ordinary, from the mirror or from earlier requests.
+    private let manifests: ManifestNotes
+    private let mirrorsEveryRegistry: Bool
+    private let metrics: AgentMetrics
+    private let logger: Logger
+    /// A download outlives its last request by a minute, so that a retry by the kubelet continues it.
+    private let downloads: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
+    /// The end of the pause after Docker Hub's last 429.
+    private let dockerHubLimitedUntil: Mutex<ContinuousClock.Instant?> = Mutex(nil)
+
+    init(
+        images: ImageService, registry: RegistryClient, manifests: ManifestNotes, mirrored: [String],
+        metrics: AgentMetrics, logger: Logger
+    ) {
+        (self.images, self.registry, self.manifests) = (images, registry, manifests)
+        (self.metrics, self.logger) = (metrics, logger)
+        mirrorsEveryRegistry = mirrored.contains(MirrorRequest.everyRegistry)
+    }
+
+    /// Returns when the pull has ended.
+    func pull(_ request: ContainerPullRequest, progress: @escaping ControlCall.Progress) async throws
+        -> ContainerPullReply
+    {
+        let result: Result? = try await pull(request) { [self] download in
+            while try await download.wait(atMost: Self.progressInterval) == nil {
+                count(.pulling)
+                progress(ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 0, totalBytes: 0))
+            }
+            return true
+        }
+        return ContainerPullReply(outcome: result?.outcome ?? .undecided)
+    }
+
+    /// Nil if the caller left the download. Throws only if the reference is invalid or the task is cancelled.
+    /// - Parameter wait: nil if the caller cannot wait for a download.
+    func pull(_ request: ContainerPullRequest, wait: Wait?) async throws -> Result? {
+        let reference: Reference
+        do { reference = try Reference(request.reference) } catch {
+            count(.undecided)
+            throw error
+        }
+        var kind: PullPlan.Failure.Kind = .unknown
+        do {
+            try await images.waitUntilSynced()
+            var facts: PullPlan.Facts = await images.pullFacts(reference)
+            facts.mayWait = wait != nil
+            let manifest: ImageManifest = try await manifest(for: request, reference, facts)
+            if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
+            facts.isNative = kind == .native
+            guard try await mount(manifest, name: ImageService.canonical(reference), request.chain, facts, wait) else {
+                count(.pulling)
+                return nil
+            }
+        } catch {
+            try Task.checkCancellation()
+            return await result(after: error, kind, request, reference)
+        }
+        count(.mounted)
+        metrics.events.note(.mounted, request.reference, "\(request.manifestDigest), for containers")
+        logger.info(
+            "mounted for containers",
+            metadata: ["reference": "\(request.reference)", "manifest": "\(request.manifestDigest)"])
+        return Result(outcome: .mounted)
+    }
+
+    private func count(_ result: ContainerImageResult) { metrics.containerImages[result.rawValue].increment() }
+
+    /// False if the caller left the download.
+    private func mount(
+        _ manifest: ImageManifest, name: String, _ chain: Digest?, _ facts: PullPlan.Facts, _ wait: Wait?
+    ) async throws -> Bool {
+        let work: @Sendable () async throws -> Void = { [images] in
+            if facts.isNative {
+                images.log(PullPlan(facts), name, manifest.digest)
+                _ = try await images.open(manifest, name: name, mount: true)
+            } else if let chain {
+                try await images.openBeginning(of: manifest, upTo: chain)
+            } else {
+                try await images.openForContainers(manifest, name: name, facts)
+            }
+        }
+        guard let wait, !facts.isNative else {
+            try await work()
+            return true
+        }
+        // Another repository may be slower, or not serve the image.
+        let key: String = "\(manifest.reference.name)@\(manifest.digest) \(chain?.description ?? "")"
+        return try await wait(downloads.begin(key, work).flight)
+    }
+
+    /// The image's manifest: as it passed through the mirror, from disk, or else from the registry. Throws
+    /// `LeftToContainerd` as soon as the plan says so.
+    private func manifest(
+        for request: ContainerPullRequest, _ reference: Reference, _ known: PullPlan.Facts
+    ) async throws -> ImageManifest {
+        let digest: Digest = request.manifestDigest
+        let note: ManifestNotes.Note? = manifests.find(digest)
+        // Docker Hub counts manifests against a client's limit, and does not count layers.
+        let isCounted: Bool = reference.registry == DockerHub.name && note?.manifest == nil
+        var facts: PullPlan.Facts = known
+        facts.isRateLimited = isCounted && dockerHubLimitedUntil.withLock { $0.map { .now < $0 } ?? false }
+        let plan: PullPlan = PullPlan(facts)
+        let isLeftIfOrdinary: Bool = plan.method == .containerd && request.chain == nil
+        if isLeftIfOrdinary, note != nil || isCounted, await isOrdinary(request, reference) {
+            throw LeftToContainerd(plan)
+        }
+        if let bytes = note?.manifest {
+            try await images.parts.disk.run { [content = images.parts.content] () throws(SystemError) in
+                try content.write(.manifest, digest, bytes)
+            }
+        }
+        return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.manifestPatience) {
+            try await images.manifest(digest, by: reference) { [manifests] in
+                manifests.noteOrdinary(digest)
+                if isLeftIfOrdinary { throw LeftToContainerd(plan) }
+            }
+        }
+    }
+
+    // MARK: - Errors
+
+    private func result(
+        after error: any Error, _ kind: PullPlan.Failure.Kind, _ request: ContainerPullRequest, _ reference: Reference
+    ) async -> Result {
+        if reference.registry == DockerHub.name, (error as? RegistryError)?.code == .rateLimited {
+            dockerHubLimitedUntil.withLock { $0 = .now + Self.rateLimitPause }
+        }
+        var failure: PullPlan.Failure = PullPlan.Failure()
+        failure.isChain = request.chain != nil
+        failure.transientCause = transientCause(of: error, reference)
+        failure.kind = kind == .unknown ? await inferKind(from: error, request, reference) : kind
+        let outcome: PullOutcome = PullPlan.outcome(after: failure)
+        guard outcome == .leftToContainerd else {
+            report(error, request, outcome)
+            return Result(outcome: outcome, error: ControlError.from(error))
+        }
+        var facts: PullPlan.Facts = PullPlan.Facts()
+        facts.obstacle = "\(error)"
+        let plan: PullPlan = (error as? LeftToContainerd)?.plan ?? PullPlan(facts)
+        count(.ordinary)
+        images.log(plan, ImageService.canonical(reference), request.manifestDigest)
+        return Result(
+            outcome: outcome,
+            error: ControlError(.unsupported, "containerd has to pull \(request.reference): \(plan.reason)"))
+    }
+
+    /// The kind of an image whose manifest could not be loaded.
+    private func inferKind(
+        from error: any Error, _ request: ContainerPullRequest, _ reference: Reference
+    ) async -> PullPlan.Failure.Kind {
+        if request.chain == nil {
+            // chunkd can parse the manifest of every image that it has built.
+            if error is LeftToContainerd || ControlError.from(error).code == .unsupported { return .oci }
+            if manifests.find(request.manifestDigest)?.isOrdinary == true { return .oci }
+            // A registry that limits manifests, or has lost some, may still serve layers. One that rejects chunkd does not.
+            let mayServeLayers: Bool = !(error is RegistryError) || transientCause(of: error, reference) != nil
+            if mayServeLayers, await isOrdinary(request, reference) { return .oci }
+        }
+        // A native image that is damaged or of a later version.
+        return (error as? AgentError)?.code == .image ? .native : .unknown
+    }
+
+    /// Names the cause and the cure, since containerd's own message names neither.
+    private func report(_ error: any Error, _ request: ContainerPullRequest, _ outcome: PullOutcome) {
+        let result: ContainerImageResult =
+            switch outcome {
+            case .failed: .failed
+            case .registryFailing, .registrySilent, .registryBusy: .postponed
+            default: .undecided
+            }
+        count(result)
+        let failure: PullFailure = PullFailure(error)
+        var metadata: Logger.Metadata = [
+            "reference": "\(request.reference)", "result": "\(result)", "cause": "\(failure.cause)",
+            "cure": "\(failure.cure)", "error": "\(error)",
+        ]
+        if outcome == .undecided {
+            metadata["effect"] = "containerd pulls it, and reports 'no processor for media-type' for a native image"
+        }
+        logger.error("cannot mount an image for containers", metadata: metadata)
+        metrics.events.note(.mountFailed, request.reference, "\(failure.cause): \(failure.cure)")
+    }
+
+    /// The outcome for an error that may be gone at the next attempt; nil for other errors.
+    private func transientCause(of error: any Error, _ reference: Reference) -> PullOutcome? {
+        if [.gateAway, .deadline, .noSpace].contains(ControlError.from(error).code) { return .nodeUnavailable }
+        // containerd has the manifest and did not get it from the mirror, so it reaches a registry that chunkd does not.
+        if mirrorsEveryRegistry { return nil }
+        return switch (error as? RegistryError)?.code {
+        case .rateLimited: .registryBusy
+        case .serverError: .registryFailing
+        // If chunkd has never reached a registry, it may never be able to. containerd may reach it, and goes on.
+        case .circuitOpen: registry.hasAnswered(reference.registry) ? .registryFailing : nil
+        case .unreachable: registry.hasAnswered(reference.registry) ? .registrySilent : nil
+        default: nil
+        }
+    }
+
+    /// Whether an earlier manifest or the image's first layer shows that chunkd did not build it. A bootstrap begins with
+    /// 1,024 zeros (EROFS), an archive with the mark of its compression or a file's name. False when the layer cannot
+    /// be read.
+    private func isOrdinary(_ request: ContainerPullRequest, _ reference: Reference) async -> Bool {
+        if let note = manifests.find(request.manifestDigest) { return note.isOrdinary }
+        guard let layer = request.firstLayer else { return false }
+        let seen: Monitor<UInt8?> = Monitor(nil)
+        do {
+            try await ImageService.within(Self.manifestPatience) { [registry] in
+                _ = try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
+                    try await registry.blobRange(layer, of: reference, range: 0..<1) { piece in
+                        seen.withLock { $0 = piece.first }
+                        return .continue
+                    }
+                }
+            }
+        } catch { return false }
+        guard let first = seen.withLock({ $0 }), first != 0 else { return false }
+        manifests.noteOrdinary(request.manifestDigest)
+        return true
+    }
+}

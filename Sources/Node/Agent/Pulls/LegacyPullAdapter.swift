@@ -1,0 +1,39 @@
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Synchronization
+
+/// Serves `POST /v1/container-images` to an older chunksnap, which reads only the HTTP status and repeats its request
+/// while layers are being downloaded. Thread-safe.
+final class LegacyPullAdapter: Sendable {
+    /// Limit of requests that wait. Each holds a connection, and chunkctl needs some of the 32.
+    private static let maxWaiting: Int = 16
+
+    private let puller: ContainerPuller
+    private let waiting: Atomic<Int> = Atomic(0)
+
+    init(_ puller: ContainerPuller) { self.puller = puller }
+
+    func pull(_ old: ContainerImageRequest) async throws -> ContainerImageReply {
+        let request: ContainerPullRequest = ContainerPullRequest(
+            manifestDigest: old.manifestDigest, reference: old.reference, firstLayer: old.firstLayer, chain: old.chain)
+        let wait: ContainerPuller.Wait = { download in
+            let isCrowded: Bool = self.waiting.add(1, ordering: .relaxed).newValue > Self.maxWaiting
+            defer { self.waiting.subtract(1, ordering: .relaxed) }
+            return try await download.wait(atMost: isCrowded ? .zero : ContainerPuller.progressInterval) != nil
+        }
+        guard let result = try await puller.pull(request, wait: old.repeats == true ? wait : nil) else {
+            throw ControlError(.stillPulling, "the layers of \(request.reference) are being pulled")
+        }
+        guard var error = result.error else { return ContainerImageReply(manifestDigest: request.manifestDigest) }
+        switch result.outcome {
+        // Any other status would make containerd download the image.
+        case .failed where ![503, 504, 507].contains(error.code.httpStatus): error.code = .imageFailed
+        case .registryFailing: (error.code, error.hint) = (.registryFailing, "the pull must be retried")
+        case .registrySilent: (error.code, error.hint) = (.registrySilent, "the pull must be retried")
+        case .registryBusy: (error.code, error.hint) = (.registryBusy, "the pull must be retried")
+        default: break
+        }
+        throw error
+    }
+}

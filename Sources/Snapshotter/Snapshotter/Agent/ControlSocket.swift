@@ -1,0 +1,113 @@
+internal import FoundationEssentials
+internal import NIOCore
+internal import NIOHTTP1
+internal import NIOPosix
+
+/// Sends requests to chunkd's control socket, one per connection, and limits the size and duration of responses.
+struct ControlSocket: Sendable {
+    struct Response {
+        let status: UInt
+        var body: [UInt8] = []
+    }
+
+    enum Failure: String, Error, CustomStringConvertible {
+        case busy = "too many requests"
+        case closed = "closed the connection without responding"
+        case invalid = "invalid response"
+        case timedOut = "timed out"
+
+        var description: String { rawValue }
+    }
+
+    /// An hour's pull sends 180 progress lines of 120 bytes.
+    private static let maxResponseBytes: Int = 64 << 10
+
+    let path: String
+    /// Time to wait for a chunkd that does not listen. A restart takes about a second.
+    var connectLimit: TimeAmount = .seconds(3)
+    /// Time for which chunkd may send nothing. A bootstrap over a slow link takes longest.
+    var silenceLimit: TimeAmount = .seconds(120)
+
+    /// Throws a `Failure`, the error of connecting, or `CancellationError`.
+    func post(_ value: some Encodable, to uri: String, until deadline: NIODeadline) async throws -> Response {
+        let body: ByteBuffer = ByteBuffer(bytes: try JSONEncoder().encode(value))
+        let headers: HTTPHeaders = [
+            "host": "chunkd", "content-type": "application/json", "content-length": "\(body.readableBytes)",
+        ]
+        let head: HTTPRequestHead = HTTPRequestHead(version: .http1_1, method: .POST, uri: uri, headers: headers)
+        let channel: any Channel = try await connect()
+        defer { channel.close(promise: nil) }
+        let (responses, continuation) = AsyncThrowingStream.makeStream(of: Response.self)
+        try await channel.eventLoop.submit {
+            guard channel.isActive else { throw Failure.closed }
+            let pipeline: ChannelPipeline.SynchronousOperations = channel.pipeline.syncOperations
+            try pipeline.addHandlers(IdleStateHandler(readTimeout: silenceLimit), SizeLimit())
+            try pipeline.addHTTPClientHandlers()
+            try pipeline.addHandler(Reader(continuation))
+            channel.write(HTTPClientRequestPart.head(head), promise: nil)
+            channel.write(HTTPClientRequestPart.body(.byteBuffer(body)), promise: nil)
+            channel.writeAndFlush(HTTPClientRequestPart.end(nil), promise: nil)
+        }.get()
+        let timer: Scheduled<Void> = channel.eventLoop.scheduleTask(deadline: deadline) {
+            continuation.finish(throwing: Failure.timedOut)
+        }
+        defer { timer.cancel() }
+        guard let response = try await responses.first(where: { _ in true }) else { throw CancellationError() }
+        guard response.status != 429 else { throw Failure.busy }
+        return response
+    }
+
+    private func connect() async throws -> any Channel {
+        let end: NIODeadline = .now() + connectLimit
+        while true {
+            try Task.checkCancellation()
+            do {
+                return try await ClientBootstrap(group: SnapshotServer.threads).connect(unixDomainSocketPath: path)
+                    .get()
+            } catch  where .now() < end { try await Task.sleep(for: .milliseconds(50)) }
+        }
+    }
+
+    /// Counts bytes before they are decoded, since the decoder does not limit every part of a response.
+    private final class SizeLimit: ChannelInboundHandler {
+        typealias InboundIn = ByteBuffer
+        private var count: Int = 0
+
+        func channelRead(context: ChannelHandlerContext, data: NIOAny) {
+            count += unwrapInboundIn(data).readableBytes
+            if count > maxResponseBytes {
+                context.fireErrorCaught(Failure.invalid)
+            } else {
+                context.fireChannelRead(data)
+            }
+        }
+    }
+
+    /// Reports the response, or the first failure.
+    private final class Reader: ChannelInboundHandler {
+        typealias InboundIn = HTTPClientResponsePart
+        private let result: AsyncThrowingStream<Response, any Error>.Continuation
+        private var response: Response?
+
+        init(_ result: AsyncThrowingStream<Response, any Error>.Continuation) { self.result = result }
+
+        func channelRead(context: ChannelHandlerContext, data: NIOAny) {
+            switch unwrapInboundIn(data) {
+            case .head(let head): response = Response(status: head.status.code)
+            case .body(let part): response?.body += part.readableBytesView
+            case .end: if let response { result.yield(response) }
+            }
+        }
+
+        func errorCaught(context: ChannelHandlerContext, error: any Error) {
+            let isCutOff: Bool = error is IOError || (response != nil && error as? HTTPParserError == .invalidEOFState)
+            result.finish(throwing: isCutOff ? Failure.closed : Failure.invalid)
+        }
+
+        func channelInactive(context: ChannelHandlerContext) { result.finish(throwing: Failure.closed) }
+
+        func userInboundEventTriggered(context: ChannelHandlerContext, event: Any) {
+            if event is IdleStateHandler.IdleStateEvent { result.finish(throwing: Failure.timedOut) }
+        }
+    }
+}
