@@ -18,6 +18,13 @@ package enum Directory {
         } catch  where error.errno == EROFS {}
     }
 
+    /// Creates `PARENT/PREFIX-XXXXXX` for its owner only, and returns its path.
+    package static func createTemporary(_ prefix: String, in parent: String) throws(SystemError) -> String {
+        var template: [CChar] = Array("\(parent)/\(prefix)-XXXXXX".utf8CString)
+        guard mkdtemp(&template) != nil else { throw SystemError(errno, "mkdtemp", parent) }
+        return String(decoding: template.dropLast().map { UInt8(bitPattern: $0) }, as: UTF8.self)
+    }
+
     /// The path without symbolic links, `.` and `//`, as the kernel's mount tables have it. Parts that do not exist yet
     /// stay as written.
     package static func resolved(_ path: String) -> String {

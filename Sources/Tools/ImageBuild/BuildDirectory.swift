@@ -10,17 +10,11 @@ struct BuildDirectory: Sendable {
     init(in parent: String?) throws(ImageBuildError) {
         let variable = getenv("TMPDIR").map { String(cString: $0) } ?? ""
         let parent = parent ?? (variable.isEmpty ? "/var/tmp" : variable)
-        var template = Array((parent + "/chunkd-build-XXXXXX").utf8CString)
-        let made = template.withUnsafeMutableBufferPointer { buffer -> String? in
-            guard let base = buffer.baseAddress, mkdtemp(base) != nil else { return nil }
-            return String(cString: base)
-        }
-        guard let made else {
+        do throws(SystemError) { path = try Directory.createTemporary("chunkd-build", in: parent) } catch {
             throw ImageBuildError(
                 .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
-                cause: SystemError(errno, "mkdtemp", parent))
+                cause: error)
         }
-        path = made
     }
 
     func appending(_ name: String) -> String { path + "/" + name }

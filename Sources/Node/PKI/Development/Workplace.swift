@@ -6,14 +6,9 @@ struct Workplace {
     let path: String
 
     init(in directory: String) throws(PKIError) {
-        var template = Array("\(directory)/.pki-XXXXXX".utf8CString)
-        let made = template.withUnsafeMutableBufferPointer { buffer in
-            buffer.baseAddress.flatMap { mkdtemp($0) }.map { String(cString: $0) }
+        do throws(SystemError) { path = try Directory.createTemporary(".pki", in: directory) } catch {
+            throw PKIError(.inputOutput, "cannot write to \(directory): \(String(cString: strerror(error.errno)))")
         }
-        guard let made else {
-            throw PKIError(.inputOutput, "cannot write to \(directory): \(String(cString: strerror(errno)))")
-        }
-        path = made
     }
 
     func at(_ name: String) -> String { path + "/" + name }

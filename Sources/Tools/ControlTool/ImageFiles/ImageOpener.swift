@@ -128,16 +128,11 @@ private struct TemporaryLayout {
     init(in parent: String?) throws {
         let variable = Environment.all["TMPDIR"] ?? ""
         let parent = parent ?? (variable.isEmpty ? "/var/tmp" : variable)
-        var template = Array("\(parent)/chunkd-files-XXXXXX".utf8CString)
-        let made = template.withUnsafeMutableBufferPointer { buffer in
-            buffer.baseAddress.flatMap { mkdtemp($0) }.map { String(cString: $0) }
-        }
-        guard let made else {
+        do throws(SystemError) { path = try Directory.createTemporary("chunkd-files", in: parent) } catch {
             throw ImageBuildError(
                 .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
-                cause: SystemError(errno, "mkdtemp", parent))
+                cause: error)
         }
-        path = made
     }
 
     func remove() {

@@ -66,9 +66,7 @@ final class TemporaryFolder: Sendable {
     let path: String
 
     init(beneath parent: String = "/tmp") throws(SystemError) {
-        var template = Array((parent + "/chunkd-support-XXXXXX").utf8CString)
-        guard mkdtemp(&template) != nil else { throw SystemError(errno, "mkdtemp", parent) }
-        path = String(decoding: template.dropLast().map { UInt8(bitPattern: $0) }, as: UTF8.self)
+        path = try Directory.createTemporary("chunkd-support", in: parent)
     }
 
     deinit { remove() }
