@@ -173,7 +173,7 @@ final class PullRig: Sendable {
         let pieces = try #require(LayerPieces(layers, limit: 1 << 30))
         return SharedPull(
             WholeImage(image.manifest, pieces, key: nil), pieces, in: file, of: image.repository,
-            SharedPull.Dependencies(cluster: cluster, registry: registry, work: work, metrics: metrics))
+            SharedPull.Dependencies(cluster: cluster, fetcher: LayerFetcher(registry), work: work))
     }
 
     func bytes(from source: String) -> UInt64 { metrics.fetchedBytes[source].value }

@@ -7,6 +7,7 @@ import Glibc
 import Gossip
 import Integrity
 import LinuxSystem
+import OCISpec
 import PeerNetwork
 import PeerTestSupport
 import RegistryClient
@@ -230,9 +231,9 @@ import Testing
             defer { registry.resume() }
             defer { #expect(!nodes[0].gate.isWriting, "a layer that failed is still being written") }
             await #expect(throws: RegistryError.self) {
-                _ = try await nodes[0].registry.piece(
-                    0..<1000, of: image.digests[1], size: 1000, in: image.repository, bypassingCaches: false,
-                    metrics: nodes[0].metrics, within: .milliseconds(300))
+                let layer = Descriptor(mediaType: "", digest: image.digests[1], size: 1000)
+                _ = try await LayerFetcher(nodes[0].registry, pieceTimeout: .milliseconds(300))
+                    .piece(0..<1000, of: layer, in: image.repository)
             }
         }
     }

@@ -137,8 +137,8 @@ package final class IndexOffers: Sendable {
                 continue
             }
             let range: Range<UInt64> = offset..<min(layer.size, offset + LayerPieces.size)
-            try await puller.pipeline?.pay(range.count)
-            try await indexer.upload(try await download(range, of: layer, reference), of: layer.digest, at: offset)
+            let bytes: [UInt8] = try await puller.fetcher.piece(range, of: layer, in: reference)
+            try await indexer.upload(bytes, of: layer.digest, at: offset)
         }
     }
 
@@ -148,7 +148,7 @@ package final class IndexOffers: Sendable {
         // A layer that came with another image may be private, and this manifest may only name its digest. So the
         // repository has to show that it has the layer.
         if pieces?.has(layer.descriptor.digest) != true {
-            _ = try await download(0..<1, of: layer.descriptor, reference)
+            _ = try await puller.fetcher.piece(0..<1, of: layer.descriptor, in: reference)
         }
         let headers: File = try await puller.gate.layerHeaders(layer.archive)
         let chunks: File? = try await puller.gate.layerIndex(layer.archive)
@@ -157,11 +157,5 @@ package final class IndexOffers: Sendable {
                 headers: try headers.contents(limit: Limits.maxBootstrapSize),
                 chunks: try chunks?.contents(limit: Limits.maxChunkIndexSize))
         }
-    }
-
-    private func download(_ range: Range<UInt64>, of layer: Descriptor, _ reference: Reference) async throws -> [UInt8]
-    {
-        try await puller.registry.piece(
-            range, of: layer.digest, size: layer.size, in: reference, bypassingCaches: false, metrics: puller.metrics)
     }
 }

@@ -38,8 +38,8 @@ package final class LayerExchange: PieceSupplier {
         cluster: ClusterNode, registry: RegistryClient, directory: String, work: WorkQueue, metrics: AgentMetrics,
         logger: Logger, pipeline: FetchPipeline? = nil, keepsAll: Bool = false
     ) {
-        parts = SharedPull.Dependencies(
-            cluster: cluster, registry: registry, work: work, metrics: metrics, pipeline: pipeline)
+        let fetcher: LayerFetcher = LayerFetcher(registry, metrics: metrics, pipeline: pipeline)
+        parts = SharedPull.Dependencies(cluster: cluster, fetcher: fetcher, work: work)
         self.directory = directory
         self.logger = logger
         self.keepsAll = keepsAll

@@ -32,14 +32,12 @@ package struct LayerPuller: Sendable {
     private struct TooLong: Error {}
     private struct WrongStart: Error {}
 
-    let registry: RegistryClient
+    let fetcher: LayerFetcher
     let gate: GateClient
     /// Threads that decompress.
     let work: WorkQueue
     let layers: KnownLayers
     let metrics: AgentMetrics
-    /// Keeps the download limits.
-    let pipeline: FetchPipeline?
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     private let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
 
@@ -47,8 +45,7 @@ package struct LayerPuller: Sendable {
         registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics,
         pipeline: FetchPipeline? = nil
     ) {
-        self.pipeline = pipeline
-        self.registry = registry
+        fetcher = LayerFetcher(registry, metrics: metrics, pipeline: pipeline)
         self.gate = gate
         self.layers = layers
         self.work = work
@@ -229,10 +226,7 @@ package struct LayerPuller: Sendable {
     ) async throws -> [UInt8] {
         let digest = layer.descriptor.digest
         if let bytes = try await shared?.bytes(of: digest, at: range.lowerBound, from: reference) { return bytes }
-        try await pipeline?.pay(range.count)
-        return try await registry.piece(
-            range, of: digest, size: layer.descriptor.size, in: reference, bypassingCaches: isPastCaches,
-            metrics: metrics)
+        return try await fetcher.piece(range, of: layer.descriptor, in: reference, bypassingCaches: isPastCaches)
     }
 }
 

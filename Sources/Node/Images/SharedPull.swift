@@ -1,38 +1,32 @@
-import AgentTelemetry
 import ChunkModel
 import Cluster
 import Concurrency
-import Fetching
-import Glibc
 import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
-import Telemetry
 
 /// An image whose layers are pulled whole, on this node and on its peers: docs/internals/formats/lazy.md, "Full pulls among peers". Each piece comes here once, for this node and for all peers that ask for it. Thread-safe.
 final class SharedPull: Sendable {
     struct Dependencies: Sendable {
         let cluster: ClusterNode
-        let registry: RegistryClient
+        let fetcher: LayerFetcher
         /// Threads that read and write the file.
         let work: WorkQueue
-        let metrics: AgentMetrics
-        /// Keeps the download limits.
-        var pipeline: FetchPipeline?
     }
 
     private enum Piece {
-        case missing, coming
+        case missing
         /// It is in the file. The peer that gave it is nil for the registry.
         case here(NodeName?)
         /// It is in the file, and the layer is not what its digest says. This peer gave the piece.
         case doubtful(NodeName)
     }
 
+    private typealias Flight = SingleFlight<Int, Void>.Flight
+
     private struct State {
         var pieces: [Piece]
-        var coming = 0
         /// Pieces that are being downloaded from the registry, and so wait for no peer.
         var downloading: Set<Int> = []
         /// Layers that this node needs. It fetches no others for peers.
@@ -50,10 +44,10 @@ final class SharedPull: Sendable {
         var isBroken = false
         var users = 0
         var lastUse = ContinuousClock.now
+
+        func isHere(_ number: Int) -> Bool { if case .here = pieces[number] { !isBroken } else { false } }
     }
 
-    /// How long peers may take for a piece, before the registry is asked and once it has failed.
-    private static let (peerPatience, lastPatience) = (Duration.seconds(30), Duration.seconds(15))
     /// Number of late pieces after which peers are not asked any more.
     private static let maxLate = 2
     /// Limit of pieces that are fetched at once when peers ask for more: 64 MiB of memory.
@@ -67,7 +61,8 @@ final class SharedPull: Sendable {
     let origin: Reference
     private let parts: Dependencies
     private let state: Mutex<State>
-    private let news = Signal()
+    /// The pieces that are being fetched, by number.
+    private let flights: SingleFlight<Int, Void> = SingleFlight()
 
     init(_ image: WholeImage, _ pieces: LayerPieces, in file: File, of origin: Reference, _ parts: Dependencies) {
         (self.image, self.pieces, self.file, self.origin, self.parts) = (image, pieces, file, origin, parts)
@@ -116,30 +111,20 @@ final class SharedPull: Sendable {
     /// The piece that begins at a place of a layer. Nil when the file cannot be written.
     func bytes(of layer: Digest, at begin: UInt64, from reference: Reference) async throws -> [UInt8]? {
         guard let number = pieces.number(of: layer, at: begin) else { return nil }
-        var fetch: Task<Void, any Error>?
-        while true {
-            let generation = news.generation
-            let (piece, isBroken) = state.withLock { ($0.pieces[number], $0.isBroken) }
+        while !state.withLock({ $0.isHere(number) }) {
             if isBroken { return nil }
-            switch piece {
-            case .here:
-                let piece = pieces.all[number]
-                let bytes = try await parts.work.run { [file] in
-                    try file.bytes(at: piece.offset, count: piece.range.count)
-                }
-                // The file may have been given up just now.
-                return bytes.count == piece.range.count ? bytes : nil
-            case .coming: await news.wait(after: generation)
-            case .missing, .doubtful:
-                // Throws if this call's own attempt has failed. One for a peer may have failed for other reasons.
-                try await fetch?.value
-                fetch = self.fetch(number, from: reference)
-            }
-            if Task.isCancelled {
-                fetch?.cancel()
-                throw CancellationError()
+            let (flight, isNew): (Flight, Bool) = fetch(number, from: reference)
+            do { try await flight.wait() } catch {
+                if isNew, Task.isCancelled { flight.cancel() }
+                try Task.checkCancellation()
+                // An attempt for a peer may have failed for other reasons, so only this call's own failure counts.
+                if isNew, !isBroken { throw error }
             }
         }
+        let piece: LayerPieces.Piece = pieces.all[number]
+        let bytes = try await parts.work.run { [file] in try file.bytes(at: piece.offset, count: piece.range.count) }
+        // The file may have been given up just now.
+        return bytes.count == piece.range.count ? bytes : nil
     }
 
     /// Whether peers gave a part of a layer.
@@ -202,53 +187,40 @@ final class SharedPull: Sendable {
         let end = ContinuousClock.now + wait
         var hasTried = false
         while true {
-            let generation = news.generation
-            let (piece, isWanted, isFull, isDownloading) = state.withLock { state in
+            let running: [Int: Flight] = flights.running
+            let (isHere, isWanted, isDownloading) = state.withLock { state in
+                if state.isHere(number) { state.lastUse = .now }
                 let isWanted = state.wanted.contains(pieces.all[number].layer)
-                if case .here = state.pieces[number] { state.lastUse = .now }
-                let piece = state.isBroken ? .missing : state.pieces[number]
-                return (
-                    piece, isWanted && !state.isBroken, state.coming >= Self.maxComing,
-                    state.downloading.contains(number)
-                )
+                return (state.isHere(number), isWanted, state.downloading.contains(number))
             }
-            switch piece {
-            case .here: return .here(file, from: pieces.all[number].offset) { _ in }
-            case .missing, .doubtful:
-                guard mayFetch, isWanted, !hasTried else { return .absent }
-                if isFull { return .coming }
+            if isHere { return .here(file, from: pieces.all[number].offset) { _ in } }
+            if isBroken { return .absent }
+            var flight: Flight? = running[number]
+            if flight == nil, mayFetch, isWanted, !hasTried {
+                if running.count >= Self.maxComing { return .coming }
                 hasTried = true
-                _ = fetch(number, from: origin)
-                continue
-            case .coming:
-                // A node that may not have this one fetch could be the very node that this one waits for.
-                guard mayFetch || isDownloading else { return .absent }
+                flight = fetch(number, from: origin).flight
             }
-            let left = end - .now
-            guard left > .zero, !Task.isCancelled else { return .coming }
-            await news.wait(after: generation, atMost: left)
+            // A node that may not have this one fetch could be the very node that this one waits for.
+            guard let flight, mayFetch || isDownloading else { return .absent }
+            guard .now < end, !Task.isCancelled else { return .coming }
+            // After a failure the piece is still missing.
+            try? await flight.wait(atMost: end - .now)
         }
     }
 
     // MARK: - Fetching
 
-    /// Begins to fetch a piece, unless another task did so just now.
-    private func fetch(_ number: Int, from reference: Reference) -> Task<Void, any Error>? {
-        var suspect: NodeName?
-        let layer = pieces.all[number].layer
-        let (isNew, doubts) = state.withLock { state in
-            let doubts = state.doubts[layer] ?? 0
-            switch state.pieces[number] {
-            case .here, .coming: return (false, doubts)
+    /// Joins the fetch of a piece, or begins one.
+    private func fetch(_ number: Int, from reference: Reference) -> (flight: Flight, isNew: Bool) {
+        flights.begin(number) { [self] in
+            let (piece, doubts) = state.withLock { ($0.pieces[number], $0.doubts[pieces.all[number].layer] ?? 0) }
+            var suspect: NodeName?
+            switch piece {
+            case .here: return
             case .missing: break
             case .doubtful(let peer): suspect = peer
             }
-            state.pieces[number] = .coming
-            state.coming += 1
-            return (true, doubts)
-        }
-        guard isNew else { return nil }
-        return Task { [suspect] in
             do {
                 let peer = try await bring(number, from: reference, suspect, isPastCaches: doubts > 1)
                 end(number, .here(peer), doubts)
@@ -275,7 +247,6 @@ final class SharedPull: Sendable {
     /// - Parameter doubts: those in the layer when this attempt began.
     private func end(_ number: Int, _ result: Piece, _ doubts: Int) {
         let isHere = state.withLock { state in
-            state.coming -= 1
             state.downloading.remove(number)
             state.pieces[number] = result
             guard case .here(let peer) = result else { return false }
@@ -285,7 +256,6 @@ final class SharedPull: Sendable {
             return false
         }
         if isHere { parts.cluster.note(piece: number, of: image.id, isHere: true) }
-        news.wake()
     }
 
     /// Brings a piece into the file. Returns the peer that gave it; nil for the registry.
@@ -293,20 +263,14 @@ final class SharedPull: Sendable {
         _ number: Int, from reference: Reference, _ suspect: NodeName?, isPastCaches: Bool
     ) async throws -> NodeName? {
         let piece = pieces.all[number]
-        let peer = try await ask(number, .first)
-        if peer == nil { state.withLock { _ = $0.downloading.insert(number) } }
-        try await parts.pipeline?.pay(piece.range.count, isRegistry: peer == nil)
+        let layer: Descriptor = Descriptor(mediaType: "", digest: piece.layer, size: piece.layerSize)
+        // The bytes go to memory first, so that a slow disk does not block the agent's transfer thread.
+        let buffer: BlobBuffer = BlobBuffer(capacity: piece.range.count)
+        let peer: NodeName? = try await parts.fetcher.fetch(
+            layer, piece: piece.range, of: reference, bypassingCaches: isPastCaches,
+            peers: Peers(pull: self, number: number), into: buffer)
         if let peer { return peer }
-        let bytes: [UInt8]
-        do {
-            bytes = try await parts.registry.piece(
-                piece.range, of: piece.layer, size: piece.layerSize, in: reference, bypassingCaches: isPastCaches,
-                metrics: parts.metrics)
-        } catch {
-            state.withLock { _ = $0.downloading.remove(number) }
-            guard let peer = try await ask(number, .last) else { throw error }
-            return peer
-        }
+        let bytes: [UInt8] = buffer.bytes
         let isOther = try await parts.work.run { [file] () throws(SystemError) in
             let old = suspect == nil ? bytes : try file.bytes(at: piece.offset, count: bytes.count)
             try file.writeAll(bytes, at: piece.offset)
@@ -316,20 +280,27 @@ final class SharedPull: Sendable {
         return nil
     }
 
-    private func ask(_ number: Int, _ round: ClusterNode.WholeRound) async throws(SystemError) -> NodeName? {
-        let piece = pieces.all[number]
-        let isAsked = state.withLock { $0.doubts[piece.layer] == nil && $0.late < Self.maxLate }
-        guard isAsked else { return nil }
-        let begin = ContinuousClock.now
-        let patience = round == .first ? Self.peerPatience : Self.lastPatience
-        let peer = try await parts.cluster.fetchWhole(
-            image.id, number, into: file, at: piece.offset, within: patience, round)
-        let elapsed = ContinuousClock.now - begin
-        if peer != nil {
-            parts.metrics.noteRange("peer", chunks: 0, bytes: UInt64(piece.range.count), elapsed: elapsed)
-        } else if elapsed >= patience {
-            state.withLock { $0.late += 1 }
+    /// The peers of one piece. None is asked once its layer is in doubt, or after too many late pieces.
+    private struct Peers: LayerPeers {
+        let pull: SharedPull
+        let number: Int
+
+        func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
+            let piece: LayerPieces.Piece = pull.pieces.all[number]
+            let isAsked: Bool = pull.state.withLock { state in
+                state.downloading.remove(number)
+                return state.doubts[piece.layer] == nil && state.late < maxLate
+            }
+            let start: ContinuousClock.Instant = .now
+            let peers: ClusterLayerPeers = ClusterLayerPeers(pull.parts.cluster, image: pull.image.id, number: number) {
+                _ in (pull.file, piece.offset)
+            }
+            if isAsked, let peer = try await peers.fetch(within: timeout, isLastResort: isLastResort) { return peer }
+            pull.state.withLock { state in
+                if .now - start >= timeout { state.late += 1 }
+                if !isLastResort { state.downloading.insert(number) }
+            }
+            return nil
         }
-        return peer
     }
 }

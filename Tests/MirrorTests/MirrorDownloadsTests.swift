@@ -1,0 +1,62 @@
+import ChunkModel
+import Concurrency
+import Integrity
+import LinuxSystem
+import OCISpec
+import Testing
+
+@testable import Mirror
+
+@Suite("Downloads of the mirror", .timeLimit(.minutes(1))) struct MirrorDownloadsTests {
+    private let rig: BlobCacheTests.Rig
+    private let cache: BlobCache
+    private let bytes = BlobCacheTests.bytes(1)
+    private let blob: Descriptor
+    private let downloads = MirrorDownloads()
+
+    init() throws {
+        rig = try BlobCacheTests.Rig()
+        cache = try rig.open(quota: 1 << 20)
+        blob = Descriptor(mediaType: "", digest: SHA256.hash(bytes), size: UInt64(bytes.count))
+    }
+
+    /// The reason why a request that must not start a download is refused; nil if it joins one.
+    private func refusal(of blob: Descriptor) -> String? {
+        do {
+            _ = try downloads.join(blob, of: "other") { _ in
+                Issue.record("a second download was started")
+                throw MirrorDownload.Failure.stopping
+            }
+            return nil
+        } catch { return error.reason }
+    }
+
+    @Test("requests share a download, and get its last byte only once it is committed")
+    func shared() async throws {
+        let verified = Signal()
+        let running = try downloads.join(blob, of: "app") { download in
+            download.add(try cache.begin(blob.digest, size: blob.size))
+            try bytes.withUnsafeBytes { try download.writeAll($0, at: 0) }
+            await verified.wait(after: 0)
+            return try cache.commit(download.draft, blob.digest)
+        }
+        #expect(try await running.bytes(from: 0).end == blob.size - 1)
+        #expect(refusal(of: blob) == nil)
+        #expect(refusal(of: Descriptor(mediaType: "", digest: blob.digest, size: 1)) == "size")
+        verified.wake()
+        #expect(try await running.bytes(from: blob.size - 1).end == blob.size)
+        #expect(downloads.running(blob.digest) == nil)
+    }
+
+    @Test("what a peer wrote is never served if the download fails, and the blob is not tried again at once")
+    func failed() async throws {
+        let running = try downloads.join(blob, of: "app") { download in
+            download.add(try cache.begin(blob.digest, size: blob.size))
+            try download.draft.file.writeAll(bytes, at: 0)
+            throw MirrorDownload.Failure.registry
+        }
+        await #expect(throws: MirrorDownload.Failure.registry) { try await running.bytes(from: 0) }
+        #expect(try Directory.names(rig.path + "/new").isEmpty)
+        #expect(refusal(of: blob) == "failed")
+    }
+}
