@@ -223,6 +223,18 @@ import Testing
         #expect(try Directory.names(scratch.appending("gate/blobs")).isEmpty)
     }
 
+    /// Only the first of these failures lets an engine fall back to serving the image as a tree.
+    @Test(arguments: [true, false])
+    func aFailedLoopMountSaysWhetherTheDeviceWasAtFault(_ isDeviceRefused: Bool) throws {
+        let image = try add(to: open())
+        unlink(image.bootstrapPath)
+        // A directory can be opened, but no loop device takes it.
+        if isDeviceRefused { try Directory.create(image.bootstrapPath, mode: 0o700) }
+        let mounter = ErofsMounter(readAheadKiB: 512, log: try GateLog(.text))
+        let failure = #expect(throws: ErofsMounter.LoopFailure.self) { try mounter.mount(image, loopsOn: []) }
+        #expect(failure?.hasNoDevice == isDeviceRefused)
+    }
+
     @Test func aFileSystemWithoutPreContentEventsIsRefusedByName() throws {
         let error = #expect(throws: StoreError.self) { try Store(root: "/dev/shm/chunkd-test", kept: [:]) { _, _ in } }
         #expect(error?.message.contains("tmpfs") == true)

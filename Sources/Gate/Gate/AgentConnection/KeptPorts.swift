@@ -19,14 +19,14 @@ package struct KeptPorts: Sendable {
         guard files.count <= KeptName.ports.count, files.allSatisfy({ PortReservation.isReservation($0) }) else {
             let message =
                 "expected bound TCP sockets of chunkgate's network that do not listen, \(KeptName.ports.count) at most"
-            return .reply(errno: UInt32(EINVAL), value: 0, message: message)
+            return .refused(EINVAL, message)
         }
         do throws(SystemError) {
             for (name, file) in zip(KeptName.ports, files) { try keeper.store(name, file) }
             for name in KeptName.ports.dropFirst(files.count) { try keeper.drop(name) }
-            return .reply(errno: 0, value: 0, message: "")
+            return .done()
         } catch {
-            return .reply(errno: UInt32(error.errno), value: 0, message: "\(error)")
+            return .refused(error.errno, "\(error)")
         }
     }
 }

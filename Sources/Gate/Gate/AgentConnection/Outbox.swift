@@ -103,6 +103,12 @@ package final class Outbox: Sendable {
     /// Queues an answer, with a descriptor if there is one. It is dropped when the caller's connection has ended.
     func send(_ event: GateProtocol.Event, number caller: Caller, file: File? = nil) { push(event, caller, file) }
 
+    /// Tells chunkd which chunks of a blob are resident, since it takes all chunks that it brought for resident.
+    func sendResidency(of open: OpenBlob, to caller: Caller? = nil) {
+        let count: UInt32 = UInt32(open.blob.boundaries.count)
+        push(.residencyBits(blob: open.handle, chunkCount: count, bits: open.blob.resident.bits()), caller, nil)
+    }
+
     private func push(_ event: GateProtocol.Event, _ caller: Caller?, _ file: File?) {
         let frame = Frame(bytes: GateProtocol.encode(event, number: caller?.number ?? 0), file: file)
         state.update { state in
@@ -158,5 +164,12 @@ package final class Outbox: Sendable {
         guard !touched.isEmpty else { return }
         try socket.send(GateProtocol.encode(.touched(touched)))
         touched = []
+    }
+}
+
+extension GateProtocol.Event {
+    static func done(_ value: UInt64 = 0) -> Self { .reply(errno: 0, value: value, message: "") }
+    static func refused(_ errno: Int32, _ text: String) -> Self {
+        .reply(errno: UInt32(errno), value: 0, message: text)
     }
 }

@@ -64,21 +64,7 @@ final class AgentServer: Sendable {
         self.gate = gate
     }
 
-    func start() throws(SystemError) {
-        try Thread.start("accept") { [self] in accept() }
-    }
-
-    private func accept() {
-        while true {
-            do throws(SystemError) {
-                try admit(try listener.accept())
-            } catch {
-                gate.log.log(.error, "accepting chunkd failed", ["error": "\(error)"])
-                // Errors like EMFILE pass. Without a pause this loop would spin until then.
-                usleep(50_000)
-            }
-        }
-    }
+    func start() throws(SystemError) { try listener.acceptAll(on: "accept", of: "chunkd", log: gate.log, admit) }
 
     private func admit(_ socket: PacketSocket) throws(SystemError) {
         let peer = try socket.peer()
@@ -96,7 +82,7 @@ final class AgentServer: Sendable {
             gate.log.log(.warning, "second chunkd refused", ["pid": "\(peer.pid)"])
             return try socket.send(
                 GateProtocol.encode(
-                    .reply(errno: UInt32(EBUSY), value: 0, message: "another chunkd is connected"), number: 0))
+                    .refused(EBUSY, "another chunkd is connected"), number: 0))
         }
         do throws(SystemError) {
             try Thread.start("session") { [self] in serve(socket) }.detach()
@@ -153,7 +139,7 @@ final class AgentServer: Sendable {
         // A request with number 0 wants no answer.
         guard caller.number != 0 else { return }
         let message = "this chunkgate (\(chunkdVersion)) does not support request \(kind): upgrade it"
-        gate.outbox.send(.reply(errno: UInt32(ENOSYS), value: 0, message: message), number: caller)
+        gate.outbox.send(.refused(ENOSYS, message), number: caller)
     }
 
     private func hello(
@@ -183,20 +169,16 @@ final class AgentServer: Sendable {
         case .fail(let at, let errno):
             gate.blobs[at]?.shard.failed(at, errno: Int32(truncatingIfNeeded: errno))
             return true
-        case .residency(let handle):
-            guard let blob = gate.blobs[handle]?.blob else {
-                outbox.send(.reply(errno: UInt32(ENOENT), value: 0, message: "no blob \(handle)"), number: number)
+        case .residency(let handle), .blobFile(let handle):
+            guard let open = gate.blobs[handle] else {
+                outbox.send(.refused(ENOENT, "no blob \(handle)"), number: number)
                 return true
             }
-            outbox.send(
-                .residencyBits(blob: handle, chunkCount: UInt32(blob.boundaries.count), bits: blob.resident.bits()),
-                number: number)
-            return true
-        case .blobFile(let handle):
-            let file = gate.blobs[handle]?.blob.reader
-            let answer = GateProtocol.Event.reply(
-                errno: file == nil ? UInt32(ENOENT) : 0, value: 0, message: file == nil ? "no blob \(handle)" : "")
-            outbox.send(answer, number: number, file: file)
+            if case .residency = request {
+                outbox.sendResidency(of: open, to: number)
+            } else {
+                outbox.send(.done(), number: number, file: open.blob.reader)
+            }
             return true
         case .stat:
             outbox.send(.counters(gate.statistics()), number: number)
@@ -207,8 +189,7 @@ final class AgentServer: Sendable {
         case .extendDeadline(let from, let to):
             let refusal: String? = gate.deadlines.extend(from: Int(from), to: Int(to))
             guard number.number != 0 else { return true }
-            outbox.send(
-                .reply(errno: refusal == nil ? 0 : UInt32(EINVAL), value: 0, message: refusal ?? ""), number: number)
+            outbox.send(refusal.map { .refused(EINVAL, $0) } ?? .done(), number: number)
             return true
         case .hello: return false
         case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
@@ -233,15 +214,31 @@ final class AgentServer: Sendable {
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.
             outbox.send(
-                .reply(errno: UInt32(EPERM), value: 0, message: "only chunksnap may request snapshots of containers"),
+                .refused(EPERM, "only chunksnap may request snapshots of containers"),
                 number: number)
             return true
         }
     }
 
     private func refuseForNow(_ caller: Caller) {
-        gate.outbox.send(
-            .reply(errno: UInt32(EAGAIN), value: 0, message: "too many pending requests; try again later"),
-            number: caller)
+        gate.outbox.send(.refused(EAGAIN, "too many pending requests; try again later"), number: caller)
+    }
+}
+
+extension PacketSocket {
+    /// Starts a thread that accepts the connections of a client program for ever.
+    func acceptAll(
+        on thread: String, of client: String, log: GateLog,
+        _ admit: @escaping @Sendable (PacketSocket) throws(SystemError) -> Void
+    ) throws(SystemError) {
+        try Thread.start(thread) {
+            while true {
+                do throws(SystemError) { try admit(try self.accept()) } catch {
+                    log.log(.error, "accepting \(client) failed", ["error": "\(error)"])
+                    // Errors like EMFILE pass. Without a pause this loop would spin until then.
+                    usleep(50_000)
+                }
+            }
+        }
     }
 }

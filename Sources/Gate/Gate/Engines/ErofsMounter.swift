@@ -23,8 +23,8 @@ struct ErofsMounter {
         if new.count == 1 { setReadAhead("/sys/class/bdi/\(new[0])/read_ahead_kb") }
     }
 
-    /// Gives EROFS a loop device for each file.
-    func mount(_ image: StoredImage, loopsOn paths: [String], for engine: some Engine) throws(LoopFailure) {
+    /// Gives EROFS a loop device for each file. The files may be device files (docs/internals/kernel.md, law 24).
+    func mount(_ image: StoredImage, loopsOn paths: [String]) throws(LoopFailure) {
         let (path, target) = (image.bootstrapPath, image.mountPath)
         let hasNoDevice: Monitor<Bool> = Monitor(false)
         @Sendable func device(on file: File, isDirect: Bool) throws(SystemError) -> LoopDevice {
@@ -34,7 +34,7 @@ struct ErofsMounter {
             }
         }
         do throws(SystemError) {
-            let number = try engine.aside { () throws(SystemError) -> Int in
+            let number = try Thread.aside { () throws(SystemError) -> Int in
                 let first = try device(on: try File(path: path, flags: O_RDONLY | O_NOFOLLOW), isDirect: false)
                 var loops: [LoopDevice] = []
                 for path in paths {

@@ -34,7 +34,7 @@ final class ImageAdmin: Sendable {
     func carryOut(_ request: GateProtocol.Request, _ number: Caller, _ files: [File]) {
         turn.withLock { isStopping in
             guard isStopping else { return perform(request, number, files) }
-            outbox.send(.reply(errno: UInt32(EAGAIN), value: 0, message: "chunkgate is stopping"), number: number)
+            outbox.send(.refused(EAGAIN, "chunkgate is stopping"), number: number)
         }
     }
 
@@ -51,7 +51,7 @@ final class ImageAdmin: Sendable {
                 outbox.send(.image(try info(try opener.openOrdinary(digest, files, mount: mount))), number: number)
             case .closeImage(let digest):
                 try mounts.unmount(digest)
-                outbox.send(.reply(errno: 0, value: 0, message: ""), number: number)
+                outbox.send(.done(), number: number)
             case .list:
                 let table: MountTable = try MountTable(store.directory)
                 for digest in try store.directory.imageDigests() { reportIfGood(digest, table, number) }
@@ -59,13 +59,12 @@ final class ImageAdmin: Sendable {
             case .verify(let handle, let first, let count):
                 outbox.send(try verification.verify(handle, first: Int(first), count: Int(count)), number: number)
             case .removeImage(let digest):
-                outbox.send(.reply(errno: 0, value: try remover.remove(digest), message: ""), number: number)
+                outbox.send(.done(try remover.remove(digest)), number: number)
             case .removeLayers:
-                outbox.send(
-                    .reply(errno: 0, value: try remover.removeLayers(but: files.first), message: ""), number: number)
+                outbox.send(.done(try remover.removeLayers(but: files.first)), number: number)
             case .bootstrapFile(let digest):
                 let file = try store.records.bootstrap(of: digest)
-                outbox.send(.reply(errno: 0, value: 0, message: ""), number: number, file: file)
+                outbox.send(.done(), number: number, file: file)
             default: break
             }
         } catch {
@@ -75,7 +74,7 @@ final class ImageAdmin: Sendable {
             if error.code != .busy, !isQuestion {
                 log.log(.warning, "request refused", ["error": "\(error)", "code": error.code.rawValue])
             }
-            outbox.send(.reply(errno: UInt32(error.errno), value: 0, message: error.message), number: number)
+            outbox.send(.refused(error.errno, error.message), number: number)
         }
     }
 

@@ -109,10 +109,7 @@ struct ImageOpener {
         do throws(SystemError) { bytes = try file.contents(limit: Limits.maxManifestSize) } catch {
             throw StoreError(error, "read the \(what)")
         }
-        let found = SHA256.hash(bytes)
-        guard found == digest else {
-            throw StoreError(.digestMismatch, "a \(what) hashes to \(found), expected \(digest)", errno: EIO)
-        }
+        try requireDigest(SHA256.hash(bytes), digest, of: "a \(what)")
         return bytes
     }
 

@@ -88,12 +88,3 @@ struct Verification {
         } catch { log.log(.error, "images not tainted", ["error": "\(error)"]) }
     }
 }
-
-extension Outbox {
-    /// Tells chunkd which chunks of a blob are resident, since it takes all chunks that it brought for resident.
-    func sendResidency(of open: OpenBlob) {
-        send(
-            .residencyBits(
-                blob: open.handle, chunkCount: UInt32(open.blob.boundaries.count), bits: open.blob.resident.bits()))
-    }
-}

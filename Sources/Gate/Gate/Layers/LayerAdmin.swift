@@ -62,12 +62,12 @@ final class LayerAdmin: Sendable {
         lane.add { [self] in
             do throws(StoreError) {
                 let file = try carryOut(request, files)
-                outbox.send(.reply(errno: 0, value: 0, message: ""), number: caller, file: file)
+                outbox.send(.done(), number: caller, file: file)
             } catch {
                 if ![EEXIST, ENOENT].contains(error.errno) {
                     log.log(.warning, "layer rejected", ["error": "\(error)", "code": error.code.rawValue])
                 }
-                outbox.send(.reply(errno: UInt32(error.errno), value: 0, message: error.message), number: caller)
+                outbox.send(.refused(error.errno, error.message), number: caller)
             }
         }
     }

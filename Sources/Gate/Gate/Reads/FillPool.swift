@@ -121,7 +121,7 @@ package final class FillPool: Sendable {
 
     private func finish(_ open: OpenBlob, _ at: GateProtocol.ChunkAddress) {
         open.shard.resolved(at, of: open)
-        syncer.wrote(complete: open.blob.resident.count == open.blob.boundaries.count)
+        syncer.wrote(complete: open.blob.isComplete)
     }
 
     private func writeFailed(

@@ -27,13 +27,13 @@ final class ContainerImages: Sendable {
     /// The refusal of a request of chunkd; nil when the request may be carried out.
     func refusal(of request: GateProtocol.Request) -> GateProtocol.Event? {
         guard case .closeImage(let digest) = request, held.withLock({ $0.contains(digest) }) else { return nil }
-        return .reply(errno: UInt32(EBUSY), value: 0, message: "image \(digest) is mounted for containerd")
+        return .refused(EBUSY, "image \(digest) is mounted for containerd")
     }
 
     func carryOut(_ request: GateProtocol.Request, _ answer: SnapshotAnswer) {
         images.turn.withLock { isStopping in
             guard isStopping else { return perform(request, answer) }
-            answer(.reply(errno: UInt32(EAGAIN), value: 0, message: "chunkgate is stopping"))
+            answer(.refused(EAGAIN, "chunkgate is stopping"))
         }
     }
 
@@ -53,7 +53,7 @@ final class ContainerImages: Sendable {
                         .notFound, "image \(digest) with layers \(chain) is not on this node", errno: ENOENT)
                 }
                 _ = try open(digest, mount: true)
-                answer(.reply(errno: 0, value: UInt64(chains.count - 1 - place), message: ""))
+                answer(.done(UInt64(chains.count - 1 - place)))
             case .openChain(let chain, let mount):
                 guard let digest = try image(of: chain) else {
                     throw StoreError(.notFound, "no image has exactly the layers \(chain)", errno: ENOENT)
@@ -61,7 +61,7 @@ final class ContainerImages: Sendable {
                 answer(.image(try open(digest, mount: mount)))
             case .closeImage(let digest):
                 try close(digest)
-                answer(.reply(errno: 0, value: 0, message: ""))
+                answer(.done())
             default: break
             }
         } catch {
@@ -69,7 +69,7 @@ final class ContainerImages: Sendable {
             if error.errno != ENOENT {
                 log.log(.warning, "request of chunksnap refused", ["error": "\(error)", "code": error.code.rawValue])
             }
-            answer(.reply(errno: UInt32(error.errno), value: 0, message: error.message))
+            answer(.refused(error.errno, error.message))
         }
     }
 

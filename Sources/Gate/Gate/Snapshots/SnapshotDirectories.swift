@@ -81,7 +81,7 @@ package final class SnapshotDirectories: Sendable {
                 }
                 let found = try trash.take("\(id)", from: opened())
                 if found { counters.add(.snapshotsRemoved) }
-                return .reply(errno: 0, value: found ? 1 : 0, message: "")
+                return .done(found ? 1 : 0)
             }
         case .listSnapshots(let after):
             attempt(answer, .snapshotUsageErrors) { () throws(SystemError) in .snapshots(try list(after: after)) }
@@ -109,7 +109,7 @@ package final class SnapshotDirectories: Sendable {
             counters.add(failures)
             log.log(.warning, "snapshot request refused", ["error": "\(error)"])
         }
-        answer(.reply(errno: UInt32(error.errno), value: 0, message: "\(error)"))
+        answer(.refused(error.errno, "\(error)"))
     }
 
     /// The mount point of an overlay that uses a snapshot; nil when there is none. A running container may have been

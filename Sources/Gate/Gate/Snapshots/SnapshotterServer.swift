@@ -25,36 +25,27 @@ final class SnapshotterServer: Sendable {
         self.gate = gate
     }
 
-    func start() throws(SystemError) { try Thread.start("snapshotter") { [self] in accept() } }
+    func start() throws(SystemError) {
+        try listener.acceptAll(on: "snapshotter", of: "chunksnap", log: gate.log, admit)
+    }
 
-    private func accept() {
-        while true {
-            do throws(SystemError) {
-                let socket = try listener.accept()
-                let peer = try socket.peer()
-                guard allowed.contains(peer.uid) else {
-                    gate.log.log(.warning, "connection refused: not chunksnap's user", ["uid": "\(peer.uid)"])
-                    continue
-                }
-                guard connections.load(ordering: .relaxed) < Self.maxConnections else {
-                    gate.log.log(.warning, "chunksnap has too many connections", ["pid": "\(peer.pid)"])
-                    continue
-                }
-                connections.add(1, ordering: .relaxed)
-                do throws(SystemError) {
-                    try Thread.start("snapshotter") { [self] in
-                        serve(socket)
-                        connections.subtract(1, ordering: .relaxed)
-                    }.detach()
-                } catch {
-                    connections.subtract(1, ordering: .relaxed)
-                    throw error
-                }
-            } catch {
-                gate.log.log(.error, "accepting chunksnap failed", ["error": "\(error)"])
-                // Errors like EMFILE pass. Without a pause this loop would spin until then.
-                usleep(50_000)
-            }
+    private func admit(_ socket: PacketSocket) throws(SystemError) {
+        let peer = try socket.peer()
+        guard allowed.contains(peer.uid) else {
+            return gate.log.log(.warning, "connection refused: not chunksnap's user", ["uid": "\(peer.uid)"])
+        }
+        guard connections.load(ordering: .relaxed) < Self.maxConnections else {
+            return gate.log.log(.warning, "chunksnap has too many connections", ["pid": "\(peer.pid)"])
+        }
+        connections.add(1, ordering: .relaxed)
+        do throws(SystemError) {
+            try Thread.start("snapshotter") { [self] in
+                serve(socket)
+                connections.subtract(1, ordering: .relaxed)
+            }.detach()
+        } catch {
+            connections.subtract(1, ordering: .relaxed)
+            throw error
         }
     }
 
@@ -88,7 +79,7 @@ final class SnapshotterServer: Sendable {
         guard revision <= GateProtocol.snapshotterRevision else {
             let message = "chunkgate \(chunkdVersion) is older than this chunksnap: upgrade and reload it"
             gate.log.log(.warning, "chunksnap refused: it is newer than this chunkgate; upgrade chunkgate")
-            Self.send(.reply(errno: UInt32(EPROTONOSUPPORT), value: 0, message: message), number, to: socket)
+            Self.send(.refused(EPROTONOSUPPORT, message), number, to: socket)
             return false
         }
         gate.containerImages.forgetAll()
@@ -107,9 +98,9 @@ final class SnapshotterServer: Sendable {
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots:
             isQueued = gate.snapshots.take(request, answer)
         default:
-            return answer(.reply(errno: UInt32(EPERM), value: 0, message: "only chunkd may request this"))
+            return answer(.refused(EPERM, "only chunkd may request this"))
         }
-        if !isQueued { answer(.reply(errno: UInt32(EAGAIN), value: 0, message: "too many pending requests")) }
+        if !isQueued { answer(.refused(EAGAIN, "too many pending requests")) }
     }
 }
 

@@ -151,10 +151,7 @@ package final class Blob: Sendable {
         let bytes = try attempt("read chunk index \(digest)") { () throws(SystemError) in
             try file.contents(limit: Limits.maxChunkIndexSize)
         }
-        let found = SHA256.hash(bytes)
-        guard found == digest else {
-            throw StoreError(.digestMismatch, "chunk index hashes to \(found), expected \(digest)", errno: EIO)
-        }
+        try requireDigest(SHA256.hash(bytes), digest, of: "chunk index")
         do throws(ChunkIndex.Invalid) {
             return try ChunkIndex(caibx: bytes)
         } catch { throw StoreError(.invalidIndex, "chunk index \(digest): \(error)", errno: EINVAL) }

@@ -31,10 +31,7 @@ final class ImageRecords: Sendable {
     }
 
     static func digests(of manifest: [UInt8], expecting digest: Digest) throws(StoreError) -> ManifestDigests {
-        let found = SHA256.hash(manifest)
-        guard found == digest else {
-            throw StoreError(.digestMismatch, "manifest hashes to \(found), expected \(digest)", errno: EIO)
-        }
+        try requireDigest(SHA256.hash(manifest), digest, of: "manifest")
         do throws(ManifestDigests.Invalid) {
             return try ManifestDigests(manifest: manifest)
         } catch { throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL) }

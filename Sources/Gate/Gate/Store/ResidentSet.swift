@@ -14,16 +14,9 @@ package final class ResidentSet: @unchecked Sendable {
         self.capacity = capacity
         wordCount = (capacity + 63) / 64
         words = .allocate(capacity: max(1, wordCount))
-        var count = 0
-        for number in 0..<wordCount {
-            var word: UInt64 = 0
-            for byte in 0..<8 where number * 8 + byte < bits.count {
-                word |= UInt64(bits[number * 8 + byte]) << UInt64(byte * 8)
-            }
-            count += word.nonzeroBitCount
-            (words + number).initialize(to: Atomic(word))
-        }
-        members = Atomic(count)
+        for number in 0..<wordCount { (words + number).initialize(to: Atomic(0)) }
+        members = Atomic(0)
+        replace(bits: bits)
     }
 
     deinit {

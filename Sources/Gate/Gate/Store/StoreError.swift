@@ -1,3 +1,4 @@
+import ChunkModel
 import Glibc
 import LinuxSystem
 
@@ -42,4 +43,9 @@ func attempt<Result: ~Copyable>(
     _ doing: @autoclosure () -> String, _ body: () throws(SystemError) -> Result
 ) throws(StoreError) -> Result {
     do throws(SystemError) { return try body() } catch { throw StoreError(error, doing()) }
+}
+
+func requireDigest(_ found: Digest, _ expected: Digest, of what: String) throws(StoreError) {
+    if found == expected { return }
+    throw StoreError(.digestMismatch, "\(what) hashes to \(found), expected \(expected)", errno: EIO)
 }

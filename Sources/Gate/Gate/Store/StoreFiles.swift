@@ -87,10 +87,7 @@ enum StoreFiles {
                 offset += UInt64(count)
             }
         } catch { throw DiskFloor.explain(error, target, path, "copy \(digest)") }
-        let found = hasher.finalize()
-        guard found == digest else {
-            throw StoreError(.digestMismatch, "file for \(path) hashes to \(found), expected \(digest)", errno: EIO)
-        }
+        try requireDigest(hasher.finalize(), digest, of: "file for \(path)")
     }
 
     /// Maps an open file of ours for reading. Only root can write to the directory, so the file is not truncated

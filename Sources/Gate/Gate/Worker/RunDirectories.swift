@@ -7,12 +7,6 @@ package struct RunDirectories {
     let log: GateLog
     let isTakeover: Bool
 
-    package init(options: GateOptions, log: GateLog, isTakeover: Bool) {
-        self.options = options
-        self.log = log
-        self.isTakeover = isTakeover
-    }
-
     package var socketPath: String { options.runDirectory + "/gate.sock" }
     private var agentDirectory: String { options.stateDirectory + "/agent" }
 

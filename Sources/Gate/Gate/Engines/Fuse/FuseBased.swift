@@ -119,7 +119,7 @@ extension FuseBased {
         let paths: [String] = image.blobs.map { $0.isGraduated ? $0.path : server.files.path($0.deviceName) }
         let isComplete: Bool = paths == image.blobs.map(\.path)
         if !isComplete { server.files.noteLoopDevices() }
-        do throws(ErofsMounter.LoopFailure) { try server.erofs.mount(image, loopsOn: paths, for: self) } catch {
+        do throws(ErofsMounter.LoopFailure) { try server.erofs.mount(image, loopsOn: paths) } catch {
             if !isComplete || (try? mountOnDeviceFiles(image)) == nil { try fallback(error) }
             server.log.log(
                 .warning, "an image is read through chunkgate: no loop devices were available",
