@@ -1,3 +1,4 @@
+import Catalogue
 import ChunkModel
 import Gossip
 import Integrity
@@ -52,48 +53,58 @@ import Testing
         try result.get()
     }
 
+    private typealias Loaders = (manifests: ManifestLoader, indexes: LazyIndexLoader, traces: TraceFinder)
+
     private func loader(
         _ node: PullRig, onMissingIndex: @escaping @Sendable (Reference) -> Void = { _ in }
-    ) throws -> PartsLoader {
-        let parts: ClusterNode.Dependencies = node.cluster.parts
-        let content: ContentStore = try ContentStore(directory: "\(directory.path)/\(node.cluster.own)")
-        return PartsLoader(
-            registry: node.registry, content: content, disk: parts.disk, metrics: node.metrics, gate: parts.gate,
-            layers: KnownLayers(gate: parts.gate, content: content, disk: parts.disk), logger: parts.logger,
-            cluster: node.cluster, onMissingIndex: onMissingIndex)
+    ) throws -> Loaders {
+        let own: ClusterNode.Dependencies = node.cluster.parts
+        let path: String = "\(directory.path)/\(node.cluster.own)"
+        let content: ContentStore = try ContentStore(directory: path)
+        let parts: ImageDependencies = ImageDependencies(
+            registry: node.registry, gate: own.gate, pipeline: own.pipeline,
+            catalogue: try Catalogue(path: path + "/catalogue.sqlite"), content: content, disk: own.disk,
+            metrics: node.metrics, logger: own.logger, cluster: node.cluster)
+        let sources: IndexSources = IndexSources(parts, onMissingIndex: onMissingIndex)
+        let manifests: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
+        let layers: KnownLayers = KnownLayers(gate: own.gate, content: content, disk: own.disk)
+        return (
+            manifests, LazyIndexLoader(node: parts, sources: sources, loader: manifests, layers: layers),
+            TraceFinder(parts: parts, exchange: sources.exchange, lookups: sources.lookups)
+        )
     }
 
     @Test func theIndexerHearsOfAnImageWithoutAnIndexButNotOfARefusal() async throws {
         try await with(1) { nodes in
             let told: Mutex<Int> = Mutex(0)
-            let loader: PartsLoader = try self.loader(nodes[0]) { _ in told.withLock { $0 += 1 } }
-            let manifest: ImageManifest = try await loader.fetchManifest(image)
+            let loader: Loaders = try self.loader(nodes[0]) { _ in told.withLock { $0 += 1 } }
+            let manifest: ImageManifest = try await loader.manifests.fetchManifest(image)
             try registry.set([.throttlesReferrers])
-            _ = await loader.indexed(manifest)
+            _ = await loader.indexes.indexed(manifest)
             #expect(told.withLock { $0 } == 0 && nodes[0].metrics.indexLookups["refused"].value == 1)
             try registry.set([])
-            _ = await loader.indexed(manifest)
+            _ = await loader.indexes.indexed(manifest)
             #expect(told.withLock { $0 } == 1 && nodes[0].metrics.indexLookups["none"].value == 1)
         }
     }
 
     @Test func aPeerAnswersForARegistryThatRefusesItsListing() async throws {
         try await with(2) { nodes in
-            let loaders: [PartsLoader] = try nodes.map { try self.loader($0) }
-            #expect(try await loaders[0].trace(of: try await loaders[0].fetchManifest(image)) == nil)
+            let loaders: [Loaders] = try nodes.map { try self.loader($0) }
+            #expect(try await loaders[0].traces.trace(of: try await loaders[0].manifests.fetchManifest(image)) == nil)
             try registry.set([.throttlesReferrers])
             try registry.takeRequests()
-            let manifest: ImageManifest = try await loaders[1].fetchManifest(image)
+            let manifest: ImageManifest = try await loaders[1].manifests.fetchManifest(image)
             #expect(try registry.takeRequests() == ["GET /v2/app/manifests/1 200"])
-            _ = await loaders[1].indexed(manifest)
-            #expect(try await loaders[1].trace(of: manifest) == nil)
+            _ = await loaders[1].indexes.indexed(manifest)
+            #expect(try await loaders[1].traces.trace(of: manifest) == nil)
             #expect(try registry.takeRequests().count == 1)
 
             // What one repository has says nothing of another.
-            let other: ImageManifest = try await loaders[1].fetchManifest(
+            let other: ImageManifest = try await loaders[1].manifests.fetchManifest(
                 try Reference(try registry.addImage("other", layers: 2)))
             #expect(other.digest == manifest.digest)
-            await #expect(throws: RegistryError.self) { try await loaders[1].trace(of: other) }
+            await #expect(throws: RegistryError.self) { try await loaders[1].traces.trace(of: other) }
         }
     }
 
@@ -102,11 +113,11 @@ import Testing
             let found = try await nodes[0].registry.imageManifest(image, platform: .current)
             nodes[0].cluster.shareMetadata(of: found.descriptor.digest, bytes: found.bytes, repository: image.name) {
                 _ in
-                try? ImageService.sealed("lie", Array("{}".utf8))
+                try? File.sealed(name: "lie", Array("{}".utf8))
             }
             await nodes[0].cluster.seekMetadata(.config, of: found.descriptor.digest, isFirst: true)
             try registry.takeRequests()
-            #expect(try await self.loader(nodes[1]).fetchManifest(image).missingLayers.count == 2)
+            #expect(try await self.loader(nodes[1]).manifests.fetchManifest(image).missingLayers.count == 2)
             #expect(try registry.takeRequests().count == 2)
             #expect(nodes[1].cluster.state.withLock { $0.metadata.values.first?.avoided } == [nodes[0].cluster.own])
         }
@@ -114,8 +125,8 @@ import Testing
 
     @Test func onlyANodeWithTheManifestCanRequestMetadataAndOnlyWhileTheImageIsHere() async throws {
         try await with(1) { nodes in
-            let (holder, loader): (ClusterNode, PartsLoader) = (nodes[0].cluster, try self.loader(nodes[0]))
-            let manifest: ImageManifest = try await loader.fetchManifest(image)
+            let (holder, loader): (ClusterNode, Loaders) = (nodes[0].cluster, try self.loader(nodes[0]))
+            let manifest: ImageManifest = try await loader.manifests.fetchManifest(image)
             let (asker, other): (NodeName, NodeName) = (try TestAuthority.name("a"), try TestAuthority.name("b"))
             let shared: SharedMetadata = try #require(holder.state.withLock { $0.metadata[manifest.digest] })
             func isServed(_ name: WireID, to peer: NodeName) async -> Bool {

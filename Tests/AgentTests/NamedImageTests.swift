@@ -52,13 +52,13 @@ struct NamedImageTests {
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let others = (1...11).map { SHA256.hash([$0]) }
             let error = await #expect(throws: AgentError.self) {
-                try await agent.images.only([image.manifest] + others, "abcd")
+                try await agent.images.resolver.only([image.manifest] + others, "abcd")
             }
             let text = error?.message ?? ""
             #expect(error?.code == .conflict && text.contains("abcd matches several images"), "\(text)")
             #expect(text.contains("and 4 more"), "\(text)")
             let two = await #expect(throws: AgentError.self) {
-                try await agent.images.only([image.manifest, others[0]], "abcd")
+                try await agent.images.resolver.only([image.manifest, others[0]], "abcd")
             }
             #expect(two?.message.contains("\(image.manifest.short) (\(image.reference))") == true)
         }

@@ -47,14 +47,14 @@ import Testing
             #expect(await read(1) == .failed(errno: UInt32(EIO)))
             let failed: DoctorCheck = try await check(agent)
             #expect(failed.status == .fail && failed.found.contains(image.reference))
-            for _ in 0..<2 { await agent.images.reportStranded() }
+            for _ in 0..<2 { await agent.images.stranded.report() }
             let events: [NodeEvent] = agent.metrics.events.events(after: 0).events.filter { $0.kind == .imageStranded }
             #expect(events.map(\.subject) == [image.reference] && events.first?.count == 1)
             #expect(agent.metrics.strandedImages.value == 1)
 
             _ = try await TestImage.push(raw, to: image.reference, compressed: true, host: workshop.host)
             #expect(await read(2) == .bytes(image.bytes(image.range(2..<3))))
-            await agent.images.reportStranded()
+            await agent.images.stranded.report()
             #expect(try await check(agent).status == .ok && agent.metrics.strandedImages.value == 0)
         }
     }
@@ -72,7 +72,7 @@ import Testing
                 "curl", "-sf", "--noproxy", "*", "-o", "/dev/null",
                 "http://127.0.0.1:\(port)/v2/test/base/manifests/\(base.manifest)?ns=\(workshop.host)")
             await agent.forgetUnneededCredentials()
-            await agent.images.tellLayerSources()
+            await agent.images.recorder.tellLayerSources()
             try deleteRepository()
             #expect(await read(1) == .bytes(image.bytes(image.range(1..<2))))
             let origins: [CatalogueOrigin]? = try await agent.images.parts.catalogue.image(image.manifest)?.origins

@@ -45,7 +45,7 @@ struct PinTests {
             _ = try await agent.service.mount(MountRequest(reference: reference))
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: digest)).released)
             // The takeover after a restart holds each image in this way.
-            let removal: Task<[Digest], any Error> = await agent.images.exclusively(digest) { @Sendable in
+            let removal: Task<[Digest], any Error> = await agent.images.locks.exclusively(digest) { @Sendable in
                 let hasEnded: Mutex<Bool> = Mutex(false)
                 let removal: Task<[Digest], any Error> = Task {
                     defer { hasEnded.withLock { $0 = true } }
@@ -57,7 +57,7 @@ struct PinTests {
                     return try await agent.service.collectGarbage(request).removed.map(\.manifestDigest)
                 }
                 let deadline: ContinuousClock.Instant = .now + .seconds(10)
-                while await agent.images.waitingForIdle == 0, !hasEnded.withLock({ $0 }), .now < deadline {
+                while await agent.images.locks.waitingForIdle == 0, !hasEnded.withLock({ $0 }), .now < deadline {
                     await Task.yield()
                 }
                 return removal

@@ -37,7 +37,7 @@ import Testing
             logger: Logger(label: "test") { _ in SwiftLogNoOpLogHandler() })
         let running: Task<Void, any Error> = Task { try await agent.run() }
         do {
-            try await agent.images.waitUntilSynced()
+            try await agent.images.sync.waitUntilSynced()
             try await body(agent)
         } catch { Issue.record(error) }
         agent.stop()

@@ -41,7 +41,7 @@ import Testing
             let cluster = try #require(agent.service.cluster)
             let isShared = await off { Wait.until(.seconds(30)) { cluster.state.withLock { !$0.swarms.isEmpty } } }
             #expect(isShared, "peers are not joined while a registry says nothing")
-            #expect(ContinuousClock.now - start >= ImageService.readersFirst)
+            #expect(ContinuousClock.now - start >= GateSync.readersFirst)
             workshop.registry.resume()
             #expect(await reader.value == .bytes(image.bytes(range)))
         }

@@ -7,9 +7,11 @@ extension AgentRuntime {
     /// once: chunkgate is asked only while credentials are stored, and at most every ten seconds.
     /// First it passes on the repositories of those pulls, as further sources of their layers.
     func forgetUnneededCredentials() async {
-        for source in service.manifests.takeSources() { await images.addSource(source.repository, of: source.layers) }
+        for source in service.manifests.takeSources() {
+            await images.recorder.addSource(source.repository, of: source.layers)
+        }
         guard let store = registry.pullCredentials, await store.isCheckDue(),
-            let needed = await images.incompleteRepositories()
+            let needed = await images.sync.incompleteRepositories()
         else { return }
         await store.keep(only: needed)
     }

@@ -12,7 +12,7 @@ extension AgentRuntime {
         registry.reconfigure(configuration.registry)
         mirror?.reconfigure(configuration.registry)
         pipeline.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
-        await images.take(ImageService.Policy(settings))
+        await images.take(settings)
         await service.takeLimits(of: settings, changedFrom: old)
     }
 }

@@ -132,24 +132,19 @@ package final class AgentRuntime: Sendable {
         } else {
             indexOffers = nil
         }
+        let parts: ImageDependencies = ImageDependencies(
+            registry: registry, gate: gate, pipeline: pipeline, catalogue: catalogue, content: content, disk: disk,
+            metrics: metrics, logger: logger, cluster: cluster)
+        let indexes: IndexSources = IndexSources(
+            parts, indexer: indexer, indexPlace: try? Reference(settings.indexer.repository),
+            onMissingIndex: { indexRequests?.ask($0) })
         images = ImageService(
-            ImageService.Dependencies(
-                gate: gate, pipeline: pipeline, catalogue: catalogue, content: content,
-                loader: PartsLoader(
-                    registry: registry, content: content, disk: disk, metrics: metrics, gate: gate, layers: layers,
-                    logger: logger, cluster: cluster, indexer: indexer,
-                    indexPlace: try? Reference(settings.indexer.repository),
-                    onMissingIndex: { indexRequests?.ask($0) }),
-                puller: puller, disk: disk, metrics: metrics, logger: logger, cluster: cluster, exchange: exchange,
-                sharing: sharing, offers: indexOffers),
-            policy: ImageService.Policy(settings))
+            parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
+            sharing: sharing, offers: indexOffers)
         metricsPort = settings.metricsAddress.map { ServedPort(.metrics, $0, metrics, logger) }
         scrubber =
             settings.scrub.enabled
-            ? Scrubber(
-                Scrubber.Dependencies(
-                    settings: settings.scrub, file: directory + "/scrub", images: images, gate: gate, disk: disk,
-                    metrics: metrics, logger: logger)) : nil
+            ? Scrubber(settings.scrub, file: directory + "/scrub", parts, images: images.sync) : nil
         let sources: SourceTable = try SourceTable(
             configuration, registry: registry, peers: cluster, layers: layers, work: layerWork)
         service = AgentService(
@@ -305,15 +300,15 @@ package final class AgentRuntime: Sendable {
                         "chunkgate lost its group while images were mounted: see docs/operate/troubleshooting.md")
                 }
                 await keepPorts()
-                await images.sync(connection.number)
+                await images.sync.noteGateUp(connection.number)
             case .down:
                 metrics.gateConnected.set(0)
                 metrics.events.note(.gateLost, settings.gateSocket)
-                await images.noteGateDown()
+                await images.sync.noteGateDown()
             case .refused(let error): throw error
             case .image(let connection, let info):
                 // This runs outside the loop, since it may have to fetch.
-                Task { await images.noteContainerImage(info, connection.number) }
+                Task { await images.sync.noteContainerImage(info, connection.number) }
             }
         }
     }
@@ -323,8 +318,8 @@ package final class AgentRuntime: Sendable {
         for await notice in pipeline.notices {
             switch notice {
             case .diskFull:
-                Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.makeRoom())) }
-            case .undescribed(let blob): Task { await images.findDescription(of: blob) }
+                Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.space.makeRoom())) }
+            case .undescribed(let blob): Task { await images.sync.findDescription(of: blob) }
             }
         }
     }

@@ -77,6 +77,10 @@ package final class File: Sendable {
         return file
     }
 
+    package static func sealed(name: String, _ bytes: [UInt8]) throws -> File {
+        try bytes.withUnsafeBytes { try sealed(name: name, $0) }
+    }
+
     package func seal(_ seals: Int32) throws(SystemError) {
         try retrying("fcntl F_ADD_SEALS") { clinux_add_seals(descriptor, seals) }
     }

@@ -76,13 +76,13 @@ final class ContainerPuller: Sendable {
         }
         var kind: PullPlan.Failure.Kind = .unknown
         do {
-            try await images.waitUntilSynced()
-            var facts: PullPlan.Facts = await images.pullFacts(reference)
+            try await images.sync.waitUntilSynced()
+            var facts: PullPlan.Facts = await images.containers.pullFacts(reference)
             facts.mayWait = wait != nil
             let manifest: ImageManifest = try await manifest(for: request, reference, facts)
             if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
-            guard try await mount(manifest, name: ImageService.canonical(reference), request.chain, facts, wait) else {
+            guard try await mount(manifest, name: ImageResolver.canonical(reference), request.chain, facts, wait) else {
                 count(.pulling)
                 return nil
             }
@@ -106,12 +106,12 @@ final class ContainerPuller: Sendable {
     ) async throws -> Bool {
         let work: @Sendable () async throws -> Void = { [images] in
             if facts.isNative {
-                images.log(PullPlan(facts), name, manifest.digest)
-                _ = try await images.open(manifest, name: name, mount: true)
+                images.containers.log(PullPlan(facts), name, manifest.digest)
+                _ = try await images.opener.open(manifest, name: name, mount: true)
             } else if let chain {
-                try await images.openBeginning(of: manifest, upTo: chain)
+                try await images.containers.openBeginning(of: manifest, upTo: chain)
             } else {
-                try await images.openForContainers(manifest, name: name, facts)
+                try await images.containers.openForContainers(manifest, name: name, facts)
             }
         }
         guard let wait, !facts.isNative else {
@@ -145,7 +145,7 @@ final class ContainerPuller: Sendable {
             }
         }
         return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.manifestPatience) {
-            try await images.manifest(digest, by: reference) { [manifests] in
+            try await images.containers.manifest(digest, by: reference) { [manifests] in
                 manifests.noteOrdinary(digest)
                 if isLeftIfOrdinary { throw LeftToContainerd(plan) }
             }
@@ -173,7 +173,7 @@ final class ContainerPuller: Sendable {
         facts.obstacle = "\(error)"
         let plan: PullPlan = (error as? LeftToContainerd)?.plan ?? PullPlan(facts)
         count(.ordinary)
-        images.log(plan, ImageService.canonical(reference), request.manifestDigest)
+        images.containers.log(plan, ImageResolver.canonical(reference), request.manifestDigest)
         return Result(
             outcome: outcome,
             error: ControlError(.unsupported, "containerd has to pull \(request.reference): \(plan.reason)"))

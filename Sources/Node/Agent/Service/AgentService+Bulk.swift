@@ -17,15 +17,15 @@ extension AgentService {
     ) async throws -> PrefetchReply {
         try await answering {
             let start = Monotonic.now
-            try await images.waitUntilSynced()
-            let (resolved, name) = try await images.resolve(request.reference)
+            try await images.sync.waitUntilSynced()
+            let (resolved, name) = try await images.resolver.resolve(request.reference)
             let pulled = Mutex<UInt64>(0)
-            let manifest = try await images.withLayers(resolved) { done, total in
+            let manifest = try await images.opener.pull(resolved) { done, total in
                 pulled.withLock { $0 = total }
                 progress(
                     ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: done, totalBytes: total))
             }
-            let info = try await images.open(manifest, name: name, mount: false)
+            let info = try await images.opener.open(manifest, name: name, mount: false)
             let chunks = info.blobs.reduce(UInt64(0)) { $0 + UInt64($1.chunkCount) }
             let resident = info.blobs.reduce(UInt64(0)) { $0 + UInt64($1.residentCount) }
             let total = info.blobs.reduce(UInt64(0)) { $0 + $1.rawSize }
@@ -37,7 +37,7 @@ extension AgentService {
                         doneBytes: min(total, before + outcome.rawBytes), totalBytes: total))
             }
             report(BulkJob.Outcome())
-            let outcome = await images.holding(manifest.digest) { [pipeline] in
+            let outcome = await images.locks.holding(manifest.digest) { [pipeline] in
                 await pipeline.prefetch(manifest.keys, progress: report)
             }
             try Task.checkCancellation()
@@ -60,7 +60,7 @@ extension AgentService {
     private func incomplete(
         _ name: String, _ manifest: ImageManifest, _ missing: String, since start: Monotonic
     ) async -> any Error {
-        if await images.isSpaceShort {
+        if await images.space.isSpaceShort {
             return ControlError(
                 .noSpace, "\(name) does not fit on the disk of \(doctorParts.stateDirectory): \(missing)",
                 hint: "free up space there, or run chunkctl gc, then run it again: fetched chunks are kept")
@@ -86,9 +86,9 @@ extension AgentService {
     ) async throws -> VerifyReply {
         try await answering {
             let start = Monotonic.now
-            try await images.waitUntilSynced()
-            let manifest = try await images.stored(request.reference)
-            let info = try await images.open(manifest, name: nil, mount: false)
+            try await images.sync.waitUntilSynced()
+            let manifest = try await images.resolver.stored(request.reference)
+            let info = try await images.opener.open(manifest, name: nil, mount: false)
             var run = VerifyRun(
                 total: info.blobs.reduce(0) { $0 + UInt64($1.chunkCount) },
                 totalBytes: info.blobs.reduce(0) { $0 + $1.rawSize }, progress: progress)

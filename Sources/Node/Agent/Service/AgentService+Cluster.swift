@@ -13,8 +13,8 @@ extension AgentService {
 
     package func explain(_ request: ExplainRequest) async throws -> ExplainReply {
         try await answering {
-            try await images.waitUntilSynced()
-            let (kind, targets) = try await images.find(request.subject)
+            try await images.sync.waitUntilSynced()
+            let (kind, targets) = try await images.queries.find(request.subject)
             let infos = try await gate.list()
             var blobs: [ExplainedBlob] = []
             for target in targets {
@@ -32,7 +32,7 @@ extension AgentService {
                     let why = cluster == nil ? registry.why : "its images are not shared with peers"
                     blob.sources = stores + [ExplainedSource(registry.source, why: why)]
                 }
-                blob.file = await images.file(in: Int(clamping: blob.chunk), of: target.key)
+                blob.file = await images.queries.file(in: Int(clamping: blob.chunk), of: target.key)
                 blobs.append(blob)
             }
             return ExplainReply(subject: request.subject, kind: kind, blobs: blobs)
@@ -44,14 +44,14 @@ extension AgentService {
     ) async throws -> DrainReply {
         try await answering {
             let start = Monotonic.now
-            try await images.waitUntilSynced()
+            try await images.sync.waitUntilSynced()
             cluster?.stopServing()
             metrics.events.note(.draining, cluster?.own.text ?? "this node")
             logger.notice("draining", metadata: ["hydrate": "\(request.hydrate)"])
             let mounted = try await gate.list().filter(\.mounted)
             var outcome = BulkJob.Outcome()
             if request.hydrate {
-                let keys = await images.keys(of: mounted.map(\.manifest))
+                let keys = await images.table.keys(of: mounted.map(\.manifest))
                 let blobs = mounted.flatMap(\.blobs)
                 let (chunks, bytes) = blobs.reduce((UInt64(0), UInt64(0))) { sum, blob in
                     let absent = UInt64(blob.chunkCount - min(blob.chunkCount, blob.residentCount))

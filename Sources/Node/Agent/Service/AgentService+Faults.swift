@@ -12,7 +12,7 @@ extension AgentService {
         try await answering {
             let readers = try await gate.blocked()
             let waits = await pipeline.waits(for: Array(Set(readers.map(\.at))))
-            let names = await images.names(of: Set(waits.values.map(\.blob)))
+            let names = await images.queries.names(of: Set(waits.values.map(\.blob)))
             let pids = Set(readers.map(\.pid)).subtracting([0])
             let processes = await doctorParts.disk.run {
                 Dictionary(uniqueKeysWithValues: pids.map { ($0, ProcessName(pid: $0)) })

@@ -9,7 +9,7 @@ extension AgentService {
     private static let maxNamed: Int = 16
 
     func completionCheck() async -> DoctorCheck {
-        let stranded: [StrandedImage] = await images.stranded()
+        let stranded: [StrandedImage] = await images.stranded.all()
         guard !stranded.isEmpty else {
             return DoctorCheck(name: "images", status: .ok, found: "no mounted image is known to have lost its sources")
         }

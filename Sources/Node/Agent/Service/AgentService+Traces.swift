@@ -27,10 +27,10 @@ extension AgentService {
         _ request: TraceRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> TraceReply {
         try await answering {
-            try await images.waitUntilSynced()
-            let (found, name) = try await images.resolve(request.reference)
+            try await images.sync.waitUntilSynced()
+            let (found, name) = try await images.resolver.resolve(request.reference)
             // Only then the chunks of an ordinary image are known.
-            let manifest = try await images.withLayers(found)
+            let manifest = try await images.opener.pull(found)
             try begin(manifest.digest, request.reference)
             defer { recordings.withLock { $0[manifest.digest] = nil } }
             // The recording starts before the resident chunks are counted, so that no chunk arrives unseen in between.
@@ -70,7 +70,7 @@ extension AgentService {
         _ progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> TraceReply {
         let start = Monotonic.now
-        let info = try await images.open(manifest, name: name, mount: false)
+        let info = try await images.opener.open(manifest, name: name, mount: false)
         let chunks = info.blobs.reduce(UInt64(0)) { $0 + UInt64($1.chunkCount) }
         let resident = info.blobs.reduce(UInt64(0)) { $0 + UInt64($1.residentCount) }
         guard resident < chunks else {

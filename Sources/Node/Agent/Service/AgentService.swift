@@ -7,6 +7,7 @@ import Images
 import LinuxSystem
 import Logging
 import Mirror
+import Settings
 import Synchronization
 import Telemetry
 
@@ -95,15 +96,15 @@ package final class AgentService: ControlService {
     }
 
     private func mount(_ request: MountRequest, _ start: Monotonic) async throws -> MountReply {
-        try await images.waitUntilSynced()
-        let (manifest, name) = try await images.resolve(request.reference)
+        try await images.sync.waitUntilSynced()
+        let (manifest, name) = try await images.resolver.resolve(request.reference)
         if let pinned = request.pinnedDigest, pinned != manifest.digest {
             throw ControlError(
                 .conflict, "\(request.reference) is \(manifest.digest), expected \(pinned)",
                 hint: "the tag was moved; mount by digest to keep the earlier image")
         }
-        let wasMounted = await images.isMounted(manifest.digest)
-        let info = try await images.open(manifest, name: name, mount: true)
+        let wasMounted = await images.table.isMounted(manifest.digest)
+        let info = try await images.opener.open(manifest, name: name, mount: true)
         return MountReply(
             reference: request.reference, manifestDigest: manifest.digest, mountPath: info.path,
             bootstrapBytes: info.bootstrapSize, rawBytes: info.blobs.reduce(0) { $0 + $1.rawSize },
@@ -117,7 +118,7 @@ package final class AgentService: ControlService {
             return try await answering {
                 var reply = UmountReply(manifestDigest: request.manifestDigest, released: false)
                 if request.dryRun == true { return reply }
-                reply.released = try await images.close(request.manifestDigest)
+                reply.released = try await images.evictor.close(request.manifestDigest)
                 if reply.released { metrics.events.note(.unmounted, "\(request.manifestDigest)") }
                 return reply
             }
@@ -148,7 +149,7 @@ package final class AgentService: ControlService {
 
     package func images() async throws -> ImagesReply {
         try await answering {
-            try await images.waitUntilSynced()
+            try await images.sync.waitUntilSynced()
             return ImagesReply(images: try await summaries())
         }
     }
@@ -157,34 +158,34 @@ package final class AgentService: ControlService {
     private func summaries() async throws -> [ImageSummary] {
         let list = try await gate.list()
         let snapshot = await pipeline.snapshot()
-        return await images.summaries(list, quarantined: Set(snapshot.quarantined.map(\.blob)))
+        return await images.queries.summaries(list, quarantined: Set(snapshot.quarantined.map(\.blob)))
     }
 
     // MARK: - Garbage
 
     package func pin(_ request: PinRequest) async throws -> PinReply {
         try await answering {
-            try await images.waitUntilSynced()
-            let digest = try await images.storedDigest(request.reference)
-            try await images.setPinned(digest, request.pinned)
+            try await images.sync.waitUntilSynced()
+            let digest = try await images.resolver.storedDigest(request.reference)
+            try await images.evictor.setPinned(digest, request.pinned)
             return PinReply(reference: request.reference, manifestDigest: digest, pinned: request.pinned)
         }
     }
 
     package func removeImage(_ request: RemoveImageRequest) async throws -> RemoveImageReply {
         try await answering {
-            try await images.waitUntilSynced()
-            let digest = try await images.storedDigest(request.reference)
-            let freed = try await images.removeOnRequest(digest, name: request.reference)
+            try await images.sync.waitUntilSynced()
+            let digest = try await images.resolver.storedDigest(request.reference)
+            let freed = try await images.evictor.removeOnRequest(digest, name: request.reference)
             return RemoveImageReply(reference: request.reference, manifestDigest: digest, freedBytes: freed)
         }
     }
 
     package func collectGarbage(_ request: GarbageRequest) async throws -> GarbageReply {
         try await answering {
-            try await images.waitUntilSynced()
-            let layers = request.dryRun ? 0 : await images.removeSpareLayers()
-            let removed = try await images.collect(.all, dryRun: request.dryRun)
+            try await images.sync.waitUntilSynced()
+            let layers = request.dryRun ? 0 : await images.evictor.removeSpareLayers()
+            let removed = try await images.evictor.collect(.all, dryRun: request.dryRun)
             return GarbageReply(
                 dryRun: request.dryRun, removed: removed, freedBytes: removed.reduce(layers) { $0 + $1.freedBytes })
         }
@@ -205,7 +206,7 @@ package final class AgentService: ControlService {
         (reply.indexBlobs, reply.indexBytes) = cluster?.indexSize ?? (0, 0)
         reply.errors = metrics.errors
         reply.agentMemoryBytes = metrics.residentBytes
-        reply.quotaBytes = await images.policy.quota.high
+        reply.quotaBytes = await images.space.quota.highWaterBytes
         reply.mirror = mirror?.stat
         reply.scrub = await scrubber?.stat
         let snapshot = await pipeline.snapshot()

@@ -7,38 +7,23 @@ import ControlAPI
 import Fetching
 import LinuxSystem
 import Logging
-import OCISpec
 import Telemetry
 
-/// Makes room by removing unused images, least recently used first.
-extension ImageService {
-    /// The reason for making room, and the amount.
-    package enum Collection: Sendable {
-        /// Remove everything that no mount and no pin keeps.
-        case all
-        /// Remove images down to the low-water mark.
-        case quota(resident: UInt64)
-        /// Free at least these bytes, since a write did not fit.
-        case bytes(UInt64)
-        /// Free these bytes, since too little of the disk is free. Images that were just used stay, as they may be
-        /// about to be mounted.
-        case free(UInt64)
-    }
-
-    /// How long an image stays after its last use while there still is space.
-    private static let leastAge = 120.0
-
-    /// How long an image that is still mounted stays after its last use: `chunkctl mount` may be about to bind it.
-    private static let leastMountedAge = 10.0
-
-    /// Bytes that are freed at once on a full disk: enough for the arena and the next few writes.
-    static let roomStep: UInt64 = 128 << 20
-
+/// Unmounts and removes images, each under its lock. `EvictionPolicy` chooses them.
+@ImageActor
+package struct Evictor {
     /// Time for which a user's command waits for another operation on an image, such as its takeover after a restart.
     private static let busyTimeout: Duration = .seconds(20)
 
+    let parts: ImageDependencies
+    let table: ImageTable
+    let locks: ImageLocks
+    let recorder: ImageRecorder
+    let hydrator: Hydrator
+    let replayer: TraceReplayer
+
     /// Removes images, least recently used first. With `dryRun`, only lists those that it would remove.
-    package func collect(_ collection: Collection, dryRun: Bool) async throws -> [GarbageItem] {
+    package func collect(_ collection: EvictionPolicy, dryRun: Bool) async throws -> [GarbageItem] {
         let deadline: ContinuousClock.Instant = .now + Self.busyTimeout
         var removed: [GarbageItem] = []
         while true {
@@ -47,14 +32,14 @@ extension ImageService {
             // Other collections do not wait, since the operation on an image may itself be waiting for room.
             guard case .all = collection, !pass.busy.isEmpty, .now < deadline else { return removed }
             // The operation may have mounted the image, so the candidates are chosen again.
-            _ = await waitUntilIdle(pass.busy, until: deadline)
+            _ = await locks.waitUntilIdle(pass.busy, until: deadline)
             try Task.checkCancellation()
         }
     }
 
     /// One pass of `collect`. `busy` are the images that it skipped because of another operation.
     private func collectIdle(
-        _ collection: Collection, dryRun: Bool
+        _ collection: EvictionPolicy, dryRun: Bool
     ) async throws -> (removed: [GarbageItem], busy: [Digest]) {
         let images = try await parts.gate.list()
         // Only the catalogue knows which images are pinned. If it cannot be read, nothing is removed.
@@ -64,34 +49,21 @@ extension ImageService {
             throw error
         }
         let byDigest = Dictionary(records.map { ($0.manifest, $0) }, uniquingKeysWith: { first, _ in first })
-        var goal = try await goal(collection)
+        var goal = collection.goal
         var left = images
         var removed: [GarbageItem] = []
         var busy: [Digest] = []
-        let now = WallClock.seconds
-        var usedBefore = Double.infinity
-        if case .free = collection { usedBefore = now - Self.leastAge }
-        // Users may unmount their mounts of an image with umount(8), and chunkgate's own mount then stays. Only an
-        // attempt to unmount it tells whether it is in use, so a dry run leaves such images out.
-        let candidates = images.filter { !($0.mounted && dryRun) && byDigest[$0.manifest]?.isPinned != true }
-            .map { info -> (lastUsed: Double, info: GateProtocol.ImageInfo) in
-                let lastUsed = byDigest[info.manifest]?.lastUsed ?? 0
-                // If the last use is in the future, the clock was ahead then. Such an image would stay until that time
-                // has come.
-                return (lastUsed > now + Self.leastAge ? 0 : lastUsed, info)
-            }
-            .filter { $0.lastUsed < ($0.info.mounted ? min(usedBefore, now - Self.leastMountedAge) : usedBefore) }
-            .filter { held[$0.info.manifest] == nil }
-            .sorted { ($0.lastUsed, $0.info.manifest) < ($1.lastUsed, $1.info.manifest) }
-        for (_, info) in candidates {
+        let candidates: [GateProtocol.ImageInfo] = collection.candidates(
+            among: images, records: byDigest, held: Set(locks.held.keys), dryRun: dryRun, now: WallClock.seconds)
+        for info in candidates {
             if let wanted = goal, wanted == 0 { break }
-            guard !isBusy(info.manifest) else {
+            guard !locks.isBusy(info.manifest) else {
                 busy.append(info.manifest)
                 continue
             }
             // An error concerns only this image, so the next one is tried.
             if info.mounted { guard (try? await close(info.manifest)) == true else { continue } }
-            var freed = Self.freed(by: info, among: left)
+            var freed = EvictionPolicy.freed(by: info, among: left)
             if !dryRun {
                 do { freed = try await remove(info.manifest) } catch let error as AgentError {
                     // The image was mounted meanwhile, or is damaged. The next one is tried.
@@ -114,7 +86,7 @@ extension ImageService {
     /// Pins an image, so that collections skip it, or unpins it. If the image is already being removed, this waits for
     /// that and throws `notFound`.
     package func setPinned(_ digest: Digest, _ isPinned: Bool) async throws {
-        try await exclusively(digest) {
+        try await locks.exclusively(digest) {
             guard try await parts.catalogue.setPinned(digest, isPinned) else {
                 throw AgentError(
                     .notFound, "the catalogue does not have image \(digest): mount it by its reference first")
@@ -124,65 +96,29 @@ extension ImageService {
             isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
     }
 
-    /// Frees the bytes over the quota, if there are any. A problem is logged once.
-    func keepQuota(resident: UInt64) async {
-        guard policy.quota.high > 0, resident > policy.quota.high else { return quotaProblem = "" }
-        let resident = resident - min(resident, await removeSpareLayers())
-        do {
-            _ = try await collect(.quota(resident: resident), dryRun: false)
-            quotaProblem = ""
-        } catch {
-            if quotaProblem != "\(error)" {
-                parts.logger.error(
-                    "the cache is over its quota and nothing can be removed",
-                    metadata: ["bytes": "\(resident)", "quota": "\(policy.quota.high)", "error": "\(error)"])
-            }
-            quotaProblem = "\(error)"
-        }
-    }
-
-    /// Bytes to free, or nil for as many as possible.
-    private func goal(_ collection: Collection) async throws -> UInt64? {
-        switch collection {
-        case .bytes(let bytes), .free(let bytes): return bytes
-        case .quota(let resident): return resident > policy.quota.low ? resident - policy.quota.low : 0
-        case .all: return nil
-        }
-    }
-
-    /// Bytes that the gate will report as freed: the image's bootstrap, and the resident bytes of blobs that only this
-    /// image names.
-    private static func freed(by info: GateProtocol.ImageInfo, among images: [GateProtocol.ImageInfo]) -> UInt64 {
-        let others = images.filter { $0.manifest != info.manifest }
-        let alone = info.blobs.filter { blob in
-            !others.contains { $0.blobs.contains { $0.handle == blob.handle } }
-        }
-        return info.bootstrapSize + alone.reduce(0) { $0 + $1.residentBytes }
-    }
-
     private func remove(_ digest: Digest) async throws -> UInt64 {
-        try await exclusively(digest) {
+        try await locks.exclusively(digest) {
             // The image may have been pinned since it was chosen.
             guard try await parts.catalogue.image(digest)?.isPinned != true else {
                 throw AgentError(.conflict, "image \(digest) is pinned")
             }
             let freed = try await parts.gate.removeImage(digest)
-            let keys = states[digest]?.keys ?? []
+            let keys = table.states[digest]?.keys ?? []
             // Another image may have come meanwhile.
-            let alone = alone(keys, but: digest)
-            if let id = states[digest]?.hydration { parts.pipeline.post(.stopBulk(id)) }
-            stopReplay(digest)
+            let alone = table.alone(keys, but: digest)
+            hydrator.stop(digest)
+            replayer.stop(digest)
             parts.pipeline.post(.detach(alone))
             parts.pipeline.post(.removed(digest, keys))
             parts.cluster?.part(digest, keys, alone: alone)
-            states[digest] = nil
+            table.states[digest] = nil
             parts.metrics.evictedBytes.increment(by: freed)
             parts.metrics.events.note(.imageRemoved, "\(digest)", "\(freed) bytes")
             parts.logger.info("image removed", metadata: ["manifest": "\(digest)", "bytes": "\(freed)"])
-            do throws(CatalogueError) { try await parts.catalogue.remove(digest) } catch { noteCatalogueError(error) }
-            let (content, others) = (parts.content, Array(states.keys))
+            await recorder.attempt { try await $0.remove(digest) }
+            let (content, others) = (parts.content, Array(table.states.keys))
             // Layers with equal data have one chunk index.
-            let indexes = Set(alone.map(\.index)).subtracting(states.values.flatMap(\.keys).map(\.index))
+            let indexes = Set(alone.map(\.index)).subtracting(table.states.values.flatMap(\.keys).map(\.index))
             await parts.disk.run {
                 content.removeTables(of: digest, others: others)
                 content.removeDocuments(of: digest, others: others)
@@ -196,17 +132,17 @@ extension ImageService {
     /// Removes one image on a user's request. `name` is the user's name for it. Returns the bytes freed. Throws an
     /// error that says what keeps the image, if something does.
     package func removeOnRequest(_ digest: Digest, name: String) async throws -> UInt64 {
-        guard held[digest] == nil else {
+        guard locks.held[digest] == nil else {
             throw AgentError(.conflict, "\(name) is being fetched: stop its prefetch first")
         }
-        guard await waitUntilIdle([digest], until: .now + Self.busyTimeout) else {
+        guard await locks.waitUntilIdle([digest], until: .now + Self.busyTimeout) else {
             throw AgentError(.conflict, "another operation on \(name) is still running: try again")
         }
         guard try await parts.catalogue.image(digest)?.isPinned != true else {
             throw AgentError(.conflict, "\(name) is pinned: run chunkctl unpin \(digest.short) first")
         }
         do {
-            try await exclusively(digest) { try await unmount(digest) }
+            try await locks.exclusively(digest) { try await unmount(digest) }
             return try await remove(digest)
         } catch let error as AgentError where error.refusal == .busy {
             throw AgentError(.inUse, error.message.replacing("image \(digest)", with: name), errno: error.errno)
@@ -216,12 +152,52 @@ extension ImageService {
     /// Unmounts and removes an image, unless it is in use, pinned or being fetched. Returns the bytes freed, or nil if the image
     /// stays.
     func removeIfUnused(_ digest: Digest) async throws -> UInt64? {
-        guard held[digest] == nil, try await parts.catalogue.image(digest)?.isPinned != true else { return nil }
+        guard locks.held[digest] == nil, try await parts.catalogue.image(digest)?.isPinned != true else { return nil }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError
             where error.refusal == .busy || error.code == .conflict
         {
             // A container that still runs uses the image's file system. A later collection removes the image.
             return nil
         }
+    }
+
+    /// Removes the layers of pulls that have failed or were given up. Returns the bytes freed.
+    package func removeSpareLayers() async -> UInt64 {
+        // An earlier chunkgate does not know the request. Any other trouble shows when images are listed.
+        let freed = (try? await parts.gate.removeLayers(but: Set(locks.neededLayers.joined()))) ?? 0
+        parts.metrics.evictedBytes.increment(by: freed)
+        if freed > 0 { parts.logger.info("layers without an image removed", metadata: ["bytes": "\(freed)"]) }
+        return freed
+    }
+
+    // MARK: - Unmounting
+
+    /// Unmounts an image. Returns false when its mount is still in use: by another mount, by containers, or by
+    /// containerd, which is about to start one.
+    package func close(_ digest: Digest) async throws -> Bool {
+        try await locks.exclusively(digest) { try await closeNow(digest) }
+    }
+
+    // This is not part of the closure above, because the optimising swiftc 6.3.1 overflows its stack there.
+    private func closeNow(_ digest: Digest) async throws -> Bool {
+        do throws(AgentError) { try await unmount(digest) } catch {
+            if error.refusal == .busy { return false }
+            throw error
+        }
+        return true
+    }
+
+    /// Unmounts an image. If it is in use, the error has the gate's message, which names the users.
+    private func unmount(_ digest: Digest) async throws(AgentError) {
+        try await parts.gate.closeImage(digest)
+        noteUnmounted(digest)
+    }
+
+    func noteUnmounted(_ digest: Digest) {
+        parts.pipeline.post(.unmounted(digest, table.states[digest]?.keys ?? []))
+        Task { await recorder.attempt { try await $0.removeUnprovenOrigins(of: digest) } }
+        hydrator.stop(digest)
+        replayer.stop(digest)
+        table.states[digest]?.info.mounted = false
     }
 }

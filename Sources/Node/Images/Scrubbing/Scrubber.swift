@@ -14,31 +14,6 @@ import Telemetry
 /// chunkgate hashes the chunks, and makes damaged ones absent. The scrubber decides which chunks are hashed and when,
 /// and has damaged ones fetched again.
 package actor Scrubber {
-    /// The parts that the scrubber uses.
-    package struct Dependencies: Sendable {
-        let settings: AgentSettings.Scrub
-        /// The file that keeps the progress over restarts.
-        let file: String
-        let images: ImageService
-        let gate: GateClient
-        let disk: WorkQueue
-        let metrics: AgentMetrics
-        let logger: Logger
-
-        package init(
-            settings: AgentSettings.Scrub, file: String, images: ImageService, gate: GateClient, disk: WorkQueue,
-            metrics: AgentMetrics, logger: Logger
-        ) {
-            self.settings = settings
-            self.file = file
-            self.images = images
-            self.gate = gate
-            self.disk = disk
-            self.metrics = metrics
-            self.logger = logger
-        }
-    }
-
     /// The progress of passes. Times are Unix times in seconds.
     struct Progress: Codable, Equatable, Sendable {
         /// Start of the last pass; nil before the first.
@@ -63,18 +38,25 @@ package actor Scrubber {
     private static let savingInterval = Duration.seconds(60)
     private static let maxFile = 4096
 
-    private let parts: Dependencies
+    private let settings: AgentSettings.Scrub
+    /// The file that keeps the progress over restarts.
+    private let file: String
+    private let parts: ImageDependencies
+    private let images: GateSync
     private var progress = Progress()
     private var saved = ContinuousClock.now
     /// Images of the gate, and the connection that named them. Nil when the gate must be asked again.
     private var known: (connection: UInt64, images: [GateProtocol.ImageInfo])?
 
-    package init(_ parts: Dependencies) { self.parts = parts }
+    package init(_ settings: AgentSettings.Scrub, file: String, _ parts: ImageDependencies, images: GateSync) {
+        (self.settings, self.file, self.parts, self.images) = (settings, file, parts, images)
+    }
 
     /// Runs until the task is cancelled.
     package func run() async {
-        let file = parts.file
-        let bytes = await parts.disk.run { try? File(path: file, flags: O_RDONLY).contents(limit: Self.maxFile) }
+        let bytes = await parts.disk.run { [file] in
+            try? File(path: file, flags: O_RDONLY).contents(limit: Self.maxFile)
+        }
         progress = bytes.flatMap { try? ControlJSON.decode(Progress.self, from: $0, what: file) } ?? Progress()
         while !Task.isCancelled { try? await Task.sleep(for: await step()) }
         await save()
@@ -92,7 +74,7 @@ package actor Scrubber {
     private func step() async -> Duration {
         guard let connection = parts.gate.current?.number else { return Self.idlePause }
         if progress.place == nil {
-            guard isDue else { return min(Self.idlePause, parts.settings.interval) }
+            guard isDue else { return min(Self.idlePause, settings.interval) }
             progress = Progress(begun: WallClock.seconds, place: ScrubPlace(), ended: progress.ended)
         }
         do throws(AgentError) {
@@ -116,13 +98,13 @@ package actor Scrubber {
     private var isDue: Bool {
         guard let begun = progress.begun else { return true }
         let age = WallClock.seconds - begun
-        return age < 0 || age >= parts.settings.interval / .seconds(1)
+        return age < 0 || age >= settings.interval / .seconds(1)
     }
 
     private func check(_ target: ScrubPlace.Target) async throws(AgentError) -> Duration {
         let start = ContinuousClock.now
         let mean = max(1, target.blob.rawSize / UInt64(target.blob.chunkCount))
-        let rate = parts.settings.rateBytesPerSecond
+        let rate = settings.rateBytesPerSecond
         // One request covers at most one second's worth of bytes, since the gate mounts nothing meanwhile.
         let count = min(
             GateProtocol.maxVerifyChunks, Int(target.blob.chunkCount) - target.place.chunk,
@@ -146,7 +128,7 @@ package actor Scrubber {
         progress.damaged += UInt64(chunks.count)
         var problem = ""
         do {
-            let repaired = try await parts.images.refetch(chunks, blob: target.place.blob, of: target.manifest)
+            let repaired = try await images.refetch(chunks, blob: target.place.blob, of: target.manifest)
             progress.repaired += UInt64(repaired.count)
             if repaired.count < chunks.count { problem = "\(chunks.count - repaired.count) chunks are still absent" }
         } catch { problem = "\(error)" }
@@ -176,8 +158,7 @@ package actor Scrubber {
     /// Saves the progress. If this fails, a pass may start again from its beginning after a restart.
     private func save() async {
         saved = .now
-        let file = parts.file
         guard let bytes = try? ControlJSON.encode(progress) else { return }
-        await parts.disk.run { try? Directory.replaceFile(file, bytes) }
+        await parts.disk.run { [file] in try? Directory.replaceFile(file, bytes) }
     }
 }

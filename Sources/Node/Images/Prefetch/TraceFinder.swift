@@ -6,14 +6,19 @@ import OCISpec
 import RegistryClient
 
 /// Finds access traces: docs/internals/formats/trace.md, "In a registry".
-extension PartsLoader {
+struct TraceFinder: Sendable {
     private typealias Answer = (trace: AccessTrace?, validFor: Duration)
+
+    let parts: ImageDependencies
+    /// Nil without peers.
+    let exchange: MetadataExchange?
+    let lookups: LookupMemory
 
     /// The image's trace; nil when it has none. The listing that found the image's index serves for the trace too.
     /// Without one, peers are asked before the registry.
     func trace(of manifest: ImageManifest) async throws -> AccessTrace? {
         exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        cluster?.expect([.trace], of: manifest.digest)
+        parts.cluster?.expect([.trace], of: manifest.digest)
         do {
             let answer: Answer = try await findTrace(of: manifest)
             exchange?.note(answer.trace, of: manifest.digest, in: manifest.reference, validFor: answer.validFor)
@@ -34,11 +39,11 @@ extension PartsLoader {
             // The listing is not retried, since the image works without a trace.
             let listed: [Descriptor] =
                 if let known { try known.listing.get().artifacts } else {
-                    try await registry.referrers(
+                    try await parts.registry.referrers(
                         of: image, artifactType: AccessTrace.mediaType, in: repository, attempts: 1, priority: .prefetch
                     )
                 }
-            let trace: AccessTrace? = try await registry.trace(
+            let trace: AccessTrace? = try await parts.registry.trace(
                 among: listed, of: image, blobs: blobs, in: repository, priority: .prefetch)?.trace
             return (trace, TraceDocument.lifetime - (known?.age ?? .zero))
         } catch {

@@ -2,7 +2,6 @@ import AgentTelemetry
 import ChunkModel
 import ControlAPI
 import Fetching
-import HTTPTransfer
 import Logging
 import OCISpec
 import RegistryClient
@@ -10,25 +9,38 @@ import Telemetry
 
 /// Replays access traces: docs/internals/formats/trace.md. Replays always run in the background, and a mount never waits for
 /// them. If a trace cannot be fetched, its chunks only lose their head start.
-extension ImageService {
+@ImageActor
+final class TraceReplayer {
     /// Limit of the time to find and fetch a trace.
     private static let traceLookupLimit = Duration.seconds(10)
 
+    private let parts: ImageDependencies
+    private let finder: TraceFinder
+    var isEnabled: Bool
+    /// Access traces being looked for or replayed. A new replay replaces the image's last one instead of joining it.
+    private var replays: [Digest: Task<Void, Never>] = [:]
+
+    nonisolated init(_ parts: ImageDependencies, _ finder: TraceFinder, isEnabled: Bool) {
+        (self.parts, self.finder) = (parts, finder)
+        self.isEnabled = isEnabled
+    }
+
     /// Looks for the trace of an image that is about to be mounted; nil when none is wanted.
-    func lookForTrace(_ manifest: ImageManifest) -> Task<AccessTrace?, any Error>? {
-        guard policy.replaysTraces, !manifest.keys.isEmpty else { return nil }
-        if let known = states[manifest.digest]?.info {
+    func lookForTrace(_ manifest: ImageManifest, known: GateProtocol.ImageInfo?) -> Task<AccessTrace?, any Error>? {
+        guard isEnabled, !manifest.keys.isEmpty else { return nil }
+        if let known {
             // A mounted image has readers already, so a replay has been done or is too late. A complete image needs
             // none.
             if known.mounted || known.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) { return nil }
         }
-        let loader: PartsLoader = parts.loader
-        return Task { try await Self.within(Self.traceLookupLimit) { try await loader.trace(of: manifest) } }
+        return Task { [finder] in
+            try await ImageService.within(Self.traceLookupLimit) { try await finder.trace(of: manifest) }
+        }
     }
 
     /// Fetches the chunks that the trace names, once the trace is here.
     func replay(_ lookup: Task<AccessTrace?, any Error>, _ manifest: ImageManifest) {
-        stopReplay(manifest.digest)
+        stop(manifest.digest)
         replays[manifest.digest] = Task {
             let outcome = await runReplay(lookup, manifest)
             parts.metrics.traces.replays[outcome.rawValue].increment()
@@ -37,7 +49,9 @@ extension ImageService {
         }
     }
 
-    func stopReplay(_ digest: Digest) { replays.removeValue(forKey: digest)?.cancel() }
+    func stop(_ digest: Digest) { replays.removeValue(forKey: digest)?.cancel() }
+
+    func stopAll() { for digest in replays.keys { stop(digest) } }
 
     private func runReplay(
         _ lookup: Task<AccessTrace?, any Error>, _ manifest: ImageManifest

@@ -40,8 +40,9 @@ package final class IndexOffers: Sendable {
     private let exchange: LayerExchange
     private let puller: LayerPuller
     private let logger: Logger
-    /// By manifest digest; nil after `stop`.
-    private let running: Mutex<[Digest: Task<Void, Never>]?> = Mutex([:])
+    /// By manifest digest.
+    private let offers: SingleFlight<Digest, Void> = SingleFlight()
+    private let isStopped: Mutex<Bool> = Mutex(false)
 
     package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, logger: Logger) {
         (self.indexer, self.exchange, self.puller, self.logger) = (indexer, exchange, puller, logger)
@@ -49,24 +50,22 @@ package final class IndexOffers: Sendable {
 
     /// Begins to offer an image whose layers chunkgate has, unless that is under way.
     func begin(_ manifest: ImageManifest) {
-        guard case .ordinary(let image, _, _) = manifest.content else { return }
         var seen: Set<Digest> = []
-        let layers: [OrdinaryImage.Layer] = image.layers.filter { $0.mayBeLazy && seen.insert($0.archive).inserted }
-        running.withLock { tasks in
-            guard let count = tasks?.count, count < Self.maxOffers, tasks?[manifest.digest] == nil, !layers.isEmpty
-            else { return }
-            tasks?[manifest.digest] = Task {
+        let layers: [OrdinaryImage.Layer] = manifest.layers.filter { $0.mayBeLazy && seen.insert($0.archive).inserted }
+        isStopped.withLock { isStopped in
+            guard !isStopped, offers.running.count < Self.maxOffers, !layers.isEmpty else { return }
+            offers.begin(manifest.digest) {
                 await self.run(manifest.reference.byDigest(manifest.digest), manifest, layers)
             }
         }
     }
 
     package func stop() {
-        for task in running.withLock({ $0.take() })?.values.map(\.self) ?? [] { task.cancel() }
+        isStopped.withLock { $0 = true }
+        for offer in offers.running.values { offer.cancel() }
     }
 
     private func run(_ reference: Reference, _ manifest: ImageManifest, _ layers: [OrdinaryImage.Layer]) async {
-        defer { running.withLock { $0?[manifest.digest] = nil } }
         let image: Digest = IndexProtocol.imageID(manifest: manifest.bytes)
         let start: ContinuousClock.Instant = .now
         var progress: [Progress] = layers.map { Progress(layer: $0) }

@@ -1,5 +1,4 @@
 import AgentTelemetry
-import Catalogue
 import ChunkModel
 import Cluster
 import ControlAPI
@@ -26,21 +25,42 @@ struct IndexSource: Sendable {
 }
 
 /// The sources of lazy indexes, in the order in which they are asked: docs/internals/formats/lazy.md, "On a node".
-extension PartsLoader {
+package struct IndexSources: Sendable {
     /// What went wrong while sources were asked.
-    struct IndexFailures {
+    struct Failures {
         /// A source that may have an index did not answer.
         var isRefused: Bool = false
         /// A source answered with something that is not an index.
         var isUnusable: Bool = false
     }
 
+    private let parts: ImageDependencies
+    /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
+    private let indexer: IndexerClient?
+    /// The repository where lazy indexes are looked for first.
+    private let indexPlace: Reference?
+    /// Called with ordinary images that have no lazy index.
+    let onMissingIndex: @Sendable (Reference) -> Void
+    /// Nil without peers.
+    let exchange: MetadataExchange?
+    let lookups: LookupMemory = LookupMemory()
+
+    package init(
+        _ parts: ImageDependencies, indexer: IndexerClient? = nil, indexPlace: Reference? = nil,
+        onMissingIndex: @escaping @Sendable (Reference) -> Void
+    ) {
+        (self.parts, self.indexer, self.indexPlace, self.onMissingIndex) = (parts, indexer, indexPlace, onMissingIndex)
+        exchange = parts.cluster.map {
+            MetadataExchange(cluster: $0, content: parts.content, disk: parts.disk, gate: parts.gate)
+        }
+    }
+
     /// Passes indexes of an image to `use` until it returns true.
     /// - Parameter isPull: a pull begins, so no earlier listing counts: the index may have been made since.
     func visitIndexes(
         of manifest: ImageManifest, isPull: Bool, _ use: (IndexSource) async -> Bool
-    ) async -> IndexFailures {
-        var failures: IndexFailures = IndexFailures()
+    ) async -> Failures {
+        var failures: Failures = Failures()
         if await visitPeers(of: manifest, isLastResort: false, use) { return failures }
         if let source = await indexerSource(of: manifest, &failures), await use(source) { return failures }
         let origins: [IndexSearch.Repository] = manifest.origins.map { origin in
@@ -50,7 +70,7 @@ extension PartsLoader {
         for repository in first + origins {
             let reference: Reference = repository.reference
             var search: IndexSearch = IndexSearch(
-                registry, for: manifest.digest, in: repository, trust: lookups.trust,
+                parts.registry, for: manifest.digest, in: repository, trust: lookups.trust,
                 listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
             var isDone: Bool = false
             while !isDone, let index = await search.next() { isDone = await use(source(index, in: reference)) }
@@ -72,10 +92,10 @@ extension PartsLoader {
 
     private func report(
         _ error: RegistryError, of manifest: ImageManifest, in repository: IndexSearch.Repository,
-        _ failures: inout IndexFailures
+        _ failures: inout Failures
     ) {
         guard error.code != .cancelled else { return }
-        logger.warning(
+        parts.logger.warning(
             error.isRefusal ? "the lookup of a lazy index was refused" : "the lookup of a lazy index failed",
             metadata: [
                 "image": "\(manifest.reference)", "repository": "\(repository.reference.name)",
@@ -94,29 +114,29 @@ extension PartsLoader {
     private func source(_ index: LazyIndex, in repository: Reference) -> IndexSource {
         IndexSource(name: "\(index.artifact.map { repository.byDigest($0.digest) } ?? repository)", index: index) {
             wanted in
-            let reader: IndexPartReader = IndexPartReader(index, wanted: wanted, in: repository, registry)
+            let reader: IndexPartReader = IndexPartReader(index, wanted: wanted, in: repository, parts.registry)
             return { _, kind, part in
                 let bytes: [UInt8] = try await reader.read(part, limit: kind.limit)
-                metrics.imageParts["registry"].increment(by: part.size)
+                parts.metrics.imageParts["registry"].increment(by: part.size)
                 return bytes
             }
         }
     }
 
-    private func indexerSource(of manifest: ImageManifest, _ failures: inout IndexFailures) async -> IndexSource? {
-        guard let indexer, case .ordinary(let image, _, _) = manifest.content else { return nil }
+    private func indexerSource(of manifest: ImageManifest, _ failures: inout Failures) async -> IndexSource? {
+        guard let indexer else { return nil }
         let id: Digest = IndexProtocol.imageID(manifest: manifest.bytes)
         do {
-            guard let index = try await indexer.index(of: id, layers: image.layers) else { return nil }
+            guard let index = try await indexer.index(of: id, layers: manifest.layers) else { return nil }
             return IndexSource(name: "indexer", index: index) { _ in
                 { archive, kind, part in
                     let bytes: [UInt8] = try await indexer.part(part, of: archive, in: id, limit: kind.limit)
-                    metrics.imageParts["indexer"].increment(by: part.size)
+                    parts.metrics.imageParts["indexer"].increment(by: part.size)
                     return bytes
                 }
             }
         } catch {
-            logger.warning(
+            parts.logger.warning(
                 "the indexer is unavailable", metadata: ["image": "\(manifest.reference)", "error": "\(error)"])
             failures.isRefused = true
             return nil
@@ -126,7 +146,7 @@ extension PartsLoader {
     /// Passes the indexes of peers to `use` until it returns true, and returns whether it did. A peer without an index
     /// proves nothing, since indexes are made after the first pull.
     func visitPeers(of manifest: ImageManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool {
-        guard let cluster, case .ordinary(let image, _, _) = manifest.content else { return false }
+        guard let cluster = parts.cluster else { return false }
         await cluster.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
             cluster, for: .index, of: manifest.digest, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
@@ -139,7 +159,7 @@ extension PartsLoader {
             }
             let source: IndexSource = IndexSource(name: "peer \(peer)", index: document.index) { _ in
                 { archive, kind, part in
-                    let size: UInt64 = image.layers.first { $0.archive == archive }?.descriptor.size ?? 0
+                    let size: UInt64 = manifest.layers.first { $0.archive == archive }?.descriptor.size ?? 0
                     return try await read(kind, part, of: archive, size, in: document, manifest.digest, peer, cluster)
                 }
             }
@@ -167,7 +187,7 @@ extension PartsLoader {
             cluster.noteWrongMetadata(of: image, from: peer)
             throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(archive)")
         }
-        metrics.imageParts["peer"].increment(by: part.size)
+        parts.metrics.imageParts["peer"].increment(by: part.size)
         return bytes
     }
 }

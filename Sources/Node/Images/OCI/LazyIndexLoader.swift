@@ -1,5 +1,4 @@
 import AgentTelemetry
-import Catalogue
 import ChunkModel
 import Cluster
 import Concurrency
@@ -11,8 +10,13 @@ import OCISpec
 import RegistryClient
 import Telemetry
 
-/// Lazy indexes of ordinary images: docs/internals/formats/lazy.md, "On a node".
-extension PartsLoader {
+/// Gives the gate layers by their lazy indexes: docs/internals/formats/lazy.md, "On a node".
+struct LazyIndexLoader: Sendable {
+    let node: ImageDependencies
+    let sources: IndexSources
+    let loader: ManifestLoader
+    let layers: KnownLayers
+
     /// Limit of layers whose parts are requested at once, three each: a peer sends one node 16 answers at a time.
     private static let peerLayersAtOnce: Int = 5
 
@@ -38,25 +42,27 @@ extension PartsLoader {
     /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
     func indexed(_ manifest: ImageManifest) async -> ImageManifest {
+        if manifest.missingLayers.isEmpty { return manifest }
         var progress: Progress = Progress(manifest: manifest)
         if !progress.missing.isEmpty {
-            exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-            cluster?.expect([.index], of: manifest.digest)
-            var failures: IndexFailures = await visitIndexes(of: manifest, isPull: true) { await use($0, &progress) }
+            sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+            node.cluster?.expect([.index], of: manifest.digest)
+            var failures: IndexSources.Failures = await sources.visitIndexes(of: manifest, isPull: true) {
+                await use($0, &progress)
+            }
             failures.isRefused = failures.isRefused || progress.isRefused
             if failures.isRefused, !progress.missing.isEmpty {
-                _ = await visitPeers(of: manifest, isLastResort: true) { await use($0, &progress) }
+                _ = await sources.visitPeers(of: manifest, isLastResort: true) { await use($0, &progress) }
             }
             if !Task.isCancelled { conclude(progress, failures) }
             await keepForPeers(progress)
         }
-        await exchange?.announce(manifest)
+        await sources.exchange?.announce(manifest)
         return progress.manifest
     }
 
     /// Offers the missing layers with one index. Returns whether none is missing any more.
     private func use(_ source: IndexSource, _ progress: inout Progress) async -> Bool {
-        guard case .ordinary(let image, _, _) = progress.manifest.content else { return true }
         let layers: [Digest: LazyIndex.Layer] = source.index.layers
         let missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = progress.missing.compactMap { layer in
             guard let parts = layers[layer.archive],
@@ -65,8 +71,8 @@ extension PartsLoader {
             return (layer, parts)
         }
         // Peers may lack the layers that this node has from other images, and need vouchers for those too.
-        let others: [OrdinaryImage.Layer] = image.layers.filter { layer in
-            exchange != nil && source.hasFreeVouchers && !missing.contains { $0.0.archive == layer.archive }
+        let others: [OrdinaryImage.Layer] = progress.manifest.layers.filter { layer in
+            sources.exchange != nil && source.hasFreeVouchers && !missing.contains { $0.0.archive == layer.archive }
         }
         let read: IndexSource.Reader = source.reader(
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.archive]?.voucher })
@@ -81,53 +87,55 @@ extension PartsLoader {
             case .untrusted: isTrusted = isTrusted ?? false
             case .failed(let error):
                 if (error as? RegistryError)?.isRefusal == true { progress.isRefused = true }
-                logger.warning(
+                node.logger.warning(
                     "the lazy index of a layer is not used",
                     metadata: ["layer": "\(layer.archive)", "index": "\(source.name)", "error": "\(error)"])
             case nil: break
             }
         }
         progress.results.merge(results) { $1 }
-        if let isTrusted, let signer = source.index.signerID { lookups.note(signer: signer, isTrusted: isTrusted) }
+        if let isTrusted, let signer = source.index.signerID {
+            sources.lookups.note(signer: signer, isTrusted: isTrusted)
+        }
         guard isTrusted == true else { return false }
         for layer in others where progress.shared[layer.archive] == nil {
             guard let parts = layers[layer.archive] else { continue }
             guard let voucher = try? await read(layer.archive, .voucher, parts.voucher) else { break }
             progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
         }
-        progress.manifest = await located(progress.manifest)
+        progress.manifest = await loader.located(progress.manifest)
         return progress.missing.isEmpty
     }
 
     /// Counts and logs the result of a lookup, and tells the indexer if the image needs an index.
-    private func conclude(_ progress: Progress, _ failures: IndexFailures) {
+    private func conclude(_ progress: Progress, _ failures: IndexSources.Failures) {
         var result: IndexLookupResult = failures.isUnusable ? .unusable : .none
         for offered in progress.results.values {
             switch offered {
-            case .taken: metrics.layers["lazy"].increment()
+            case .taken: node.metrics.layers["lazy"].increment()
             case .untrusted:
-                metrics.layers["untrusted"].increment()
+                node.metrics.layers["untrusted"].increment()
                 result = .untrusted
             case .failed:
-                metrics.layers["failed"].increment()
+                node.metrics.layers["failed"].increment()
                 if result == .none { result = .unusable }
             }
         }
         if failures.isRefused { result = .refused }
         if progress.missing.isEmpty { result = .found }
-        metrics.indexLookups[result.rawValue].increment()
+        node.metrics.indexLookups[result.rawValue].increment()
         guard result != .found else { return }
-        logger.log(
+        node.logger.log(
             level: result == .none ? .info : .warning, "layers are downloaded in full, without a lazy index",
             metadata: [
                 "image": "\(progress.manifest.reference)", "lookup": "\(result.rawValue)",
                 "layers": "\(progress.missing.count)",
             ])
-        if result != .refused { onMissingIndex(progress.manifest.reference) }
+        if result != .refused { sources.onMissingIndex(progress.manifest.reference) }
     }
 
     private func keepForPeers(_ progress: Progress) async {
-        guard let exchange, !progress.shared.isEmpty else { return }
+        guard let exchange = sources.exchange, !progress.shared.isEmpty else { return }
         let image: Digest = progress.manifest.digest
         let earlier: [IndexDocument.Layer] = await exchange.storedIndex(of: image)?.layers ?? []
         let layers: [IndexDocument.Layer] =
@@ -143,8 +151,8 @@ extension PartsLoader {
             if await layers.places(of: layer.descriptor.digest) == nil { lacking.append(layer) }
         }
         guard !lacking.isEmpty else { return }
-        exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        _ = await visitIndexes(of: manifest, isPull: false) { source in
+        sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        _ = await sources.visitIndexes(of: manifest, isPull: false) { source in
             let layers: [Digest: LazyIndex.Layer] = source.index.layers
             let read: IndexSource.Reader = source.reader(lacking.compactMap { layers[$0.archive]?.places })
             var left: [OrdinaryImage.Layer] = []
@@ -167,7 +175,7 @@ extension PartsLoader {
     }
 
     private func keep(places: [UInt8], of layer: OrdinaryImage.Layer) async throws {
-        try await disk.run { [content] () throws(SystemError) in
+        try await node.disk.run { [content = node.content] () throws(SystemError) in
             try content.write(.places, layer.descriptor.digest, places)
         }
     }
@@ -199,11 +207,11 @@ extension PartsLoader {
             async let chunks = part(.chunks)
             async let places = part(.places)
             var files: [File] = [
-                try ImageService.sealed("headers", await headers), try ImageService.sealed("voucher", await voucher),
+                try File.sealed(name: "headers", await headers), try File.sealed(name: "voucher", await voucher),
             ]
-            if let chunks = try await chunks { files.append(try ImageService.sealed("index", chunks)) }
+            if let chunks = try await chunks { files.append(try File.sealed(name: "index", chunks)) }
             if let places = try await places { try await keep(places: places, of: layer) }
-            let isTrusted = try await gate.offerLayer(layer.archive, files)
+            let isTrusted = try await node.gate.offerLayer(layer.archive, files)
             layers.forget(layer.archive)
             return isTrusted ? .taken(voucher: try await voucher) : .untrusted
         } catch { return .failed(error) }

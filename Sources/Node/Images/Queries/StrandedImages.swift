@@ -16,12 +16,24 @@ package struct StrandedImage: Equatable, Sendable {
     package let reason: String
 }
 
-extension ImageService {
+/// Finds and reports mounted images that cannot be completed.
+@ImageActor
+package final class StrandedImages {
+    private let parts: ImageDependencies
+    private let table: ImageTable
+    private let space: SpaceManager
+    /// Images that have been reported as impossible to complete.
+    private var reported: Set<Digest> = []
+
+    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ space: SpaceManager) {
+        (self.parts, self.table, self.space) = (parts, table, space)
+    }
+
     /// The mounted images that cannot be completed, by manifest digest.
-    package func stranded() async -> [StrandedImage] {
+    package func all() async -> [StrandedImage] {
         let lost: [BlobKey: Loss] = await parts.pipeline.lost()
         var found: [StrandedImage] = []
-        for (digest, state) in states.sorted(by: { $0.key < $1.key }) where state.info.mounted {
+        for (digest, state) in table.states.sorted(by: { $0.key < $1.key }) where state.info.mounted {
             guard let reason: String = reason(digest, state, lost) else { continue }
             let known: String? = try? await parts.catalogue.image(digest)?.references.first
             let name: String = known ?? state.repository.map { "\($0.name)@\(digest)" } ?? "\(digest)"
@@ -30,7 +42,7 @@ extension ImageService {
         return found
     }
 
-    private func reason(_ digest: Digest, _ state: State, _ lost: [BlobKey: Loss]) -> String? {
+    private func reason(_ digest: Digest, _ state: ImageTable.State, _ lost: [BlobKey: Loss]) -> String? {
         if state.isUnserved { return "its origin or its chunk indexes cannot be loaded" }
         for key in state.keys {
             switch lost[key] {
@@ -41,19 +53,19 @@ extension ImageService {
             case nil: continue
             }
         }
-        return tooLarge[digest].map { "the disk has no room for its remaining \(($0 + (1 << 20) - 1) >> 20) MiB" }
+        return space.tooLarge[digest].map { "the disk has no room for its remaining \(($0 + (1 << 20) - 1) >> 20) MiB" }
     }
 
     /// Updates the metric, and reports each image once for as long as it stays stranded.
-    func reportStranded() async {
-        let images: [StrandedImage] = await stranded()
+    func report() async {
+        let images: [StrandedImage] = await all()
         parts.metrics.strandedImages.set(images.count)
-        for image in images where !reportedStranded.contains(image.manifest) {
+        for image in images where !reported.contains(image.manifest) {
             parts.metrics.events.note(.imageStranded, image.name, image.reason)
             parts.logger.error(
                 "a mounted image cannot be completed",
                 metadata: ["image": "\(image.name)", "manifest": "\(image.manifest)", "reason": "\(image.reason)"])
         }
-        reportedStranded = Set(images.map(\.manifest))
+        reported = Set(images.map(\.manifest))
     }
 }

@@ -85,7 +85,7 @@ final class MetadataExchange: Sendable {
         guard let config = try? OCIJSON.decode(Manifest.self, from: bytes).config.digest else { return }
         cluster.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
             guard let bytes = await self?.document(number, of: image, config: config) else { return nil }
-            return try? ImageService.sealed("metadata", bytes)
+            return try? File.sealed(name: "metadata", bytes)
         }
     }
 

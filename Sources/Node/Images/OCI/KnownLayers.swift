@@ -35,7 +35,9 @@ package final class KnownLayers: Sendable {
     }
 
     private struct State {
-        var layers: [Digest: Task<LayerData, any Error>] = [:]
+        var layers: [Digest: LayerData] = [:]
+        /// Number of calls of `forget`. A read that began before one is neither joined nor kept.
+        var generation: Int = 0
         /// Layers that are in memory, the oldest first, with their pieces of file data.
         var sizes: [(archive: Digest, count: Int)] = []
         /// The places of layers that were read last.
@@ -46,6 +48,7 @@ package final class KnownLayers: Sendable {
     private let content: ContentStore
     private let disk: WorkQueue
     private let state = Mutex(State())
+    private let reads: SingleFlight<String, LayerData> = SingleFlight()
 
     package init(gate: GateClient, content: ContentStore, disk: WorkQueue) {
         self.gate = gate
@@ -55,27 +58,21 @@ package final class KnownLayers: Sendable {
 
     /// The places of a layer's file data. They are read once, though many readers ask.
     func data(of archive: Digest) async throws -> LayerData {
-        let task = state.withLock { state in
-            if let known = state.layers[archive] { return known }
-            let task = Task { try await self.read(archive) }
-            state.layers[archive] = task
-            return task
-        }
-        do { return try await task.value } catch {
-            state.withLock { $0.layers[archive] = nil }
-            throw error
-        }
+        let (known, generation): (LayerData?, Int) = state.withLock { ($0.layers[archive], $0.generation) }
+        if let known { return known }
+        return try await reads.run("\(archive) \(generation)") { try await self.read(archive, generation) }
     }
 
     /// Forgets a layer whose headers the gate has taken anew: the earlier ones may have been false.
     func forget(_ archive: Digest) {
         state.withLock { state in
+            state.generation += 1
             state.layers[archive] = nil
             state.sizes.removeAll { $0.archive == archive }
         }
     }
 
-    private func read(_ archive: Digest) async throws -> LayerData {
+    private func read(_ archive: Digest, _ generation: Int) async throws -> LayerData {
         let file = try await gate.layerHeaders(archive)
         let data = try await disk.run {
             let bytes = try file.contents(limit: Limits.maxBootstrapSize)
@@ -87,6 +84,7 @@ package final class KnownLayers: Sendable {
             return data
         }
         state.withLock { state in
+            guard state.generation == generation, state.layers.updateValue(data, forKey: archive) == nil else { return }
             state.sizes.append((archive, max(Self.minSections, data.count)))
             while state.sizes.count > 1, state.sizes.reduce(0, { $0 + $1.count }) > Self.maxSections {
                 state.layers[state.sizes.removeFirst().archive] = nil

@@ -1,0 +1,183 @@
+import AgentTelemetry
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Fetching
+import Glibc
+import LinuxSystem
+import Logging
+import OCISpec
+import Settings
+import Telemetry
+
+/// Decides when images are evicted: to keep the quota, to keep part of the file system free for other programs, and
+/// after a write did not fit.
+@ImageActor
+package final class SpaceManager {
+    /// Time until the next attempt after one that freed nothing.
+    private static let pauseAfterNothing = Duration.seconds(30)
+    /// Bytes that are freed at once on a full disk: enough for the arena and the next few writes.
+    private static let roomStep: UInt64 = 128 << 20
+
+    private let parts: ImageDependencies
+    private let evictor: Evictor
+    private let hydrator: Hydrator
+    /// Nil without peers.
+    private let exchange: LayerExchange?
+    private let directory: String
+    /// A change applies with the next maintenance.
+    package var quota: AgentSettings.Quota
+    /// The reason why the cache could not be held to its quota last time. Empty when it could.
+    private var quotaProblem = ""
+    /// Whether the disk is nearly full and no image could be removed.
+    package private(set) var isSpaceShort = false
+    /// Whether the last attempt to make room for a write found nothing to remove.
+    private var isWriteRefused: Bool = false
+    /// Mounted images that are not completed because the disk has no room for them, with the bytes that they lack.
+    private(set) var tooLarge: [Digest: UInt64] = [:]
+    private var nextSpaceCheck = ContinuousClock.now
+
+    nonisolated init(
+        _ parts: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ exchange: LayerExchange?,
+        _ settings: AgentSettings
+    ) {
+        (self.parts, self.evictor, self.hydrator, self.exchange) = (parts, evictor, hydrator, exchange)
+        directory = settings.stateDirectory
+        quota = settings.quota
+    }
+
+    /// Bytes to free, or nil when `percent` of the disk is free. One percent is added, so that images are not removed
+    /// at every check.
+    nonisolated static func missing(in space: FileSystemSpace, percent: Int) -> UInt64? {
+        let hundredth = space.total / 100
+        let wanted = hundredth * UInt64(percent)
+        return space.free < wanted ? wanted + hundredth - space.free : nil
+    }
+
+    /// Frees the bytes over the quota, if there are any. A problem is logged once.
+    func keepQuota(resident: UInt64) async {
+        guard quota.highWaterBytes > 0, resident > quota.highWaterBytes else { return quotaProblem = "" }
+        let resident = resident - min(resident, await evictor.removeSpareLayers())
+        do {
+            _ = try await evictor.collect(.bytes(resident - min(resident, quota.lowWaterBytes)), dryRun: false)
+            quotaProblem = ""
+        } catch {
+            if quotaProblem != "\(error)" {
+                parts.logger.error(
+                    "the cache is over its quota and nothing can be removed",
+                    metadata: ["bytes": "\(resident)", "quota": "\(quota.highWaterBytes)", "error": "\(error)"])
+            }
+            quotaProblem = "\(error)"
+        }
+    }
+
+    /// Removes unused images while too little space is free. Images in use stay and can be read, which may take more
+    /// space until chunkgate refuses to write. When no image can be removed, `rationSpace` limits hydration.
+    func keepFree() async {
+        guard ContinuousClock.now >= nextSpaceCheck, var space = await space() else { return }
+        isWriteRefused = false
+        if Self.missing(in: space, percent: quota.minFreePercent) != nil, await dropLeftovers() {
+            guard let now = await self.space() else { return }
+            space = now
+        }
+        guard let missing = Self.missing(in: space, percent: quota.minFreePercent) else { return setSpaceShort(nil) }
+        do {
+            if try await !evictor.collect(.free(missing), dryRun: false).isEmpty { return setSpaceShort(nil) }
+            setSpaceShort("all cached images are in use, pinned, or were used in the last two minutes")
+        } catch { setSpaceShort("\(error)") }
+    }
+
+    /// While space is short, lets only those mounted images be completed that fit. A plain pull would have written them
+    /// too, and an incomplete image depends on a registry that may delete it.
+    func rationSpace() async {
+        guard isSpaceShort else { return tooLarge = [:] }
+        guard let space: FileSystemSpace = await space(), let images = try? await parts.gate.list(), isSpaceShort else {
+            return
+        }
+        let hydrating: [GateProtocol.ImageInfo] = images.filter { hydrator.jobs[$0.manifest] != nil }
+        tooLarge = SpaceRation.tooLarge(hydrating, room: isWriteRefused ? 0 : SpaceRation.room(in: space))
+        let fitting: [GateProtocol.ImageInfo] = hydrating.filter { tooLarge[$0.manifest] == nil }
+        parts.pipeline.post(.holdHydration(except: Set(fitting.compactMap { hydrator.jobs[$0.manifest] })))
+    }
+
+    /// Removes pieces and layers that pulls have left. Returns whether there were any.
+    private func dropLeftovers() async -> Bool {
+        let hadPieces = exchange?.dropUnused() == true
+        return await evictor.removeSpareLayers() > 0 || hadPieces
+    }
+
+    private func space() async -> FileSystemSpace? {
+        try? await parts.disk.run { [directory] () throws(SystemError) in
+            try FileSystemSpace(at: directory)
+        }
+    }
+
+    /// Makes room after a write did not fit. Returns whether something was removed.
+    package func makeRoom() async -> Bool {
+        // It may be too little.
+        let isDropped = await dropLeftovers()
+        do {
+            if try await !evictor.collect(.bytes(Self.roomStep), dryRun: false).isEmpty || isDropped { return true }
+            setSpaceShort("a write did not fit, and all cached images are in use or pinned")
+        } catch { setSpaceShort("a write did not fit: \(error)") }
+        isWriteRefused = true
+        await rationSpace()
+        return isDropped
+    }
+
+    /// Notes the reason why no image could be removed although space is short, or nil when there is enough. Each change
+    /// is logged once.
+    private func setSpaceShort(_ reason: String?) {
+        let isShort = reason != nil
+        if isShort { nextSpaceCheck = .now + Self.pauseAfterNothing }
+        guard isShort != isSpaceShort else { return }
+        isSpaceShort = isShort
+        parts.metrics.diskShort.set(isShort ? 1 : 0)
+        if !isShort { parts.pipeline.post(.holdHydration(except: nil)) }
+        guard let reason else { return parts.logger.info("there is enough space on the disk again") }
+        parts.logger.error(
+            "the disk is full or nearly so, and no image can be removed: cached chunks can be read, and only images that fit are hydrated",
+            metadata: [
+                "directory": "\(directory)", "minFree": "\(quota.minFreePercent) %",
+                "reason": "\(reason)",
+                "advice": "free space there, use a larger disk, or lower quota.minFree",
+            ])
+    }
+
+    /// Protects an image's layers from `Evictor.removeSpareLayers` while `body` runs. After a failure they stay for the
+    /// next try, unless they have filled the disk.
+    func keepingLayers<Value: Sendable>(
+        of manifest: ImageManifest, _ body: () async throws -> Value
+    ) async throws -> Value {
+        guard !manifest.layers.isEmpty else { return try await body() }
+        do { return try await evictor.locks.needing(manifest.layers.map(\.archive), body) } catch let error
+            as AgentError where [ENOSPC, EDQUOT].contains(error.errno)
+        {
+            _ = await evictor.removeSpareLayers()
+            throw error
+        }
+    }
+
+    /// How long an image waits for a gate that is being replaced, and how often it is tried. A gate that goes away
+    /// again and again is broken.
+    private static let gatePatience = Duration.seconds(10)
+    static let gateTries = 3
+
+    /// Has the gate do something. If the disk is full, this removes unused images and tries again. If the gate is
+    /// replaced meanwhile, it asks the new one.
+    func inGate<Value>(_ body: () async throws -> Value) async throws -> Value {
+        var tries = 0
+        while true {
+            do { return try await body() } catch let error as AgentError {
+                tries += 1
+                guard tries < Self.gateTries, await mayRepeat(after: error) else { throw error }
+            }
+        }
+    }
+
+    private func mayRepeat(after error: AgentError) async -> Bool {
+        if [ENOSPC, EDQUOT].contains(error.errno) { return await makeRoom() }
+        guard error.code == .gateAway else { return false }
+        return await parts.gate.isBack(within: Self.gatePatience)
+    }
+}

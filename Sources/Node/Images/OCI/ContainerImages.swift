@@ -1,0 +1,113 @@
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Fetching
+import Integrity
+import LinuxSystem
+import Logging
+import OCISpec
+import Settings
+
+/// Ends chunkd's part in a pull for containers.
+package struct LeftToContainerd: Error {
+    package let plan: PullPlan
+
+    package init(_ plan: PullPlan) { self.plan = plan }
+}
+
+/// Pulls and mounts OCI images for containers, as `PullPlan` decides.
+@ImageActor
+package final class ContainerImages {
+    private let parts: ImageDependencies
+    private let puller: ImagePuller
+    private let opener: ImageOpener
+    var settings: AgentSettings.Snapshotter
+
+    nonisolated init(_ puller: ImagePuller, _ opener: ImageOpener, _ settings: AgentSettings.Snapshotter) {
+        (parts, self.puller, self.opener) = (opener.parts, puller, opener)
+        self.settings = settings
+    }
+
+    /// What this node's settings and trust say about a pull. chunkgate is asked each time, since its trust can change.
+    package func pullFacts(_ reference: Reference) async -> PullPlan.Facts {
+        var facts: PullPlan.Facts = PullPlan.Facts()
+        facts.isExcluded = settings.unpackedImages.contains { $0.matches(reference.name) }
+        do { facts.trustsIndexer = try await parts.gate.counters()[.indexerAuthorities] ?? 0 > 0 } catch {
+            facts.obstacle = "\(error)"
+        }
+        return facts
+    }
+
+    package nonisolated func log(_ plan: PullPlan, _ name: String, _ manifest: Digest) {
+        parts.logger.info(
+            "pull planned",
+            metadata: [
+                "reference": "\(name)", "manifest": "\(manifest)", "method": "\(plan.method)",
+                "reason": "\(plan.reason)",
+            ])
+    }
+
+    /// The manifest with this digest, from this node or from the repository that the reference names.
+    /// - Parameter ifOrdinary: called before anything more of an ordinary image is fetched. It throws to prevent that.
+    package func manifest(
+        _ digest: Digest, by reference: Reference, ifOrdinary: @Sendable () throws -> Void
+    ) async throws -> ImageManifest {
+        let manifest: ImageManifest = try await puller.loader.manifest(
+            digest, [ImageOrigin(reference: reference, provenAt: 0)], ifOrdinary: ifOrdinary)
+        opener.hydrator.noteAskedForContainers(digest)
+        return manifest
+    }
+
+    /// Mounts an OCI image, or throws `LeftToContainerd`.
+    package func openForContainers(_ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts) async throws {
+        do {
+            try await opener.locks.holding(manifest.digest) { try await self.pullAndMount(manifest, name: name, facts) }
+        } catch {
+            await forgetDocuments(of: manifest.digest)
+            throw error
+        }
+    }
+
+    /// The download runs without the image's lock, so that a slow repository does not delay a pull from another one.
+    private func pullAndMount(_ manifest: ImageManifest, name: String, _ known: PullPlan.Facts) async throws {
+        try await puller.space.keepingLayers(of: manifest) {
+            let indexed: ImageManifest = await puller.indexes.indexed(manifest)
+            var facts: PullPlan.Facts = known
+            facts.missingLayers = indexed.missingLayers.count
+            facts.obstacle = facts.obstacle ?? indexed.deviceLimitObstacle
+            let plan: PullPlan = PullPlan(facts)
+            guard plan.method != .containerd else { throw LeftToContainerd(plan) }
+            // The pull may have ended between two requests.
+            if !opener.table.isMounted(manifest.digest) { log(plan, name, manifest.digest) }
+            let pulled: ImageManifest = try await puller.download(indexed) { _, _ in }
+            try await opener.mount(pulled: pulled, name: name)
+        }
+    }
+
+    /// Removes the documents of an image that containerd unpacks.
+    private func forgetDocuments(of manifest: Digest) async {
+        // Another request may be fetching the image.
+        guard opener.table.states[manifest] == nil, !opener.locks.isBusy(manifest), opener.locks.held[manifest] == nil
+        else { return }
+        await parts.disk.run { [content = parts.content, others = Array(opener.table.states.keys)] in
+            content.removeDocuments(of: manifest, others: others)
+        }
+    }
+
+    /// Mounts the lower layers of an ordinary image, as an image of their own, for containers of its base image.
+    package func openBeginning(of manifest: ImageManifest, upTo chain: Digest) async throws {
+        guard let documents = try manifest.beginning(upTo: chain) else {
+            throw AgentError(.notFound, "image \(manifest.digest) has no layers \(chain)")
+        }
+        // The index of the whole image has these layers too.
+        _ = try await puller.space.keepingLayers(of: manifest) { await puller.indexes.indexed(manifest) }
+        let digest = SHA256.hash(documents.manifest)
+        let content = parts.content
+        try await parts.disk.run { () throws(SystemError) in
+            try content.write(.config, documents.config.digest, documents.configBytes)
+            try content.write(.manifest, digest, documents.manifest)
+        }
+        _ = try await opener.open(try await puller.loader.manifest(digest, manifest.origins), name: nil, mount: true)
+        opener.hydrator.hasten(digest)
+    }
+}

@@ -1,0 +1,68 @@
+import AgentTelemetry
+import ControlAPI
+import Fetching
+import Logging
+import OCISpec
+import Telemetry
+
+/// Gives the gate the layers of an OCI image that it does not have.
+@ImageActor
+struct ImagePuller {
+    let parts: ImageDependencies
+    let loader: ManifestLoader
+    let indexes: LazyIndexLoader
+    let puller: LayerPuller
+    let space: SpaceManager
+    let peers: ImagePeers
+    /// Nil without peers.
+    let exchange: LayerExchange?
+    /// Nil unless the cluster's indexer receives layers from nodes.
+    let offers: IndexOffers?
+
+    /// The manifest with all its layers. Those with a trusted lazy index are fetched when they are read, all others now.
+    func pull(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+        if manifest.missingLayers.isEmpty { return manifest }
+        return try await space.keepingLayers(of: manifest) {
+            let indexed: ImageManifest = await indexes.indexed(manifest)
+            return indexed.missingLayers.isEmpty ? indexed : try await download(indexed, progress: progress)
+        }
+    }
+
+    /// Downloads the missing layers in full. The caller protects the image's layers.
+    func download(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+        try manifest.checkDeviceLimit()
+        var missing = manifest.missingLayers
+        guard !missing.isEmpty else { return manifest }
+        // When room is made, the gate spares layers that were asked for.
+        for layer in manifest.layers where !missing.contains(where: { $0.archive == layer.archive }) {
+            if try await parts.gate.beginLayer(layer.archive) { missing.append(layer) }
+        }
+        let total = missing.reduce(0) { $0 + $1.descriptor.size }
+        let done = Counted()
+        progress(0, total)
+        let (origins, shared) = (manifest.origins, await share(manifest, missing))
+        defer { shared?.end() }
+        try await space.inGate { [missing] in
+            done.reset()
+            try await puller.pull(missing, of: origins, with: shared) { progress(min(total, done.add($0)), total) }
+        }
+        let pulled = await loader.located(manifest)
+        guard pulled.missingLayers.isEmpty else {
+            throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
+        }
+        parts.metrics.layers["pulled"].increment(by: UInt64(missing.count))
+        parts.logger.info(
+            "layers pulled",
+            metadata: ["manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)"])
+        if let offers, await peers.sharing(of: manifest) != nil { offers.begin(pulled) }
+        return pulled
+    }
+
+    /// Finds peers that pull the image too. Nil when the registry alone gives its layers.
+    private func share(_ manifest: ImageManifest, _ missing: [OrdinaryImage.Layer]) async -> SharedPull? {
+        guard let exchange, let sharing = await peers.sharing(of: manifest) else { return nil }
+        return await exchange.join(
+            manifest.digest, manifest.layers.map(\.descriptor), missing: missing.map(\.descriptor.digest),
+            of: manifest.reference, key: sharing.key)
+    }
+}

@@ -1,0 +1,76 @@
+import Catalogue
+import ChunkModel
+import Fetching
+import ImageFormat
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
+
+/// An image of other tools: docs/internals/formats/lazy.md. The gate makes its bootstrap from its layers.
+struct OCIImageKind: ImageKind {
+    let manifest: ImageManifest
+    let config: [UInt8]
+    let parts: ImageDependencies
+    let puller: ImagePuller
+
+    func pull(progress: @escaping PullProgress) async throws -> ImageManifest {
+        try await puller.pull(manifest, progress: progress)
+    }
+
+    func documents() throws -> [File] {
+        [try File.sealed(name: "manifest", manifest.bytes), try File.sealed(name: "config", config)]
+    }
+
+    func blobs(isNew: Bool) async throws -> [BlobParts] {
+        if isNew {
+            try manifest.checkDeviceLimit()
+            await puller.indexes.findPlaces(for: manifest)
+        }
+        await puller.loader.exchange?.announce(manifest)
+        var blobs: [BlobParts] = []
+        for (layer, index) in manifest.devices {
+            let places = await puller.indexes.layers.places(of: layer.descriptor.digest)?.table
+            blobs.append(try BlobParts(layer, index, places, of: manifest))
+        }
+        return blobs
+    }
+
+    func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened {
+        try await parts.gate.openOrdinary(manifest.digest, mount: mount, documents: documents)
+    }
+
+    /// `blobs` has announced its metadata.
+    func offerToPeers() {}
+
+    /// Read-ahead stops at the end of a file.
+    func guideReadAhead() {
+        for (layer, index) in manifest.devices {
+            Task {
+                // Without them, read-ahead may fetch more than is read.
+                guard let data = try? await puller.indexes.layers.data(of: layer.archive) else { return }
+                parts.pipeline.post(
+                    .files(BlobKey(blob: layer.archive, index: index.digest), data.files(in: index.index)))
+            }
+        }
+    }
+}
+
+extension ImageManifest {
+    /// The layers of an OCI image. Other kinds have none.
+    var layers: [OrdinaryImage.Layer] { if case .ordinary(let image, _, _) = content { image.layers } else { [] } }
+
+    /// The documents of an image that has only the layers up to the one with this chain ID. Nil when there is no such
+    /// layer. The same layers give the same documents on every node, as long as the registry has them in the same form.
+    func beginning(upTo chain: Digest) throws -> (manifest: [UInt8], config: Descriptor, configBytes: [UInt8])? {
+        guard let last = ChainID.all(of: layers.map(\.archive)).firstIndex(of: chain) else { return nil }
+        let layers = self.layers[...last]
+        let archives = layers.map { "\"\($0.archive)\"" }.joined(separator: ",")
+        let text = "{\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[\(archives)]}}"
+        let bytes = Array(text.utf8)
+        let config = Descriptor(
+            mediaType: MediaTypes.ociConfig, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
+        let manifest = Manifest(config: config, layers: layers.map(\.descriptor))
+        return (try OCIJSON.encode(manifest), config, bytes)
+    }
+}

@@ -1,0 +1,34 @@
+import Fetching
+import LinuxSystem
+
+/// Receives the compressed bytes that were downloaded, and those of all missing layers.
+package typealias PullProgress = @Sendable (_ done: UInt64, _ total: UInt64) -> Void
+
+/// The steps of opening one image that depend on its kind, in the order in which `ImageOpener` takes them.
+protocol ImageKind: Sendable {
+    /// Downloads what it takes to know the image's blobs, and returns the manifest with them.
+    func pull(progress: @escaping PullProgress) async throws -> ImageManifest
+    /// The sealed files that describe the image to the gate.
+    func documents() async throws -> [File]
+    /// How to fetch each blob, in the order of the devices. `isNew` is true if the gate does not have the image yet.
+    func blobs(isNew: Bool) async throws -> [BlobParts]
+    /// Gives the gate an image that it does not have.
+    func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened
+    /// Offers peers the parts that are read from the gate, which must have the image.
+    func offerToPeers()
+    /// Tells the pipeline where read-ahead has to stop.
+    func guideReadAhead()
+}
+
+/// Chooses the `ImageKind` for a manifest.
+struct ImageKinds: Sendable {
+    let parts: ImageDependencies
+    let puller: ImagePuller
+
+    func of(_ manifest: ImageManifest) -> any ImageKind {
+        switch manifest.content {
+        case .chunkd(let image): NativeImageKind(manifest: manifest, image: image, parts: parts)
+        case .ordinary(_, let config, _): OCIImageKind(manifest: manifest, config: config, parts: parts, puller: puller)
+        }
+    }
+}

@@ -1,0 +1,196 @@
+import Catalogue
+import ChunkModel
+import Cluster
+import ControlAPI
+import Fetching
+import Glibc
+import LinuxSystem
+
+/// Has the gate open an image of any kind, and tells the pipeline, the catalogue and peers about it.
+@ImageActor
+package struct ImageOpener {
+    let parts: ImageDependencies
+    let table: ImageTable
+    let locks: ImageLocks
+    let kinds: ImageKinds
+    let resolver: ImageResolver
+    let recorder: ImageRecorder
+    let peers: ImagePeers
+    let space: SpaceManager
+    let hydrator: Hydrator
+    let replayer: TraceReplayer
+
+    /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
+    package func open(_ manifest: ImageManifest, name: String?, mount: Bool) async throws -> GateProtocol.ImageInfo {
+        try await space.keepingLayers(of: manifest) {
+            try await locks.exclusively(manifest.digest) {
+                do { return try await pullAndOpen(manifest, name: name, mount: mount) } catch
+                    where Self.hasLostLayer(manifest, error)
+                {
+                    return try await pullAndOpen(await resolver.loader.located(manifest), name: name, mount: mount)
+                }
+            }
+        }
+    }
+
+    /// Mounts an image that the caller has pulled without its lock, and whose layers the caller still protects.
+    func mount(pulled manifest: ImageManifest, name: String) async throws {
+        do {
+            _ = try await locks.exclusively(manifest.digest) {
+                try await openNow(await recorder.withOrigins(manifest), name: name, mount: true)
+            }
+        } catch  where Self.hasLostLayer(manifest, error) {
+            _ = try await open(await resolver.loader.located(manifest), name: name, mount: true)
+        }
+    }
+
+    /// Whether a layer was removed meanwhile, with another image.
+    private static func hasLostLayer(_ manifest: ImageManifest, _ error: any Error) -> Bool {
+        (error as? AgentError)?.errno == ENOENT && !manifest.devices.isEmpty
+    }
+
+    /// The manifest with all its blobs known, after downloading whatever that takes.
+    package func pull(
+        _ manifest: ImageManifest, progress: @escaping PullProgress = { _, _ in }
+    ) async throws -> ImageManifest {
+        await resolver.named(try await kinds.of(manifest).pull(progress: progress))
+    }
+
+    private func pullAndOpen(
+        _ manifest: ImageManifest, name: String?, mount: Bool
+    ) async throws -> GateProtocol.ImageInfo {
+        try await openNow(try await pull(await recorder.withOrigins(manifest)), name: name, mount: mount)
+    }
+
+    private func openNow(
+        _ manifest: ImageManifest, name: String?, mount: Bool
+    ) async throws -> GateProtocol.ImageInfo {
+        // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
+        let lookup = mount ? replayer.lookForTrace(manifest, known: table.states[manifest.digest]?.info) : nil
+        do {
+            await peers.join(manifest, isMounting: true)
+            var (opened, blobs) = try await openKnownOrNew(manifest, mount: mount)
+            var tries = 0
+            while true {
+                do throws(AgentError) {
+                    try await adopt(opened, manifest.keys, isDescribed: true)
+                    break
+                } catch {
+                    tries += 1
+                    guard error.code == .gateAway, tries < SpaceManager.gateTries else { throw error }
+                }
+                // The gate was replaced after it opened the image. The new gate has its own handles.
+                (opened, blobs) = try await openKnown(manifest, mount: mount)
+            }
+            // An image with the same blobs may have been removed meanwhile.
+            describe(blobs, isMounted: table.isMounted(manifest.digest))
+            await recorder.record(name, of: manifest, blobs)
+            let kind: any ImageKind = kinds.of(manifest)
+            kind.offerToPeers()
+            table.states[manifest.digest]?.repository = manifest.reference
+            hydrator.start(manifest.digest)
+            if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
+            recorder.addPlaces(blobs)
+            kind.guideReadAhead()
+            if let lookup { replayer.replay(lookup, manifest) }
+            return opened.info
+        } catch {
+            lookup?.cancel()
+            throw error
+        }
+    }
+
+    private func openKnownOrNew(
+        _ manifest: ImageManifest, mount: Bool
+    ) async throws -> (GateClient.Opened, [BlobParts]) {
+        guard table.states[manifest.digest] == nil else { return try await openKnown(manifest, mount: mount) }
+        do { return try await openNew(manifest, mount: mount) } catch {
+            // Peers must not wait for chunks that this node will not have.
+            parts.cluster?.part(manifest.digest, manifest.keys, alone: table.alone(manifest.keys, but: manifest.digest))
+            throw error
+        }
+    }
+
+    /// Opens an image that the gate had when it was last asked.
+    private func openKnown(
+        _ manifest: ImageManifest, mount: Bool
+    ) async throws -> (GateClient.Opened, [BlobParts]) {
+        let blobs = try await prepare(manifest, mount: mount, isNew: false)
+        do {
+            let opened = try await space.inGate {
+                try await parts.gate.openImage(
+                    manifest.digest, mount: mount, blobCount: blobs.count, descriptors: [])
+            }
+            return (opened, blobs)
+        } catch let error as AgentError where error.errno == ENOENT {
+            return try await openNew(manifest, mount: mount)
+        }
+    }
+
+    /// Opens an image by giving the gate all parts. Its documents, which may be large, are fetched while the others are.
+    private func openNew(_ manifest: ImageManifest, mount: Bool) async throws -> (GateClient.Opened, [BlobParts]) {
+        let kind: any ImageKind = kinds.of(manifest)
+        async let documents: [File] = kind.documents()
+        let blobs: [BlobParts] = try await prepare(manifest, mount: mount, isNew: true)
+        let files: [File] = try await documents
+        return (try await space.inGate { try await kind.open(files, blobs, mount: mount) }, blobs)
+    }
+
+    /// Fetches all parts except the bootstrap, describes them to the pipeline and records them, before a reader can
+    /// come.
+    private func prepare(_ manifest: ImageManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
+        let blobs = try await kinds.of(manifest).blobs(isNew: isNew)
+        parts.cluster?.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
+        describe(blobs, isMounted: mount || table.isMounted(manifest.digest))
+        await recorder.record(manifest, blobs, nil)
+        return blobs
+    }
+
+    /// Tells the pipeline how to fetch the blobs.
+    func describe(_ blobs: [BlobParts], isMounted: Bool) {
+        for blob in blobs { parts.pipeline.post(.describe(blob.key, blob.description, isMounted: isMounted)) }
+    }
+
+    /// Joins the peers of an image that the gate already has, and offers it to them.
+    func share(_ manifest: ImageManifest) async throws {
+        let kind: any ImageKind = kinds.of(manifest)
+        await peers.join(manifest, isMounting: table.isMounted(manifest.digest))
+        let blobs: [BlobParts] = try await kind.blobs(isNew: false)
+        parts.cluster?.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
+        // Peers may ask this node to fetch chunks, even of images that have no reader here.
+        describe(blobs, isMounted: table.isMounted(manifest.digest))
+        kind.offerToPeers()
+        parts.pipeline.post(.shared(manifest.keys))
+    }
+
+    /// Takes over the gate's data on an image: handles and residency go to the pipeline. Throws `gateAway` when the
+    /// gate has been replaced since it sent them.
+    func adopt(
+        _ opened: GateClient.Opened, _ keys: [BlobKey], isDescribed: Bool
+    ) async throws(AgentError) {
+        let info = opened.info
+        guard info.blobs.map(\.digest) == keys.map(\.blob) else {
+            throw AgentError(.gateProtocol, "chunkgate reports unexpected blobs for \(info.manifest): try again")
+        }
+        var attachments: [BlobAttachment] = []
+        for (blob, key) in zip(info.blobs, keys) {
+            let size = (Int(blob.chunkCount) + 7) / 8
+            let bits: [UInt8] =
+                if blob.graduated || blob.residentCount == blob.chunkCount {
+                    [UInt8](repeating: 0xFF, count: size)
+                } else if blob.residentCount == 0 {
+                    [UInt8](repeating: 0, count: size)
+                } else {
+                    try await parts.gate.residency(blob.handle, on: opened.connection)
+                }
+            attachments.append(
+                BlobAttachment(
+                    key: key, handle: blob.handle, chunkCount: Int(blob.chunkCount), rawSize: blob.rawSize,
+                    residency: bits))
+        }
+        // There is no `await` from here on.
+        guard parts.gate.current === opened.connection else { throw GateConnection.away }
+        table.states[info.manifest] = ImageTable.State(info: info, keys: keys, isDescribed: isDescribed)
+        parts.pipeline.post(.attach(connection: opened.connection.number, attachments))
+    }
+}

@@ -1,0 +1,157 @@
+import AgentTelemetry
+import CLinux
+import Catalogue
+import ChunkModel
+import Cluster
+import Concurrency
+import ControlAPI
+import Fetching
+import HTTPTransfer
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Telemetry
+
+/// An image that chunkctl built. Its parts come from the content store, else from peers, else from the registry. Each
+/// is verified by a digest that the manifest names.
+struct NativeImageKind: ImageKind {
+    let manifest: ImageManifest
+    let image: ChunkdImage
+    let parts: ImageDependencies
+
+    /// The manifest lists the blobs.
+    func pull(progress: @escaping PullProgress) -> ImageManifest { manifest }
+
+    /// The manifest and the bootstrap, which is verified when it is fetched.
+    func documents() async throws -> [File] {
+        let file: File = try await download(image.bootstrap.digest, size: image.bootstrap.size) {
+            $0
+        } from: {
+            let file = try File.memory(name: "bootstrap")
+            try await LayerFetcher(parts.registry).fetch(image.bootstrap, of: $0, into: file)
+            return file
+        }
+        // The file is sealed after the last write, since a sealed file cannot be written.
+        try file.seal(CLINUX_SEAL_WRITE | CLINUX_SEAL_GROW | CLINUX_SEAL_SHRINK | CLINUX_SEAL_SEAL)
+        return [try File.sealed(name: "manifest", manifest.bytes), file]
+    }
+
+    /// The indexes and seek tables of all blobs are fetched at once.
+    func blobs(isNew: Bool) async throws -> [BlobParts] {
+        try await withThrowingTaskGroup(of: (Int, BlobParts).self) { group in
+            for (number, key) in manifest.keys.enumerated() {
+                group.addTask { (number, try await self.blob(image.blobs[number], key)) }
+            }
+            var out: [(Int, BlobParts)] = []
+            for try await part in group { out.append(part) }
+            return out.sorted { $0.0 < $1.0 }.map(\.1)
+        }
+    }
+
+    func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened {
+        let files: [File] = try documents + blobs.map { try File.sealed(name: "index", $0.indexBytes) }
+        if let names = manifest.names {
+            return try await parts.gate.openImage(manifest.digest, mount: mount, names: names, descriptors: files)
+        }
+        return try await parts.gate.openImage(manifest.digest, mount: mount, blobCount: blobs.count, descriptors: files)
+    }
+
+    func offerToPeers() {
+        parts.cluster?.offer(image.bootstrap.digest, of: manifest.digest) {
+            [gate = parts.gate, digest = manifest.digest] in
+            try await gate.bootstrapFile(digest)
+        }
+    }
+
+    func guideReadAhead() {}
+
+    private func blob(_ blob: ChunkdImage.Blob, _ key: BlobKey) async throws -> BlobParts {
+        async let index = small(.index, blob.index.digest, size: blob.index.size) {
+            try await parts.registry.blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
+        }
+        guard let digest = blob.seekTable else {
+            return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: nil)
+        }
+        let size = UInt64(try BlobParts.seekTableSize(blob))
+        async let table = small(.seek, digest, size: size) { try await seekTable(blob, size: size, $0) }
+        return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: try await table)
+    }
+
+    /// Gets a small part, keeps it in the content store, and offers it to peers from there.
+    private func small(
+        _ kind: ContentStore.Kind, _ digest: Digest, size: UInt64,
+        fromRegistry: @Sendable (Reference) async throws -> [UInt8]
+    ) async throws -> [UInt8] {
+        let (content, limit): (ContentStore, Int) = (parts.content, Int(size))
+        if let bytes = await parts.disk.run({ content.verified(kind, digest, limit: limit) }) {
+            offer(kind, digest)
+            return bytes
+        }
+        let bytes: [UInt8] = try await download(
+            digest, size: size, read: { try $0.contents(limit: limit) }, from: fromRegistry)
+        try await parts.disk.run { () throws(SystemError) in try content.write(kind, digest, bytes) }
+        offer(kind, digest)
+        return bytes
+    }
+
+    /// Gets a part from peers, else from the image's repositories, else from peers as a last resort.
+    private func download<Part>(
+        _ digest: Digest, size: UInt64, read: (File) throws -> Part, from repository: (Reference) async throws -> Part
+    ) async throws -> Part {
+        if let file = await parts.cluster?.fetchPart(digest, size: size, of: manifest.digest, .first) {
+            return try read(file)
+        }
+        do {
+            let part: Part = try await manifest.origins.asking(repository)
+            parts.metrics.imageParts["registry"].increment(by: size)
+            return part
+        } catch {
+            guard let file = await parts.cluster?.fetchPart(digest, size: size, of: manifest.digest, .last) else {
+                throw error
+            }
+            return try read(file)
+        }
+    }
+
+    /// Offers a part to peers. The file is hashed before each answer: if it were damaged, peers would distrust this
+    /// node, and this node could not tell why.
+    private func offer(_ kind: ContentStore.Kind, _ digest: Digest) {
+        parts.cluster?.offer(digest, of: manifest.digest) { [content = parts.content, disk = parts.disk] in
+            try await disk.run {
+                guard let bytes = content.verified(kind, digest, limit: Limits.maxChunkIndexSize) else {
+                    throw AgentError(.image, "\(kind.rawValue) \(digest) is missing or damaged on disk")
+                }
+                return try File.sealed(name: kind.rawValue, bytes)
+            }
+        }
+    }
+
+    /// The seek table at the end of a stored blob, checked by the digest that the manifest has for it.
+    private func seekTable(
+        _ blob: ChunkdImage.Blob, size: UInt64, _ reference: Reference
+    ) async throws -> [UInt8] {
+        let total = blob.descriptor.size
+        var found = ""
+        // After wrong bytes, the table is requested once more, past mirrors and caches. Whole blobs are treated the
+        // same way.
+        for bypassingCaches in [false, true] {
+            let collected = Monitor<[UInt8]>([])
+            _ = try await parts.registry.blobRange(
+                blob.descriptor.digest, of: reference, range: total - size..<total, totalSize: total,
+                bypassingCaches: bypassingCaches,
+                sink: { piece in
+                    collected.withLock { $0 += piece }
+                    return .continue
+                })
+            let bytes = collected.withLock { $0 }
+            let digest = SHA256.hash(bytes)
+            if digest == blob.seekTable { return bytes }
+            found = digest.hex
+        }
+        throw AgentError(
+            .image,
+            "seek table of blob \(blob.descriptor.digest) hashes to \(found), expected \(blob.seekTable?.hex ?? "none")"
+        )
+    }
+}

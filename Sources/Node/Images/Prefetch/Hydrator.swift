@@ -1,0 +1,58 @@
+import ChunkModel
+import Fetching
+import OCISpec
+import Settings
+
+/// Starts and stops the background fetch of the rest of each mounted image.
+@ImageActor
+final class Hydrator {
+    private static let maxAskedForContainers: Int = 256
+
+    private let pipeline: FetchPipeline
+    private let table: ImageTable
+    /// A change starts or stops the hydration of mounted images at once.
+    var settings: AgentSettings.Hydrate {
+        didSet {
+            for (digest, state) in table.states {
+                if delay(state.repository) != nil { start(digest) } else { stop(digest) }
+            }
+        }
+    }
+    /// The pipeline's job for each image.
+    private(set) var jobs: [Digest: UInt64] = [:]
+    /// The images that were last requested for containers.
+    private(set) var askedForContainers: [Digest] = []
+
+    nonisolated init(_ pipeline: FetchPipeline, _ table: ImageTable, _ settings: AgentSettings.Hydrate) {
+        (self.pipeline, self.table) = (pipeline, table)
+        self.settings = settings
+    }
+
+    /// Time from the mount of an image until the rest of it is fetched. Nil when it is not fetched.
+    private func delay(_ repository: Reference?) -> Duration? {
+        if let repository, settings.wholeImages.contains(where: { $0.matches(repository.name) }) { return .zero }
+        return settings.enabled ? settings.delay : nil
+    }
+
+    /// Starts to fetch the rest of a mounted image, unless that is under way or the image is complete.
+    func start(_ digest: Digest) {
+        guard let state = table.states[digest], let delay = delay(state.repository), state.info.mounted,
+            state.isDescribed,
+            jobs[digest] == nil, state.info.blobs.contains(where: { !$0.graduated && $0.residentCount < $0.chunkCount })
+        else { return }
+        jobs[digest] = pipeline.hydrate(state.keys, after: delay)
+    }
+
+    func stop(_ digest: Digest) {
+        if let job: UInt64 = jobs.removeValue(forKey: digest) { pipeline.post(.stopBulk(job)) }
+    }
+
+    /// Brings the hydration of an image forward, since a container depends on its sources until it is complete.
+    func hasten(_ digest: Digest) {
+        if let job: UInt64 = jobs[digest] { pipeline.post(.hasten(job, settings.containerDelay)) }
+    }
+
+    func noteAskedForContainers(_ digest: Digest) {
+        askedForContainers = askedForContainers.filter { $0 != digest }.suffix(Self.maxAskedForContainers) + [digest]
+    }
+}

@@ -1,0 +1,136 @@
+import Catalogue
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Fetching
+import Logging
+import OCISpec
+import RegistryClient
+
+/// Finds the manifest that a reference or digest stands for.
+@ImageActor
+package struct ImageResolver {
+    let parts: ImageDependencies
+    let table: ImageTable
+    let recorder: ImageRecorder
+    let loader: ManifestLoader
+
+    /// How long a registry may take to resolve a tag when the node has an earlier answer.
+    static let resolvePatience = Duration.seconds(5)
+
+    /// The image that a reference stands for. The registry is asked for a tag. If it cannot be reached, the tag's last
+    /// known image is taken, if the node has one. A digest alone, or the beginning of one, stands for an image on this
+    /// node.
+    package func resolve(_ text: String) async throws -> (manifest: ImageManifest, name: String?) {
+        if DigestPrefix(text) != nil { return (try await stored(text), nil) }
+        let reference = try Reference(text)
+        let name = Self.canonical(reference)
+        let known = await recorder.knownManifest(of: name)
+        // A reference with a digest does not prove that its registry has given the image, so proven repositories come
+        // first.
+        let origin = ImageOrigin(reference: reference, provenAt: 0)
+        if let digest = known ?? reference.digest, reference.digest != nil {
+            return (try await loader.manifest(digest, [origin]), name)
+        }
+        guard let known else { return (try await loader.fetchManifest(reference), name) }
+        do {
+            return (
+                try await ImageService.within(Self.resolvePatience) { try await loader.fetchManifest(reference) }, name
+            )
+        } catch  where Self.isOutage(error) {
+            parts.logger.warning(
+                "registry is not responding: using the last known image for the reference",
+                metadata: ["reference": "\(name)", "manifest": "\(known)", "error": "\(error)"])
+            return (try await loader.manifest(known, [origin]), name)
+        }
+    }
+
+    private static func isOutage(_ error: any Error) -> Bool {
+        guard let error = error as? RegistryError else { return error is CancellationError }
+        return switch error.code {
+        case .cancelled, .unreachable, .rateLimited, .serverError, .circuitOpen, .unexpectedStatus, .malformedResponse:
+            true
+        default: false
+        }
+    }
+
+    /// The manifest digest of an image on this node, by reference or digest, without asking a registry. Throws
+    /// `notFound` when the image is not here.
+    package func storedDigest(_ text: String) async throws -> Digest {
+        let digest: Digest?
+        if let prefix = DigestPrefix(text) {
+            let manifests: [Digest] = table.states.keys.filter(prefix.matches)
+            digest = try await only(manifests.isEmpty ? await images(inIndex: prefix.matches) : manifests, text)
+        } else {
+            let reference = try Reference(text)
+            let known = await recorder.knownManifest(of: Self.canonical(reference))
+            if known == nil, let named = reference.digest, table.states[named] == nil {
+                digest = try await only(await images(inIndex: { $0 == named }), text)
+            } else {
+                digest = known ?? reference.digest
+            }
+        }
+        guard let digest, table.states[digest] != nil else {
+            throw AgentError(.notFound, "image \(text) is not on this node: chunkctl images lists those that are")
+        }
+        return digest
+    }
+
+    /// The images on this node that were resolved through a matching image index.
+    private func images(inIndex matches: @escaping @Sendable (Digest) -> Bool) async -> [Digest] {
+        let manifests: [Digest] = Array(table.states.keys)
+        return await parts.disk.run { [content = parts.content] in
+            manifests.filter { content.parents(of: $0).contains(where: matches) }
+        }
+    }
+
+    /// The one image whose digest begins with `text`. Nil when there is none. Throws `conflict` when there are several.
+    func only(_ found: [Digest], _ text: String) async throws(AgentError) -> Digest? {
+        guard found.count > 1 else { return found.first }
+        let records = await recorder.images()
+        let names = found.sorted().prefix(Self.maxCandidates).map { digest in
+            digest.short + (records.first { $0.manifest == digest }?.references.first.map { " (\($0))" } ?? "")
+        }
+        let more = found.count > names.count ? " and \(found.count - names.count) more" : ""
+        throw AgentError(
+            .conflict,
+            "\(text) matches several images: \(names.joined(separator: ", "))\(more). Use a longer digest prefix")
+    }
+
+    /// Limit of images that an error names when a digest is ambiguous.
+    private static let maxCandidates = 8
+
+    /// The manifest of an image on this node, by reference or digest.
+    package func stored(_ text: String) async throws -> ImageManifest {
+        try await storedManifest(try await storedDigest(text), orIn: try? Reference(text))
+    }
+
+    /// The manifest of an image on this node. `known` is its record, if the caller has it. `fallback` is its
+    /// repository if the catalogue has none.
+    func storedManifest(
+        _ digest: Digest, _ known: CatalogueImage? = nil, orIn fallback: Reference? = nil
+    ) async throws -> ImageManifest {
+        let record = if let known { known } else { try await parts.catalogue.image(digest) }
+        var origins: [ImageOrigin] = ImageRecorder.origins(record?.origins ?? [])
+        if origins.isEmpty, let fallback { origins = [ImageOrigin(reference: fallback, provenAt: 0)] }
+        guard !origins.isEmpty else {
+            throw AgentError(.notFound, "the origin of image \(digest) is not known: mount it by its reference")
+        }
+        return await named(try await loader.manifest(digest, origins))
+    }
+
+    /// The manifest of a built image with the names of its blobs. An image keeps those with which it came to this node.
+    func named(_ manifest: ImageManifest) async -> ImageManifest {
+        guard let wished = manifest.wishedNames else { return manifest }
+        if let known = table.states[manifest.digest] { return manifest.with(names: known.names) }
+        return manifest.with(names: await parts.gate.names(of: manifest.digest, wished: wished))
+    }
+
+    /// The form of a reference in the catalogue: with its tag, its digest, or both.
+    package nonisolated static func canonical(_ reference: Reference) -> String {
+        if let digest = reference.digest {
+            return reference.name + (reference.tag.map { ":" + $0 } ?? "") + "@\(digest)"
+        }
+        return "\(reference.name):\(reference.tag ?? Reference.defaultTag)"
+    }
+}

@@ -1,0 +1,285 @@
+import Catalogue
+import ChunkModel
+import ControlAPI
+import Fetching
+import Logging
+import OCISpec
+
+/// Takes over the gate's images after a connection, follows chunksnap's mounts, and reopens images that cannot be served.
+@ImageActor
+package final class GateSync {
+    /// How many images are taken over at once after a connection, and how many join their peers at once. Joining means
+    /// waiting for the network.
+    private static let takeWidth = 16
+    private static let joinWidth = 32
+    /// Limit of the delay before peers are joined while readers wait.
+    nonisolated static let readersFirst = Duration.seconds(2)
+    private static let syncPatience = Duration.seconds(10)
+
+    private let parts: ImageDependencies
+    private let table: ImageTable
+    private let locks: ImageLocks
+    private let recorder: ImageRecorder
+    private let resolver: ImageResolver
+    private let hydrator: Hydrator
+    private let replayer: TraceReplayer
+    private let opener: ImageOpener
+    private let evictor: Evictor
+    /// The connection that `table` belongs to; 0 without one.
+    private var connection: UInt64 = 0
+    private(set) var isSynced: Bool = false
+    /// The time when the gate was last connected, or when this value was made.
+    private var gateSeen: ContinuousClock.Instant = .now
+
+    nonisolated init(_ opener: ImageOpener, _ evictor: Evictor) {
+        (self.opener, self.evictor, parts, table, locks) = (opener, evictor, opener.parts, opener.table, opener.locks)
+        (recorder, resolver, hydrator, replayer) = (opener.recorder, opener.resolver, opener.hydrator, opener.replayer)
+    }
+
+    /// Takes over the gate's images. Durable data is not fetched again. One bad image does not stop the others: an
+    /// image whose parts must be fetched again delays only its own readers.
+    package func noteGateUp(_ connection: UInt64) async {
+        self.connection = connection
+        gateSeen = .now
+        isSynced = false
+        dropStates()
+        // Another connection has replaced this one. Its notice is on the way.
+        guard let gate = parts.gate.current, gate.number == connection else { return }
+        do {
+            let images = try await parts.gate.list()
+            guard self.connection == connection else { return }
+            // A mount that was under way has maybe opened its image on this connection, before or after the gate made
+            // its list.
+            for info in images where table.states[info.manifest] == nil {
+                table.states[info.manifest] = ImageTable.State(info: info)
+            }
+            let records = await reconcile(images)
+            await recorder.tellLayerSources()
+            isSynced = true
+            parts.logger.info(
+                "synchronized with chunkgate",
+                metadata: ["images": "\(images.count)", "mounted": "\(images.count { $0.mounted })"])
+            Task { await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, records) }
+        } catch {
+            parts.logger.error("cannot synchronize with chunkgate", metadata: ["error": "\(error)"])
+            if parts.gate.current?.number == connection { parts.gate.reconnect() }
+        }
+    }
+
+    /// Makes the catalogue agree with the gate: where they differ, the gate's residency map is right. Returns the
+    /// images that the catalogue had.
+    private func reconcile(_ images: [GateProtocol.ImageInfo]) async -> [Digest: CatalogueImage] {
+        var records: [Digest: CatalogueImage] = [:]
+        await recorder.attempt { catalogue in
+            let known = try await catalogue.images()
+            for image in known { records[image.manifest] = image }
+            for image in known where !images.contains(where: { $0.manifest == image.manifest }) {
+                guard table.states[image.manifest] == nil, !locks.isBusy(image.manifest) else { continue }
+                parts.pipeline.post(.detach(table.alone(image.blobs.map(\.key), but: image.manifest)))
+                try await catalogue.remove(image.manifest)
+            }
+            for info in images where records[info.manifest] == nil { await recorder.relearn(info, resolver.loader) }
+        }
+        return records
+    }
+
+    /// Takes over images that are mounted and incomplete first, since their readers may be waiting. Joins peers once
+    /// all images can be read.
+    private func takeAll(_ images: [GateClient.Opened], _ records: [Digest: CatalogueImage]) async {
+        func rank(_ info: GateProtocol.ImageInfo) -> Int { Self.isNeeded(info) ? 0 : info.mounted ? 1 : 2 }
+        let sorted = images.sorted { (rank($0.info), $0.info.manifest) < (rank($1.info), $1.info.manifest) }
+        let start = ContinuousClock.now
+        await forEach(sorted, width: Self.takeWidth) { await self.take($0, records[$0.info.manifest]) }
+        parts.logger.info(
+            "images can be read", metadata: ["images": "\(images.count)", "after": "\(ContinuousClock.now - start)"])
+        guard parts.cluster != nil else { return }
+        await letReadersGoFirst()
+        await forEach(sorted, width: Self.joinWidth) { await self.shareNow($0) }
+    }
+
+    /// Joining the peers of an image takes about as much processor time as fetching a chunk, so readers that have
+    /// waited for this process come first. The delay is short, since peers may have chunks that a registry does not
+    /// give.
+    private func letReadersGoFirst() async {
+        let end = ContinuousClock.now + Self.readersFirst
+        while ContinuousClock.now < end {
+            let snapshot = await parts.pipeline.snapshot()
+            await recorder.noteUses(of: table.images(with: snapshot.used))
+            guard snapshot.pendingDemand > 0 else { return }
+            // This task is never cancelled.
+            try? await Task.sleep(for: .milliseconds(50))
+        }
+    }
+
+    /// Runs `body` for each image, for `width` images at once. No other operation on an image runs meanwhile.
+    private func forEach(
+        _ images: [GateClient.Opened], width: Int,
+        _ body: @escaping @ImageActor (GateClient.Opened) async -> Void
+    ) async {
+        await withTaskGroup(of: Void.self) { group in
+            for (number, image) in images.enumerated() {
+                if number >= width { await group.next() }
+                group.addTask { await self.locks.exclusively(image.info.manifest) { await body(image) } }
+            }
+        }
+    }
+
+    /// Whether readers of the image may miss a chunk.
+    private static func isNeeded(_ info: GateProtocol.ImageInfo) -> Bool {
+        info.mounted && !info.blobs.allSatisfy(\.graduated)
+    }
+
+    /// Waits briefly until this node is in step with the gate, since data that the gate has must not be fetched again.
+    /// A gate that is being replaced is waited for. One that has been away for longer is an error at once.
+    package func waitUntilSynced() async throws {
+        let end = ContinuousClock.now + Self.syncPatience
+        while !isSynced || parts.gate.current == nil {
+            if parts.gate.current != nil || isSynced { gateSeen = .now }
+            guard !parts.gate.isRefused, ContinuousClock.now < min(end, gateSeen + Self.syncPatience) else {
+                throw parts.gate.current == nil
+                    ? GateConnection.away : AgentError(.gateTimeout, "not yet synchronized with chunkgate: try again")
+            }
+            try await Task.sleep(for: .milliseconds(10))
+        }
+    }
+
+    package func noteGateDown() {
+        connection = 0
+        isSynced = false
+        gateSeen = .now
+        replayer.stopAll()
+        dropStates()
+    }
+
+    private func dropStates() {
+        for digest in table.states.keys { hydrator.stop(digest) }
+        table.states = [:]
+    }
+
+    /// Takes over one image of the gate. If it is mounted and incomplete, this finds out how to fetch its chunks.
+    /// Otherwise the image is only a place to copy chunks from. `record` is the catalogue's record of it.
+    private func take(_ image: GateClient.Opened, _ record: CatalogueImage?) async {
+        let info = image.info
+        guard connection == image.connection.number, table.states[info.manifest]?.keys.isEmpty == true else { return }
+        let isNeeded = Self.isNeeded(info)
+        do {
+            let manifest = try await resolver.storedManifest(info.manifest, record)
+            if isNeeded { opener.describe(try await opener.kinds.of(manifest).blobs(isNew: false), isMounted: true) }
+            try await opener.adopt(image, manifest.keys, isDescribed: isNeeded)
+            table.states[info.manifest]?.repository = manifest.reference
+            hydrator.start(info.manifest)
+        } catch {
+            // If the gate was replaced, the next connection brings the image again.
+            guard parts.gate.current === image.connection else { return }
+            parts.logger.error(
+                "an image of chunkgate cannot be served",
+                metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
+            if isNeeded { await refuse(image) }
+        }
+    }
+
+    /// Joins the peers of an image that was taken over. If that fails, peers have other nodes to ask, and this node can
+    /// still copy chunks from the image.
+    private func shareNow(_ image: GateClient.Opened) async {
+        let digest = image.info.manifest
+        guard parts.gate.current === image.connection, table.states[digest] != nil else { return }
+        do { try await opener.share(try await resolver.storedManifest(digest)) } catch {
+            parts.logger.warning(
+                "an image is not shared with peers", metadata: ["manifest": "\(digest)", "error": "\(error)"])
+        }
+    }
+
+    /// Refuses an image's readers at once, so that they do not wait in vain. `retryUnserved` tries the image again.
+    private func refuse(_ image: GateClient.Opened) async {
+        // The index digests are not known. The manifest's digest stands in for them, so that the handles get keys that
+        // can be refused.
+        // Blobs that another image has are served through that one. If it is still being taken over and fails, it
+        // refuses them.
+        if table.states[image.info.manifest]?.keys.isEmpty == true {
+            table.states[image.info.manifest]?.isUnserved = true
+        }
+        let others = table.states.values.filter { !$0.isUnserved && (!$0.keys.isEmpty || Self.isNeeded($0.info)) }
+        let served = Set(others.flatMap { $0.info.blobs.map(\.handle) })
+        var info = image.info
+        info.blobs.removeAll { served.contains($0.handle) }
+        let keys = info.blobs.map { BlobKey(blob: $0.digest, index: info.manifest) }
+        let rest = GateClient.Opened(info: info, connection: image.connection)
+        guard (try? await opener.adopt(rest, keys, isDescribed: false)) != nil else { return }
+        table.states[image.info.manifest]?.isUnserved = true
+        table.states[image.info.manifest]?.names = image.info.blobs.map(\.digest)
+        parts.pipeline.post(.refuse(keys))
+    }
+
+    /// The repositories, as `HOST[:PORT]/REPOSITORY`, from which an image on this node may still have to be read. Nil
+    /// while that is unknown: chunkgate or the catalogue is unavailable, or layers are being pulled.
+    package func incompleteRepositories() async -> Set<String>? {
+        guard isSynced, locks.neededLayers.isEmpty, let images = try? await parts.gate.list() else { return nil }
+        var repositories: Set<String> = []
+        for image in images where !image.blobs.allSatisfy(\.graduated) {
+            if let known = table.states[image.manifest]?.repository { repositories.insert(known.name) }
+            do throws(CatalogueError) {
+                repositories.formUnion(try await parts.catalogue.image(image.manifest)?.origins.map(\.repository) ?? [])
+            } catch {
+                return nil
+            }
+        }
+        return repositories
+    }
+
+    // MARK: - Reopening
+
+    func retryUnserved() async {
+        for (digest, state) in table.states.sorted(by: { $0.key < $1.key }) where state.isUnserved && state.info.mounted
+        {
+            guard !locks.isBusy(digest), let manifest = try? await resolver.storedManifest(digest) else { continue }
+            _ = try? await opener.open(manifest, name: nil, mount: true)
+        }
+    }
+
+    /// Finds out how to fetch a blob again after a reader missed a chunk of it. The blob was complete when this node
+    /// got in step with the gate, so this was not looked up then. The disk has lost data since.
+    package func findDescription(of key: BlobKey) async {
+        for (digest, state) in table.states where !state.isDescribed && state.keys.contains(key) {
+            do {
+                _ = try await opener.open(
+                    try await resolver.storedManifest(digest), name: nil, mount: state.info.mounted)
+            } catch {
+                parts.logger.error(
+                    "a damaged image cannot be fetched again",
+                    metadata: ["manifest": "\(digest)", "error": "\(error)"])
+                table.states[digest]?.isUnserved = true
+                parts.pipeline.post(.refuse([key]))
+            }
+        }
+    }
+
+    /// Fetches damaged chunks again. Returns those that are repaired.
+    func refetch(_ chunks: [Int], blob number: Int, of digest: Digest) async throws -> Set<Int> {
+        let manifest = try await resolver.storedManifest(digest)
+        _ = try await opener.open(manifest, name: nil, mount: false)
+        guard number < manifest.keys.count else { return [] }
+        return await parts.pipeline.repair(manifest.keys[number], chunks)
+    }
+
+    /// Handles an image that chunksnap had the gate mount or unmount. If it was mounted, its readers need this node's
+    /// help. If it was unmounted, containerd has no snapshot of it any more: it is removed, unless it is pinned.
+    package func noteContainerImage(_ info: GateProtocol.ImageInfo, _ connection: UInt64) async {
+        guard self.connection == connection, isSynced else { return }
+        do {
+            if info.mounted {
+                table.states[info.manifest]?.info.mounted = true
+                _ = try await opener.open(try await resolver.storedManifest(info.manifest), name: nil, mount: false)
+                hydrator.hasten(info.manifest)
+            } else {
+                evictor.noteUnmounted(info.manifest)
+                _ = try await evictor.removeIfUnused(info.manifest)
+            }
+        } catch {
+            parts.logger.error(
+                "an image used by containers cannot be served",
+                metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
+            guard info.mounted, let gate = parts.gate.current, gate.number == connection else { return }
+            await refuse(GateClient.Opened(info: info, connection: gate))
+        }
+    }
+}

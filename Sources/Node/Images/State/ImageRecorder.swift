@@ -1,0 +1,156 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Concurrency
+import Fetching
+import LinuxSystem
+import Logging
+import OCISpec
+import Telemetry
+
+/// Records images in the catalogue, and restores its records from the content store.
+@ImageActor
+package final class ImageRecorder {
+    private let parts: ImageDependencies
+    /// Whether the pipeline has the catalogue's present list of layer sources.
+    private var areLayerSourcesTold: Bool = false
+
+    nonisolated init(_ parts: ImageDependencies) { self.parts = parts }
+
+    /// Runs a request whose failure the caller can do without. It is counted and logged, and the result is nil.
+    @discardableResult
+    func attempt<Value>(_ request: (Catalogue) async throws -> Value) async -> Value? {
+        do { return try await request(parts.catalogue) } catch {
+            // A stop of chunkd ends requests to the catalogue too.
+            if error is CancellationError || Task.isCancelled { return nil }
+            parts.metrics.catalogueErrors[(error as? CatalogueError)?.reason ?? "io"].increment()
+            parts.logger.error("the catalogue could not be read or written", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
+    /// The last known image of a reference. No registry is asked.
+    func knownManifest(of name: String) async -> Digest? {
+        do throws(CatalogueError) { return try await parts.catalogue.manifest(of: name) } catch {
+            parts.metrics.catalogueErrors[error.reason].increment()
+            return nil
+        }
+    }
+
+    /// All images in the catalogue; none if it cannot be read.
+    func images() async -> [CatalogueImage] { await attempt { try await $0.images() } ?? [] }
+
+    /// The manifest with the repositories that the catalogue has for its image.
+    func withOrigins(_ manifest: ImageManifest) async -> ImageManifest {
+        manifest.adding(Self.origins(await attempt { try await $0.image(manifest.digest)?.origins ?? [] } ?? []))
+    }
+
+    static func origins(_ known: [CatalogueOrigin]) -> [ImageOrigin] {
+        known.compactMap { origin in
+            (try? Reference(origin.repository)).map { ImageOrigin(reference: $0, provenAt: origin.provenAt) }
+        }
+    }
+
+    /// Lets a name stand for an image, which is here now. Until then it stands for the one before.
+    func record(_ name: String?, of manifest: ImageManifest, _ blobs: [BlobParts]) async {
+        guard let name, await knownManifest(of: name) != manifest.digest else { return }
+        await record(manifest, blobs, name)
+    }
+
+    /// Records the image before the gate has it. A crash in between leaves an unneeded record, and not an image whose
+    /// chunks cannot be fetched. A failure to record it does not stop the mount.
+    func record(_ manifest: ImageManifest, _ blobs: [BlobParts], _ name: String?) async {
+        let image = CatalogueImage(
+            manifest: manifest.digest,
+            origins: manifest.origins.map { CatalogueOrigin($0.reference.name, provenAt: $0.provenAt) },
+            references: name.map { [$0] } ?? [],
+            lastUsed: WallClock.seconds, bootstrapSize: manifest.bootstrapSize,
+            blobs: blobs.map { blob in
+                let index = blob.description.layout.index
+                return CatalogueBlob(key: blob.key, rawSize: index.rawSize, chunkCount: index.count)
+            })
+        await attempt { catalogue in
+            try await catalogue.record(image)
+            for origin in manifest.origins where origin.provenAt > 0 {
+                await addSource(origin.reference.name, of: blobs.map(\.description.storedDigest))
+            }
+            let known = try await catalogue.image(manifest.digest) ?? image
+            let note = ContentStore.ImageNote(repository: known.repository, references: known.references)
+            let content = parts.content
+            if await parts.disk.run({ content.note(manifest.digest) }) != note {
+                try await parts.disk.run { () throws(SystemError) in try content.write(note, manifest.digest) }
+            }
+        }
+    }
+
+    /// Notes a repository that has these layers. Other images with them fall back on it.
+    package func addSource(_ repository: String, of layers: [Digest]) async {
+        await attempt { try await $0.addSource(repository, of: layers) }
+        areLayerSourcesTold = false
+    }
+
+    func tellLayerSources() async {
+        guard !areLayerSourcesTold else { return }
+        areLayerSourcesTold = true
+        guard let sources: [Digest: [String]] = await attempt({ try await $0.layerSources() }) else { return }
+        parts.pipeline.post(.layerSources(sources.mapValues { $0.compactMap { try? Reference($0) } }))
+    }
+
+    func addPlaces(_ blobs: [BlobParts]) {
+        Task {
+            for blob in blobs { await attempt { try await $0.addPlaces(of: blob.key, blob.description.layout.index) } }
+        }
+    }
+
+    func noteUses(of images: [Digest]) async {
+        guard !images.isEmpty else { return }
+        let now: Double = WallClock.seconds
+        await attempt { try await $0.touch(images.map { (manifest: $0, at: now) }) }
+    }
+
+    /// Restores an image that the catalogue has lost, from its stored files.
+    func relearn(_ info: GateProtocol.ImageInfo, _ loader: ManifestLoader) async {
+        let content = parts.content
+        do {
+            guard let note = await parts.disk.run({ content.note(info.manifest) }),
+                let (bytes, config) = await parts.disk.run({ content.documents(of: info.manifest) })
+            else { return }
+            // The first repository is the one that its registry had confirmed, if any was confirmed.
+            let origins = [CatalogueOrigin(note.repository, provenAt: WallClock.seconds)] + Self.repositories(of: note)
+            // No registry is asked here, since the readers of all images wait meanwhile.
+            let stored = try ImageManifest(
+                digest: info.manifest, bytes: bytes, origins: Self.origins(origins), config: config)
+            let manifest = await loader.located(stored).with(names: info.blobs.map(\.digest))
+            guard manifest.keys.count == info.blobs.count else { return }
+            let blobs = zip(manifest.keys, info.blobs).map { key, blob in
+                CatalogueBlob(key: key, rawSize: blob.rawSize, chunkCount: Int(blob.chunkCount))
+            }
+            try await parts.catalogue.record(
+                CatalogueImage(
+                    manifest: info.manifest, origins: origins, references: note.references,
+                    lastUsed: WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: blobs))
+            for (key, device) in zip(manifest.keys, manifest.devices) {
+                try await parts.catalogue.addPlaces(of: key, device.index.index)
+            }
+            for (number, key) in manifest.keys.enumerated() where manifest.devices.isEmpty {
+                guard
+                    let bytes = await parts.disk.run({
+                        content.verified(.index, key.index, limit: Limits.maxChunkIndexSize)
+                    })
+                else { continue }
+                try await parts.catalogue.addPlaces(of: blobs[number].key, try ChunkIndex(caibx: bytes))
+            }
+        } catch {
+            parts.logger.warning(
+                "an image could not be restored to the catalogue",
+                metadata: ["manifest": "\(info.manifest)", "error": "\(error)"])
+        }
+    }
+
+    /// Repositories among an image's references, other than the first.
+    private static func repositories(of note: ContentStore.ImageNote) -> [CatalogueOrigin] {
+        let names = Set(note.references.compactMap { (try? Reference($0))?.name }).subtracting([note.repository])
+        return names.sorted().map { CatalogueOrigin($0, provenAt: 0) }
+    }
+}
