@@ -24,9 +24,7 @@ package struct IndexCheck: Sendable {
         try await withThrowingTaskGroup(of: (Digest, String, Bool)?.self) { group in
             for (archive, layer) in index.layers {
                 group.addTask {
-                    let bytes = try await read(layer.voucher, LayerVoucher.maxBytes)
-                    guard let voucher = LayerVoucher(decoding: bytes), voucher.archive == archive,
-                        voucher.headers == layer.headers.digest, voucher.index == layer.chunks?.digest,
+                    guard let voucher = try await layer.voucher(for: archive, read: read),
                         let signer = voucher.claimedSigner
                     else { return nil }
                     return (archive, signer, trusted.signer(of: voucher) != nil)
@@ -37,5 +35,16 @@ package struct IndexCheck: Sendable {
         layers = Set(found.map(\.archive))
         signers = Set(found.map(\.signer)).sorted()
         isTrusted = !found.isEmpty && found.allSatisfy(\.isTrusted)
+    }
+}
+
+extension LazyIndex.Layer {
+    /// Reads the voucher; nil unless it names this archive and these parts. Its signature is not checked.
+    package func voucher(
+        for archive: Digest, read: (_ part: Descriptor, _ limit: Int) async throws -> [UInt8]
+    ) async throws -> LayerVoucher? {
+        guard let found = LayerVoucher(decoding: try await read(voucher, LayerVoucher.maxBytes)) else { return nil }
+        return found.archive == archive && found.headers == headers.digest && found.index == chunks?.digest
+            ? found : nil
     }
 }

@@ -1,7 +1,6 @@
 import ChunkModel
 import ImageFormat
 import OCISpec
-import Zstandard
 
 extension LazyIndex {
     /// The metadata of the image's merged tree, made from the headers of its layers as chunkgate makes it; nil when the index
@@ -16,15 +15,8 @@ extension LazyIndex {
         for layer in image.layers {
             guard let parts = layers[layer.archive] else { return nil }
             let headers = try await read(parts.headers, Limits.maxBootstrapSize)
-            tree.begin(device: devices.firstIndex(of: layer.archive).map { UInt16($0 + 1) } ?? 0)
-            var parser = TarParser()
-            var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
-            try headers.withUnsafeBytes { raw in
-                try decompressor.feed(raw) { piece throws(LayerError) in
-                    try parser.read(headers: piece) { entry throws(LayerError) in try tree.apply(entry) }
-                }
-            }
-            try parser.checkEnd()
+            let device: UInt16 = devices.firstIndex(of: layer.archive).map { UInt16($0 + 1) } ?? 0
+            try tree.add(compressedHeaders: headers, device: device)
         }
         return try BootstrapWriter.write(tree.fileTree(), devices: devices.map { .init(size: 0, tag: $0.hex) })
     }

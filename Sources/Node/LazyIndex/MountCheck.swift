@@ -1,7 +1,6 @@
 import ChunkModel
 import ImageFormat
 import OCISpec
-import Zstandard
 
 /// Merges an image's layers as chunkgate does, so that no index is published for an image that nodes would refuse.
 ///
@@ -36,8 +35,10 @@ package final class MountCheck: @unchecked Sendable {
             if !remaining.contains(where: { $0.archive == layer.archive }) { added[layer.archive] = nil }
             if parts.hasData, !devices.contains(layer.archive) { devices.append(layer.archive) }
             guard devices.count <= Limits.maxBlobsPerImage else { throw Failure(ImageDocument.tooManyDataLayers) }
-            tree.begin(device: devices.firstIndex(of: layer.archive).map { UInt16($0 + 1) } ?? 0)
-            do { try merge(parts.headers) } catch { throw Failure("\(layer.descriptor.digest): \(error)") }
+            let device: UInt16 = devices.firstIndex(of: layer.archive).map { UInt16($0 + 1) } ?? 0
+            do { try tree.add(compressedHeaders: parts.headers, device: device) } catch {
+                throw Failure("\(layer.descriptor.digest): \(error)")
+            }
         }
     }
 
@@ -45,16 +46,5 @@ package final class MountCheck: @unchecked Sendable {
     package func finish() throws(Failure) {
         if let layer = remaining.first { throw Failure("the index lacks layer \(layer.descriptor.digest)") }
         do throws(ErofsError) { try BootstrapWriter.check(tree.fileTree()) } catch { throw Failure("\(error)") }
-    }
-
-    private func merge(_ headers: [UInt8]) throws {
-        var parser: TarParser = TarParser()
-        var decompressor: StreamDecompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
-        try headers.withUnsafeBytes { raw in
-            try decompressor.feed(raw) { piece throws(LayerError) in
-                try parser.read(headers: piece) { entry throws(LayerError) in try tree.apply(entry) }
-            }
-        }
-        try parser.checkEnd()
     }
 }

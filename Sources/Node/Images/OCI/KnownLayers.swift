@@ -3,10 +3,10 @@ import Concurrency
 import Fetching
 import Glibc
 import ImageFormat
+import LazyIndex
 import LinuxSystem
 import OCISpec
 import Synchronization
-import Zstandard
 
 /// The places of file data in the layers of ordinary images, and those where a compressed layer can be entered.
 /// Thread-safe.
@@ -25,12 +25,7 @@ package final class KnownLayers: Sendable {
 
         /// The bytes of the archive that a decompressor needs at a place.
         func window(of place: LayerPlaces.Place) throws -> [UInt8] {
-            guard !place.window.isEmpty else { return [] }
-            let stored = try file.bytes(at: UInt64(place.window.lowerBound), count: place.window.count)
-            var decompressor = try StreamDecompressor(limit: UInt64(LayerPlaces.maxWindow))
-            var window: [UInt8] = []
-            try stored.withUnsafeBytes { try decompressor.feed($0) { window.append(contentsOf: $0) } }
-            return window
+            try LayerPlaces.window(from: try file.bytes(at: UInt64(place.window.lowerBound), count: place.window.count))
         }
     }
 
@@ -75,13 +70,7 @@ package final class KnownLayers: Sendable {
     private func read(_ archive: Digest, _ generation: Int) async throws -> LayerData {
         let file = try await gate.layerHeaders(archive)
         let data = try await disk.run {
-            let bytes = try file.contents(limit: Limits.maxBootstrapSize)
-            var data = LayerData()
-            var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
-            try bytes.withUnsafeBytes { raw in
-                try decompressor.feed(raw) { piece throws(LayerError) in try data.read(headers: piece) }
-            }
-            return data
+            try LayerData(compressedHeaders: try file.contents(limit: Limits.maxBootstrapSize))
         }
         state.withLock { state in
             guard state.generation == generation, state.layers.updateValue(data, forKey: archive) == nil else { return }

@@ -8,7 +8,6 @@ import Integrity
 import LazyIndex
 import LinuxSystem
 import OCISpec
-import Zstandard
 
 /// An ordinary image in a registry, which is opened through its lazy index.
 struct IndexedImage {
@@ -71,10 +70,7 @@ struct IndexedImage {
         _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ trusted: VoucherAuthorities,
         _ part: @escaping IndexFinder.PartReader
     ) async throws -> Layer? {
-        let bytes = try await part(parts.voucher, LayerVoucher.maxBytes)
-        guard let voucher = LayerVoucher(decoding: bytes), voucher.archive == layer.archive,
-            voucher.headers == parts.headers.digest, voucher.index == parts.chunks?.digest,
-            trusted.signer(of: voucher) != nil
+        guard let voucher = try await parts.voucher(for: layer.archive, read: part), trusted.signer(of: voucher) != nil
         else { return nil }
         let headers = try await part(parts.headers, Limits.maxBootstrapSize)
         guard let chunks = parts.chunks else { return Layer(layer: layer, headers: headers, index: nil, places: nil) }
@@ -112,15 +108,7 @@ struct IndexedImage {
         var tree = LayerTree()
         for layer in layers {
             let device = devices.firstIndex { $0.layer.archive == layer.layer.archive }
-            tree.begin(device: UInt16((device ?? -1) + 1))
-            var parser = TarParser()
-            var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
-            try layer.headers.withUnsafeBytes { raw in
-                try decompressor.feed(raw) { piece in
-                    try parser.read(headers: piece) { entry throws(LayerError) in try tree.apply(entry) }
-                }
-            }
-            try parser.checkEnd()
+            try tree.add(compressedHeaders: layer.headers, device: UInt16((device ?? -1) + 1))
         }
         let sizes = devices.map { $0.index?.rawSize ?? 0 }
         let image = try BootstrapWriter.write(tree.fileTree(), devices: sizes.map { .init(size: $0) })
