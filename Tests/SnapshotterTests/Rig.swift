@@ -1,4 +1,3 @@
-import Catalogue
 import ChunkModel
 import Integrity
 import Logging

@@ -1,4 +1,3 @@
-import Catalogue
 import ContainerTestSupport
 import Glibc
 import LinuxSystem

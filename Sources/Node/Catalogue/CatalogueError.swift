@@ -16,12 +16,12 @@ package struct CatalogueError: Error, Sendable, CustomStringConvertible {
     /// The message: what failed, where, and what was expected and found.
     package let message: String
 
-    init(_ code: Code, _ message: String) {
+    package init(_ code: Code, _ message: String) {
         self.code = code
         self.message = message
     }
 
-    init(_ error: any Error, path: String) {
+    package init(_ error: any Error, path: String) {
         if let known = error as? CatalogueError {
             self = known
             return

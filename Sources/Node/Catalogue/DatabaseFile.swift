@@ -1,4 +1,4 @@
-internal import GRDB
+package import GRDB
 internal import LinuxSystem
 
 /// The condition in which a database was found.
@@ -13,7 +13,7 @@ package enum DatabaseCondition: Equatable, Sendable {
 }
 
 /// Opening SQLite files: checked, migrated, and set aside when they are damaged.
-enum DatabaseFile {
+package enum DatabaseFile {
     /// Opens or makes the database at `path`. Blocking.
     ///
     /// A newer schema is refused (`newerSchema`). A damaged file is set aside, and a new one is made.
@@ -21,7 +21,7 @@ enum DatabaseFile {
     /// - Parameter isDurable: whether a transaction that returned survives a power cut, at the price of an fdatasync.
     ///   Then all calls go through one connection, since the page caches of separate readers would be stale after every
     ///   write.
-    static func open(
+    package static func open(
         _ path: String, label: String, _ migrator: DatabaseMigrator, isDurable: Bool = false,
         extend: @Sendable (Database, _ isAlone: Bool) throws -> Void = { _, _ in }
     ) throws(CatalogueError) -> (any DatabaseWriter, DatabaseCondition) {

@@ -1,4 +1,3 @@
-internal import Catalogue
 internal import ChunkModel
 internal import Glibc
 internal import LinuxSystem

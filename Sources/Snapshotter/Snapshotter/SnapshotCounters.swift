@@ -1,4 +1,3 @@
-internal import Catalogue
 internal import Synchronization
 
 /// What chunksnap counts for chunkd's metrics. Thread-safe.

@@ -1,4 +1,3 @@
-package import Catalogue
 package import ChunkModel
 
 /// The node's services for snapshots: directories that belong to root, and EROFS images. Thread-safe.

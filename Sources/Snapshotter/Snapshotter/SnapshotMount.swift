@@ -1,4 +1,3 @@
-internal import Catalogue
 internal import ChunkModel
 
 /// One mount that makes a snapshot's files visible (containerd, core/mount).

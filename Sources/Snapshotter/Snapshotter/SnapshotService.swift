@@ -1,4 +1,3 @@
-package import Catalogue
 internal import ChunkModel
 package import Logging
 internal import Synchronization

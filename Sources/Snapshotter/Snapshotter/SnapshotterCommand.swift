@@ -1,5 +1,4 @@
 package import ArgumentParser
-internal import Catalogue
 internal import ChunkModel
 internal import Glibc
 internal import LinuxSystem

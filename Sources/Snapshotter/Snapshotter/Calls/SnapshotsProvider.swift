@@ -1,4 +1,3 @@
-internal import Catalogue
 internal import Logging
 internal import NIOCore
 internal import SwiftProtobuf

@@ -1,13 +1,14 @@
 import GRDB
+import TestSupport
 import Testing
 
-@testable import Catalogue
+@testable import Snapshotter
 
 @Suite struct SnapshotLedgerTests {
     @Test func aChangeIsSyncedBeforeItReturns() async throws {
-        let scratch = try Scratch()
+        let scratch = try TemporaryDirectory(prefix: "ledger")
         for _ in 0..<2 {
-            let ledger = try SnapshotLedger(path: scratch.database, firstID: 1)
+            let ledger = try SnapshotLedger(path: scratch.path + "/snapshots.sqlite", firstID: 1)
             let (journal, synchronous) = try await ledger.database.writeWithoutTransaction { database in
                 (
                     try String.fetchOne(database, sql: "PRAGMA journal_mode"),

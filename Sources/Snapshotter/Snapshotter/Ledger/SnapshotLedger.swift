@@ -1,3 +1,4 @@
+package import Catalogue
 internal import ChunkModel
 internal import GRDB
 internal import Synchronization

@@ -51,15 +51,4 @@ extension SnapshotLedger {
             Set(try Int64.fetchAll(database, sql: "SELECT id FROM snapshot WHERE image IS NULL").map { UInt64($0) })
         }
     }
-
-    /// The number of snapshots of each kind.
-    package func counts() async throws -> [SnapshotRecord.Kind: Int] {
-        try await read { database in
-            let rows = try Row.fetchAll(database, sql: "SELECT kind, count(*) FROM snapshot GROUP BY kind")
-            return Dictionary(
-                uniqueKeysWithValues: rows.compactMap { row in
-                    SnapshotRecord.Kind(rawValue: row[0]).map { ($0, row[1] as Int) }
-                })
-        }
-    }
 }
