@@ -24,13 +24,16 @@ extension ClusterNode: MountHandler {
     /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
     /// interested nodes, or the time is over. For an image that was here before, trackers are told later, little by
     /// little.
-    package func join(_ image: ImageManifest, key: ManifestKey?, isMounting: Bool = true) async {
-        guard state.withLock({ $0.images[image.digest] == nil }), let shared = SharedImage(image, key: key) else {
+    package func join(_ image: Digest, blobs: [BlobKey], digests: [Digest?], key: ManifestKey?, isMounting: Bool = true)
+        async
+    {
+        guard state.withLock({ $0.images[image] == nil }), let shared = SharedImage(blobs, digests: digests, key: key)
+        else {
             return
         }
         let time = now
         state.withLock { state in
-            state.images[image.digest] = shared
+            state.images[image] = shared
             for id in shared.blobs where state.byID[id] == nil {
                 state.noteOwn(id, ContentRecord(.registered), now: time)
             }

@@ -1,5 +1,5 @@
+import Catalogue
 import ChunkModel
-import Fetching
 import Integrity
 import LinuxSystem
 import OCISpec
@@ -18,9 +18,9 @@ struct SharedImage {
     var parts: [Digest: @Sendable () async throws -> File] = [:]
 
     /// Nil for an image without blobs.
-    init?(_ image: ImageManifest, key: ManifestKey?) {
-        blobs = image.keys.map { WireID.blob($0.blob, index: $0.index, key: key) }
-        digests = image.sharedParts
+    init?(_ keys: [BlobKey], digests: [Digest?], key: ManifestKey?) {
+        blobs = keys.map { WireID.blob($0.blob, index: $0.index, key: key) }
+        self.digests = digests
         self.key = key
         if blobs.isEmpty { return nil }
     }

@@ -1,6 +1,7 @@
 import Catalogue
 import ChunkModel
 import ControlAPI
+import Fetching
 import OCISpec
 import RegistryClient
 
