@@ -1,6 +1,7 @@
 import ChunkModel
 import ControlAPI
 import Fetching
+import Images
 import Glibc
 import Integrity
 import LinuxSystem

@@ -6,7 +6,6 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
-import Glibc
 import HTTPServing
 import Images
 import LazyIndex
@@ -17,7 +16,6 @@ import OCISpec
 import PeerNetwork
 import RegistryClient
 import Settings
-import Synchronization
 import Telemetry
 
 /// All parts of chunkd. It is made from settings, and runs until it is told to stop.
@@ -50,7 +48,7 @@ package final class AgentRuntime: Sendable {
     private let settings: AgentSettings
     let images: ImageService
     private let gate: GateClient
-    let pipeline: FetchPipeline
+    private let pipeline: FetchPipeline = FetchPipeline()
     let registry: RegistryClient
     private let decoders: DecodePool
     let disk: WorkQueue
@@ -66,11 +64,10 @@ package final class AgentRuntime: Sendable {
     private let indexerHTTP: IndexerHTTP?
     private let indexOffers: IndexOffers?
     /// Nil when no metrics are served.
-    private let metricsPort: ServedPort?
-    private let telemetry = Mutex<HTTPServer?>(nil)
-    private let stopping: (requests: AsyncStream<Never>, end: AsyncStream<Never>.Continuation)
-    /// The port reservations that chunkgate holds, and the connection on which it received them.
-    private let kept = Mutex<(connection: UInt64, files: [File])?>(nil)
+    private let metricsEndpoint: MetricsEndpoint?
+    private let ports: PortKeeper
+    private let stopping: (stream: AsyncStream<Never>, continuation: AsyncStream<Never>.Continuation) =
+        AsyncStream.makeStream()
 
     /// Opens the files that chunkd needs. This blocks on file I/O, so call it before anything waits for chunkd.
     /// - Parameter enrolledName: as for `ClusterNode`.
@@ -92,9 +89,6 @@ package final class AgentRuntime: Sendable {
         decoders = try DecodePool(threads: Self.decodeThreads)
         registry = RegistryClient(
             configuration: configuration.registry, spoolDirectory: directory, observer: metrics.observe)
-        pipeline = FetchPipeline()
-        let (requests, end) = AsyncStream.makeStream(of: Never.self)
-        stopping = (requests, end)
         let pipeline = self.pipeline
         let spans = SpanRecorder()
         gate = try GateClient(path: settings.gateSocket, arena: arena, pipeline: pipeline, logger: logger)
@@ -141,7 +135,10 @@ package final class AgentRuntime: Sendable {
         images = ImageService(
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers)
-        metricsPort = settings.metricsAddress.map { ServedPort(.metrics, $0, metrics, logger) }
+        metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
+        ports = PortKeeper(
+            [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort].compactMap { $0 }, gate: gate,
+            logger: logger)
         scrubber =
             settings.scrub.enabled
             ? Scrubber(settings.scrub, file: directory + "/scrub", parts, images: images.sync) : nil
@@ -184,7 +181,7 @@ package final class AgentRuntime: Sendable {
     // MARK: - Running
 
     /// Makes `run` end in order: readers are served until a successor can take over.
-    package func stop() { stopping.end.finish() }
+    package func stop() { stopping.continuation.finish() }
 
     /// Runs until `stop`. Throws when another agent has the gate or the control socket.
     package func run() async throws {
@@ -202,7 +199,7 @@ package final class AgentRuntime: Sendable {
         let control = try await ControlServer.start(
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
             onShortage: onShortage)
-        await serveMetrics(onShortage)
+        await metricsEndpoint?.run(gate: gate, onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         await mirror?.run(onShortage: onShortage)
         try gate.start()
@@ -210,29 +207,18 @@ package final class AgentRuntime: Sendable {
             "ready",
             metadata: [
                 "version": "\(chunkdVersion)", "control": "\(settings.controlSocket)",
-                "metricsPort": "\(telemetry.withLock { $0.map { String($0.port) } } ?? "off")",
+                "metricsPort": "\(metricsEndpoint?.port.map(String.init) ?? "off")",
             ])
-        let result: Result<Void, any Error> = await withTaskGroup(of: Result<Void, any Error>.self) { tasks in
-            tasks.addTask { await Self.result { try await self.follow() } }
-            tasks.addTask { await Self.result { await self.answerEngine() } }
+        let notices: NoticeRouter = NoticeRouter(
+            service: service, registry: registry, ports: ports, gateSocket: settings.gateSocket)
+        let result: Result<Void, any Error>? = await withThrowingTaskGroup(of: Void.self) { tasks in
+            tasks.addTask { try await notices.followGate() }
+            tasks.addTask { await notices.answerEngine() }
             tasks.addTask { await self.maintain() }
-            if let scrubber = self.scrubber {
-                tasks.addTask {
-                    await scrubber.run()
-                    return .success(())
-                }
-            }
-            if let cluster = self.cluster {
-                tasks.addTask {
-                    await cluster.maintain()
-                    return .success(())
-                }
-            }
-            tasks.addTask {
-                for await _ in self.stopping.requests {}
-                return .success(())
-            }
-            let first = await tasks.next() ?? .success(())
+            if let scrubber { tasks.addTask { await scrubber.run() } }
+            if let cluster { tasks.addTask { await cluster.maintain() } }
+            tasks.addTask { for await _ in self.stopping.stream {} }
+            let first: Result<Void, any Error>? = await tasks.nextResult()
             // Readers are served up to this point, so that a successor can take over a moment later.
             await cluster?.leave()
             tasks.cancelAll()
@@ -240,21 +226,18 @@ package final class AgentRuntime: Sendable {
         }
         logger.info("stopping")
         await control.stop()
-        try result.get()
+        try result?.get()
     }
 
-    private func serveMetrics(_ onShortage: @escaping @Sendable () -> Void) async {
-        guard let address = settings.metricsAddress, let metricsPort else { return }
-        await metricsPort.open { [self] in
-            let server = try await TelemetryServer.start(
-                host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,
-                onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage
-            ) { [gate] in
-                gate.current == nil ? .notReady(reason: "no connection to chunkgate") : .ready
-            }
-            telemetry.withLock { $0 = server }
-            return server.channel
-        }
+    /// Applies the settings that a reload can change (`SettingsTable`). All others stay as they were at the start.
+    /// `old` holds the settings in force until now.
+    package func reload(_ configuration: Configuration, from old: AgentSettings) async {
+        let settings = configuration.settings
+        registry.reconfigure(configuration.registry)
+        mirror?.reconfigure(configuration.registry)
+        pipeline.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
+        await images.take(settings)
+        await service.takeLimits(of: settings, changedFrom: old)
     }
 
     /// Number of peer connections that are closed when no file descriptors are left.
@@ -270,77 +253,30 @@ package final class AgentRuntime: Sendable {
             metadata: ["limit": "\(DescriptorLimit.current)", "peersClosed": "\(closed)"])
     }
 
-    /// Has chunkgate keep our ports from other users while chunkd restarts: docs/internals/architecture.md, "Ports".
-    private func keepPorts() async {
-        let files = [metricsPort, cluster?.port, mirror?.servedPort].compactMap { $0?.reservation }
-        guard let connection = gate.current else { return }
-        let isNews = kept.withLock { kept in
-            defer { kept = (connection.number, files) }
-            return kept.map { $0.connection != connection.number || !$0.files.elementsEqual(files, by: ===) } ?? true
-        }
-        guard isNews else { return }
-        do throws(AgentError) { try await gate.keepPorts(files) } catch {
-            // chunkgate takes no ports of a pod's network, where no other user could take them anyway. An older
-            // chunkgate cannot keep ports.
-            logger.debug("chunkgate cannot reserve the ports", metadata: ["error": "\(error)"])
-        }
-    }
-
-    /// Keeps the images in step with the gate's connections. Notices are handled one after the other.
-    private func follow() async throws {
-        for await notice in gate.notices {
-            switch notice {
-            case .up(let connection, let gap):
-                metrics.gateConnected.set(1)
-                metrics.events.note(.gateConnected, settings.gateSocket)
-                service.integrityGap.withLock { $0 = gap }
-                if gap {
-                    metrics.events.note(.integrityGap, "images", "chunkgate lost its group while they were mounted")
-                    logger.critical(
-                        "chunkgate lost its group while images were mounted: see docs/operate/troubleshooting.md")
-                }
-                await keepPorts()
-                await images.sync.noteGateUp(connection.number)
-            case .down:
-                metrics.gateConnected.set(0)
-                metrics.events.note(.gateLost, settings.gateSocket)
-                await images.sync.noteGateDown()
-            case .refused(let error): throw error
-            case .image(let connection, let info):
-                // This runs outside the loop, since it may have to fetch.
-                Task { await images.sync.noteContainerImage(info, connection.number) }
-            }
-        }
-    }
-
-    /// Resolves the fetch engine's notices. Each has its own task, since it may have to wait for the gate or a registry.
-    private func answerEngine() async {
-        for await notice in pipeline.notices {
-            switch notice {
-            case .diskFull:
-                Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.space.makeRoom())) }
-            case .undescribed(let blob): Task { await images.sync.findDescription(of: blob) }
-            }
-        }
-    }
-
-    private static func result(_ body: () async throws -> Void) async -> Result<Void, any Error> {
-        do { return .success(try await body()) } catch { return .failure(error) }
-    }
-
-    private func maintain() async -> Result<Void, any Error> {
+    private func maintain() async {
         while !Task.isCancelled {
             try? await Task.sleep(for: Self.maintenanceInterval)
-            await keepPorts()
+            await ports.update()
             await images.maintain()
             await forgetUnneededCredentials()
         }
-        return .success(())
+    }
+
+    /// Deletes the credentials of pulls whose repositories have no incomplete image on this node. Most calls return at
+    /// once: chunkgate is asked only while credentials are stored, and at most every ten seconds.
+    /// First it passes on the repositories of those pulls, as further sources of their layers.
+    func forgetUnneededCredentials() async {
+        for source in service.manifests.takeSources() {
+            await images.recorder.addSource(source.repository, of: source.layers)
+        }
+        guard let store = registry.pullCredentials, await store.isCheckDue(),
+            let needed = await images.sync.incompleteRepositories()
+        else { return }
+        await store.keep(only: needed)
     }
 
     private func end() async {
-        metricsPort?.close()
-        await telemetry.withLock { $0 }?.stop()
+        await metricsEndpoint?.stop()
         await mirror?.stop()
         await indexRequests?.stop()
         indexOffers?.stop()

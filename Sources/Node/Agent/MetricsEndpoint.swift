@@ -1,0 +1,43 @@
+import AgentTelemetry
+import Cluster
+import Fetching
+import HTTPServing
+import Logging
+import Settings
+import Synchronization
+import Telemetry
+
+/// Serves the agent's metrics and probes. The agent is ready while it is connected to the gate.
+final class MetricsEndpoint: Sendable {
+    let servedPort: ServedPort
+    private let address: AgentSettings.ListenAddress
+    private let metrics: AgentMetrics
+    private let telemetry = Mutex<HTTPServer?>(nil)
+
+    init(_ address: AgentSettings.ListenAddress, metrics: AgentMetrics, logger: Logger) {
+        servedPort = ServedPort(.metrics, address, metrics, logger)
+        self.address = address
+        self.metrics = metrics
+    }
+
+    /// Nil until the port could be opened.
+    var port: Int? { telemetry.withLock { $0?.port } }
+
+    func run(gate: GateClient, onShortage: @escaping @Sendable () -> Void) async {
+        await servedPort.open { [self] in
+            let server = try await TelemetryServer.start(
+                host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,
+                onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage
+            ) {
+                gate.current == nil ? .notReady(reason: "no connection to chunkgate") : .ready
+            }
+            telemetry.withLock { $0 = server }
+            return server.channel
+        }
+    }
+
+    func stop() async {
+        servedPort.close()
+        await telemetry.withLock { $0 }?.stop()
+    }
+}

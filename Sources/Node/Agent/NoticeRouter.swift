@@ -1,0 +1,57 @@
+import AgentTelemetry
+import ChunkModel
+import ControlAPI
+import Fetching
+import Images
+import Logging
+import RegistryClient
+import Synchronization
+import Telemetry
+
+/// Consumes the notices of the gate client and the fetch engine, which know nothing of images.
+struct NoticeRouter: Sendable {
+    let service: AgentService
+    let registry: RegistryClient
+    let ports: PortKeeper
+    let gateSocket: String
+
+    /// Keeps the images in step with the gate's connections. Notices are handled one after the other.
+    func followGate() async throws {
+        let (images, metrics): (ImageService, AgentMetrics) = (service.images, service.metrics)
+        for await notice in service.gate.notices {
+            switch notice {
+            case .up(let connection, let gap):
+                metrics.gateConnected.set(1)
+                metrics.events.note(.gateConnected, gateSocket)
+                service.integrityGap.withLock { $0 = gap }
+                if gap {
+                    metrics.events.note(.integrityGap, "images", "chunkgate lost its group while they were mounted")
+                    service.logger.critical(
+                        "chunkgate lost its group while images were mounted: see docs/operate/troubleshooting.md")
+                }
+                await ports.update()
+                await images.sync.noteGateUp(connection.number)
+            case .down:
+                metrics.gateConnected.set(0)
+                metrics.events.note(.gateLost, gateSocket)
+                await images.sync.noteGateDown()
+            case .refused(let error): throw error
+            case .image(let connection, let info):
+                // This runs outside the loop, since it may have to fetch.
+                Task { await images.sync.noteContainerImage(info, connection.number) }
+            }
+        }
+    }
+
+    /// Resolves the fetch engine's notices. Each has its own task, since it may have to wait for the gate or a registry.
+    func answerEngine() async {
+        let (images, pipeline): (ImageService, FetchPipeline) = (service.images, service.pipeline)
+        for await notice in pipeline.notices {
+            switch notice {
+            case .diskFull:
+                Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.space.makeRoom())) }
+            case .undescribed(let blob): Task { await images.sync.findDescription(of: blob) }
+            }
+        }
+    }
+}
