@@ -1,0 +1,203 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Fetching
+import Integrity
+import Logging
+import OCISpec
+import RegistryClient
+import Settings
+import TestSupport
+import Testing
+
+@testable import Images
+@testable import LinuxSystem
+
+private func digest(_ number: UInt32) -> Digest { SHA256.hash(Array("\(number)".utf8)) }
+private func key(_ number: UInt32) -> BlobKey { BlobKey(blob: digest(1000 + number), index: digest(2000 + number)) }
+
+/// An image with a bootstrap of 10 bytes. Each blob has one of its two chunks, of 100 bytes.
+private func image(_ number: UInt32, mounted: Bool = false, blobs: [UInt32] = []) -> GateProtocol.ImageInfo {
+    GateProtocol.ImageInfo(
+        manifest: digest(number), mounted: mounted, tainted: false, bootstrapSize: 10, path: "",
+        blobs: blobs.map {
+            GateProtocol.BlobInfo(
+                handle: $0, digest: key($0).blob, rawSize: 200, chunkCount: 2, residentCount: 1, residentBytes: 100,
+                graduated: false)
+        })
+}
+
+private func record(_ number: UInt32, used: Double = 0, isPinned: Bool = false, name: String? = nil) -> CatalogueImage {
+    CatalogueImage(
+        manifest: digest(number), origins: [CatalogueOrigin("example.test/app", provenAt: 1)],
+        references: name.map { [$0] } ?? [], lastUsed: used, isPinned: isPinned, bootstrapSize: 10, blobs: [])
+}
+
+struct EvictionPolicyTests {
+    private func chosen(
+        _ policy: EvictionPolicy, _ images: [GateProtocol.ImageInfo], _ records: [CatalogueImage],
+        held: Set<Digest> = [], dryRun: Bool = false
+    ) -> [Digest] {
+        let records = Dictionary(uniqueKeysWithValues: records.map { ($0.manifest, $0) })
+        return policy.candidates(among: images, records: records, held: held, dryRun: dryRun, now: 1000).map(\.manifest)
+    }
+
+    @Test func leastRecentlyUsedImagesGoFirstAndPinnedOrHeldOnesStay() {
+        let records = [record(1, used: 500), record(2, used: 100), record(3, isPinned: true), record(4)]
+        let images = (1...5).map { image($0) }
+        #expect(chosen(.all, images, records, held: [digest(4)]) == [5, 2, 1].map(digest))
+    }
+
+    @Test func recentlyUsedImagesStayOnlyWhileSpaceIsLeft() {
+        let (images, records) = ([image(1), image(2)], [record(1, used: 950), record(2, used: 800)])
+        #expect(chosen(.free(1), images, records) == [digest(2)])
+        #expect(chosen(.bytes(1), images, records) == [digest(2), digest(1)])
+    }
+
+    @Test func aMountedImageIsTriedAfterTenSecondsAndNeverInADryRun() {
+        let images = [image(1, mounted: true), image(2, mounted: true)]
+        let records = [record(1, used: 995), record(2, used: 980)]
+        #expect(chosen(.all, images, records) == [digest(2)])
+        #expect(chosen(.all, images, records, dryRun: true) == [])
+    }
+
+    @Test func aUseInTheFutureCountsAsTheOldest() {
+        let records = [record(1, used: 10), record(2, used: 5000)]
+        #expect(chosen(.free(1), [image(1), image(2)], records) == [digest(2), digest(1)])
+    }
+
+    @Test func aSharedBlobIsFreedWithItsLastImage() {
+        let images = [image(1, blobs: [1, 2]), image(2, blobs: [2])]
+        #expect(EvictionPolicy.freed(by: images[0], among: images) == 110)
+        #expect(EvictionPolicy.freed(by: images[0], among: [images[0]]) == 210)
+    }
+
+    @Test func onePercentMoreThanTheReserveIsFreed() {
+        #expect(SpaceManager.missing(in: FileSystemSpace(free: 80, total: 1000), percent: 10) == 30)
+        #expect(SpaceManager.missing(in: FileSystemSpace(free: 100, total: 1000), percent: 10) == nil)
+        #expect(SpaceManager.missing(in: FileSystemSpace(free: 0, total: 1000), percent: 0) == nil)
+    }
+}
+
+@Suite(.timeLimit(.minutes(1))) @ImageActor struct ImageLocksTests {
+    private let locks = ImageLocks()
+
+    @Test func operationsOnOneImageNeverOverlap() async {
+        @ImageActor final class Counter { var (inside, most) = (0, 0) }
+        let counter = Counter()
+        let tasks = (0..<20).map { _ in
+            Task {
+                await locks.exclusively(digest(1)) {
+                    counter.inside += 1
+                    await Task.yield()
+                    counter.most = max(counter.most, counter.inside)
+                    counter.inside -= 1
+                }
+            }
+        }
+        for task in tasks { await task.value }
+        #expect(counter.most == 1 && !locks.isBusy(digest(1)))
+    }
+
+    @Test func onlyTheLockedImageIsBusy() async {
+        await locks.exclusively(digest(1)) {
+            #expect(await locks.exclusively(digest(2)) { true })
+            #expect(await locks.waitUntilIdle([digest(2)], until: .now))
+            #expect(await !locks.waitUntilIdle([digest(1), digest(2)], until: .now + .milliseconds(1)))
+        }
+    }
+
+    @Test func protectionEndsWithItsLastUserAlsoAfterAnError() async {
+        await locks.holding(digest(1)) { @ImageActor in
+            await locks.holding(digest(1)) {}
+            #expect(locks.held == [digest(1): 1])
+        }
+        await locks.needing([digest(2)]) {
+            try? await locks.needing([digest(2)]) { throw CancellationError() }
+            #expect(locks.neededLayers == [[digest(2)]])
+        }
+        #expect(locks.held.isEmpty && locks.neededLayers.isEmpty)
+    }
+}
+
+/// The image types without a gate, a registry or a running pipeline.
+@Suite(.timeLimit(.minutes(1))) @ImageActor struct ImageStateTests {
+    private let table = ImageTable()
+
+    private func add(_ number: UInt32, mounted: Bool = false, blobs: [UInt32] = []) {
+        table.states[digest(number)] = ImageTable.State(
+            info: image(number, mounted: mounted, blobs: blobs), keys: blobs.map(key), isDescribed: true)
+    }
+
+    private func withParts(_ body: (ImageDependencies) async throws -> Void) async throws {
+        let directory = try TemporaryDirectory(prefix: "chunkd-images")
+        let (pipeline, disk) = (FetchPipeline(), try WorkQueue("test", threads: 1))
+        defer { withExtendedLifetime(directory) { disk.stop() } }
+        let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
+        let gate = try GateClient(
+            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1), pipeline: pipeline,
+            logger: logger)
+        let registry = RegistryClient(configuration: RegistryConfiguration())
+        try await body(
+            ImageDependencies(
+                registry: registry, gate: gate, pipeline: pipeline,
+                catalogue: try Catalogue(path: directory.path + "/catalogue.sqlite"),
+                content: try ContentStore(directory: directory.path + "/content"), disk: disk, metrics: AgentMetrics(),
+                logger: logger, cluster: nil))
+        await registry.shutDown()
+    }
+
+    @Test func theTableKnowsWhichImagesShareABlob() {
+        add(1, blobs: [1, 2])
+        add(2, blobs: [2, 3])
+        #expect(table.alone([key(1), key(2)], but: digest(1)) == [key(1)])
+        #expect(table.keys(of: [digest(1), digest(2)]) == [1, 2, 3].map(key))
+        #expect(table.images(with: [key(3)]) == [digest(2)])
+    }
+
+    @Test func onlyMountedImagesAreHydratedAndNewSettingsApplyAtOnce() throws {
+        add(1, mounted: true, blobs: [1])
+        add(2, mounted: true, blobs: [2])
+        add(3, blobs: [3])
+        table.states[digest(2)]?.repository = try Reference("example.test/app")
+        var settings = AgentSettings.defaults.hydrate
+        settings.enabled = true
+        let hydrator = Hydrator(FetchPipeline(), table, settings)
+        for number: UInt32 in 1...3 { hydrator.start(digest(number)) }
+        #expect(Set(hydrator.jobs.keys) == [digest(1), digest(2)])
+
+        let job = hydrator.jobs[digest(2)]
+        settings.enabled = false
+        settings.wholeImages = [try #require(RepositoryPattern("example.test/app"))]
+        hydrator.settings = settings
+        #expect(hydrator.jobs.count == 1 && hydrator.jobs[digest(2)] == job)
+    }
+
+    @Test func theRecorderNotesUsesAndSurvivesAFailedRequest() async throws {
+        try await withParts { parts in
+            let recorder = ImageRecorder(parts)
+            for number: UInt32 in 1...2 { try await parts.catalogue.record(record(number)) }
+            await recorder.noteUses(of: [digest(2)])
+            #expect(await recorder.images().filter { $0.lastUsed > 0 }.map(\.manifest) == [digest(2)])
+            let result: Int? = await recorder.attempt { _ in throw AgentError(.image, "test") }
+            #expect(result == nil)
+        }
+    }
+
+    @Test func storedImagesAreFoundByNameOrDigestPrefix() async throws {
+        try await withParts { parts in
+            let recorder = ImageRecorder(parts)
+            let resolver = ImageResolver(
+                parts: parts, table: table, recorder: recorder, loader: ManifestLoader(parts: parts, exchange: nil))
+            try await parts.catalogue.record(record(1, name: "example.test/app:latest"))
+            await #expect(throws: AgentError.self) { try await resolver.storedDigest("example.test/app") }
+            add(1, blobs: [1])
+            #expect(try await resolver.storedDigest("example.test/app") == digest(1))
+            #expect(try await resolver.storedDigest(digest(1).short) == digest(1))
+            let queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
+            #expect(await queries.names(of: [key(1), key(2)]) == [key(1): "example.test/app:latest"])
+        }
+    }
+}
