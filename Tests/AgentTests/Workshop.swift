@@ -149,7 +149,8 @@ final class Workshop: Sendable {
         do {
             try #require(isConnected, "the agent does not connect")
             let value = try await body(runtime)
-            runtime.stop()
+            // A refused agent ends by itself, with an error that stopping it could preempt.
+            if !runtime.service.gate.isRefused { runtime.stop() }
             try await running.value
             return value
         } catch {
