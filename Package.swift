@@ -158,7 +158,7 @@ let package = Package(
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
                 "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
-                "PeerNetwork", "Settings", "Telemetry", logging, nioCore, nioPosix,
+                "PeerNetwork", "RegistryClient", "Settings", "Telemetry", logging, nioCore, nioPosix,
             ]),
         ours(
             "LazyIndex",
@@ -200,8 +200,8 @@ let package = Package(
         ours(
             "ImageBuild",
             [
-                "ChunkModel", "Deflate", "HTTPTransfer", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec",
-                "RegistryClient", "Zstandard",
+                "ChunkModel", "Deflate", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
+                "Zstandard",
             ]),
         ours(
             "ControlTool",
@@ -221,7 +221,7 @@ let package = Package(
         executable("chunksnap", ["CNoLocales", "Snapshotter"], linkerSettings: staticExecutable),
         executable("chunkd", ["Agent", "CNoLocales", "ControlTool"]),
         executable("chunkctl", []),
-        executable("chunksim", ["ClusterSimulator", "LinuxSystem", argumentParser]),
+        executable("chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser]),
 
         // Not a product: Benchmarks/peers/run builds and runs it.
         .executableTarget(
@@ -244,6 +244,7 @@ let package = Package(
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
         tests("ChunkStoreTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
+        tests("ConcurrencyTests", ["Concurrency"]),
         tests("ContentIndexTests", ["ChunkModel", "Gossip", "TestSupport"]),
         tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
@@ -289,8 +290,8 @@ let package = Package(
         tests(
             "MirrorTests",
             [
-                "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror", "TestSupport",
-                nioCore, nioPosix,
+                "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror",
+                "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
         tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
         tests(
@@ -308,7 +309,7 @@ let package = Package(
             ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),
         tests("RepositoryTests", []),
         tests("SettingsTests", ["OCISpec", "RegistryClient", "Settings"]),
-        tests("SimulationTests", ["ChunkModel", "ClusterSimulator", "Gossip", "TestSupport"]),
+        tests("SimulationTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
         tests(
             "SnapshotterTests",
             [
