@@ -9,7 +9,7 @@ from pathlib import Path
 import swift_types
 from programs import Json
 
-MODULES = ["ControlAPI", "ControlTool", "ImageBuild", "PeerNetwork"]
+MODULES = ["ChunkModel", "ControlAPI", "ControlTool", "ImageBuild", "PeerNetwork"]
 
 # Answers of chunkctl, by command; a command without a type of its own prints the answer of chunkd.
 ANSWERS = {
@@ -43,7 +43,7 @@ LEAVES: dict[str, Json] = {
 }
 VERSION: Json = {"const": "chunkd/v1"}
 # The bodies of the control API. `Versioned` adds apiVersion to each, which a request may leave out.
-BODY = re.compile(r"ControlAPI\.\w+(Request|Reply)")
+BODY = re.compile(r"(?:ChunkModel|ControlAPI)\.\w+(Request|Reply)")
 
 
 def alias_names(plan: Path) -> dict[str, list[str]]:
