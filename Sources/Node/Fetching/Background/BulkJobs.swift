@@ -62,7 +62,9 @@ struct BulkJobs {
 
     /// The positions of the jobs that may request chunks, the most urgent first. Valid until a job starts or ends.
     func due(at now: Duration) -> [Int] {
-        jobs.indices.filter { jobs[$0].notBefore <= now }.sorted { jobs[$0].kind.rawValue < jobs[$1].kind.rawValue }
+        jobs.indices.lazy.filter { jobs[$0].notBefore <= now }.sorted {
+            jobs[$0].kind.rawValue < jobs[$1].kind.rawValue
+        }
     }
 
     mutating func endFinished(_ book: BlobBook, now: Duration) {
