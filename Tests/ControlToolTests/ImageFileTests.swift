@@ -133,6 +133,28 @@ struct ImageFileTests {
         #expect(try Directory.names(target) == [], "a file that is not complete was left")
     }
 
+    @Test func aDamagedLayerLosesOnlyTheDamagedFile() throws {
+        let source = try Source()
+        var random = SeededGenerator(seed: source.seed)
+        for name in ["a", "b", "c"] {
+            try File(path: "\(source.tree)/\(name)", flags: O_WRONLY | O_CREAT).writeAll(random.bytes(6 << 20), at: 0)
+        }
+        let (image, pki) = (source.reference("damaged"), source.scratch.appending("pki"))
+        try source.registry.pushOrdinaryImage(of: source.tree, to: image)
+        try source.require("pki", "init", pki, "--trust-domain", "test.local")
+        try source.require("pki", "issue", pki, "pipeline", "--indexer")
+        try source.require("image", "index", image, "--cert", pki + "/pipeline.crt", "--key", pki + "/pipeline.key")
+        let layer = try File(path: try #require(try source.registry.largestBlob()), flags: O_RDWR)
+        try layer.writeAll([~(try layer.bytes(at: 9 << 20, count: 1)[0])], at: 9 << 20)
+
+        for name in ["a", "b", "c"] {
+            let read = try source.cat(image, "/data/\(name)", "--indexers", pki + "/ca.crt")
+            let (written, right) = (try Self.bytes(read.file), try Self.bytes("\(source.tree)/\(name)"))
+            let (isPrefix, isWhole) = (right.starts(with: written), written.count == right.count)
+            #expect(isPrefix && isWhole == (name != "b") && (read.status == 0) == isWhole, "\(name): \(read.errors)")
+        }
+    }
+
     /// A link that one image has left must not lead the files of the next one out of the directory.
     @Test func noFileLeavesTheDirectory() throws {
         let source = try Source()
