@@ -171,13 +171,15 @@ import Testing
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
         bulk.start(.init(id: 1, kind: .hydration, portions: [.init(book[blob].key)], delay: .zero), &book, now: .zero)
         var recordings = Recordings()
-        recordings.start(2, of: [blob])
+        // The first call begins the pacer's rest.
         #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .zero) == nil)
+        recordings.start(2, of: [blob])
+        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(1)) == nil)
         recordings.end(2)
         bulk.hydrationAllowed = []
-        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .zero) == nil)
+        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(1)) == nil)
         bulk.hydrationAllowed = [1]
-        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(1))?.keys == keys(blob, 0, 1, 2, 3))
+        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(2))?.keys == keys(blob, 0, 1, 2, 3))
     }
 
     // MARK: - Recordings and Repairs
