@@ -26,7 +26,7 @@ import Testing
             let reply = try await service.prefetch(PrefetchRequest(reference: first.reference)) { _ in }
             #expect(reply.filledChunks == 32)
             // Four ranges of half a second; the second may start a burst earlier.
-            #expect(AgentService.seconds(since: start) >= 1.2)
+            #expect(start.secondsElapsed >= 1.2)
 
             var slow = LimitsRequest()
             slow.registryBytesPerSecond = 0
@@ -45,7 +45,7 @@ import Testing
             free.prefetchBytesPerSecond = 0
             #expect(try await service.limits(free) == LimitsReply())
             #expect(try await freed.filledChunks == 16)
-            #expect(AgentService.seconds(since: begin) < 60)
+            #expect(begin.secondsElapsed < 60)
         }
     }
 

@@ -98,7 +98,7 @@ struct PinTests {
                 try await agent.service.collectGarbage(everything)
             }
             #expect(error?.message.contains("no such table: reference") == true, "\(String(describing: error))")
-            #expect(try await agent.service.gate.list().map(\.manifest) == [kept.manifest])
+            #expect(try await agent.gate.list().map(\.manifest) == [kept.manifest])
         }
     }
 }

@@ -144,13 +144,13 @@ final class Workshop: Sendable {
             AgentRuntime.Configuration(settings: used, registry: configuration), logger: logger)
         let running = Task { try await runtime.run() }
         let isConnected = await off {
-            Wait.until(.seconds(10)) { runtime.service.gate.current != nil || runtime.service.gate.isRefused }
+            Wait.until(.seconds(10)) { runtime.gate.current != nil || runtime.gate.isRefused }
         }
         do {
             try #require(isConnected, "the agent does not connect")
             let value = try await body(runtime)
             // A refused agent ends by itself, with an error that stopping it could preempt.
-            if !runtime.service.gate.isRefused { runtime.stop() }
+            if !runtime.gate.isRefused { runtime.stop() }
             try await running.value
             return value
         } catch {

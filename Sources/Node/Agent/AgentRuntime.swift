@@ -47,13 +47,13 @@ package final class AgentRuntime: Sendable {
     package let metrics: AgentMetrics
     private let settings: AgentSettings
     let images: ImageService
-    private let gate: GateClient
+    let gate: GateClient
     private let pipeline: FetchPipeline = FetchPipeline()
     let registry: RegistryClient
     private let decoders: DecodePool
     let disk: WorkQueue
     private let logger: Logger
-    private let cluster: ClusterNode?
+    let cluster: ClusterNode?
     /// Nil when scrubbing is off.
     private let scrubber: Scrubber?
     /// Nil unless ordinary images are mirrored.
@@ -145,12 +145,8 @@ package final class AgentRuntime: Sendable {
         let sources: SourceTable = try SourceTable(
             configuration, registry: registry, peers: cluster, layers: layers, work: layerWork)
         service = AgentService(
-            images: images, gate: gate, pipeline: pipeline, stores: sources.storeNames,
-            metrics: metrics, logger: logger,
-            doctorParts: DoctorParts(
-                catalogue: catalogue, registry: registry, disk: disk, stateDirectory: settings.stateDirectory,
-                gateSocket: settings.gateSocket, mirrored: settings.mirror.enabled ? settings.mirror.registries : []),
-            mirror: mirror, scrubber: scrubber, spans: spans, cluster: cluster)
+            images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
+            spans: spans)
         let fetching: FetchEngine.Settings = FetchEngine.Settings(settings)
         try Thread.start("fetch", stackSize: 512 << 10) { [decoders] in
             FetchEngine(
@@ -158,7 +154,6 @@ package final class AgentRuntime: Sendable {
                 decoders: decoders, spans: spans, metrics: metrics, logger: logger
             ).run()
         }
-        service.startLimits(settings)
         metrics.events.note(.started, "chunkd", "version \(chunkdVersion)")
     }
 
@@ -210,7 +205,7 @@ package final class AgentRuntime: Sendable {
                 "metricsPort": "\(metricsEndpoint?.port.map(String.init) ?? "off")",
             ])
         let notices: NoticeRouter = NoticeRouter(
-            service: service, registry: registry, ports: ports, gateSocket: settings.gateSocket)
+            images: images, status: service.status, registry: registry, ports: ports, gateSocket: settings.gateSocket)
         let result: Result<Void, any Error>? = await withThrowingTaskGroup(of: Void.self) { tasks in
             tasks.addTask { try await notices.followGate() }
             tasks.addTask { await notices.answerEngine() }
@@ -237,7 +232,7 @@ package final class AgentRuntime: Sendable {
         mirror?.reconfigure(configuration.registry)
         pipeline.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
         await images.take(settings)
-        await service.takeLimits(of: settings, changedFrom: old)
+        service.bandwidth.reload(settings, changedFrom: old)
     }
 
     /// Number of peer connections that are closed when no file descriptors are left.
@@ -266,7 +261,7 @@ package final class AgentRuntime: Sendable {
     /// once: chunkgate is asked only while credentials are stored, and at most every ten seconds.
     /// First it passes on the repositories of those pulls, as further sources of their layers.
     func forgetUnneededCredentials() async {
-        for source in service.manifests.takeSources() {
+        for source in service.puller.manifests.takeSources() {
             await images.recorder.addSource(source.repository, of: source.layers)
         }
         guard let store = registry.pullCredentials, await store.isCheckDue(),

@@ -28,7 +28,7 @@ struct NodeEnrollment: Sendable {
 
     /// Runs until the task is cancelled.
     func run(for runtime: AgentRuntime) async {
-        guard let cluster: ClusterNode = runtime.service.cluster else { return }
+        guard let cluster: ClusterNode = runtime.cluster else { return }
         await enrollment.run { event in
             if case .failed(let error) = event { return cluster.issuerProblem.withLock { $0 = error.message } }
             cluster.store.tick()

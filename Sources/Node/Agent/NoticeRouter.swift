@@ -10,23 +10,24 @@ import Telemetry
 
 /// Consumes the notices of the gate client and the fetch engine, which know nothing of images.
 struct NoticeRouter: Sendable {
-    let service: AgentService
+    let images: ImageService
+    let status: NodeStatus
     let registry: RegistryClient
     let ports: PortKeeper
     let gateSocket: String
 
     /// Keeps the images in step with the gate's connections. Notices are handled one after the other.
     func followGate() async throws {
-        let (images, metrics): (ImageService, AgentMetrics) = (service.images, service.metrics)
-        for await notice in service.gate.notices {
+        let metrics: AgentMetrics = images.parts.metrics
+        for await notice in images.parts.gate.notices {
             switch notice {
             case .up(let connection, let gap):
                 metrics.gateConnected.set(1)
                 metrics.events.note(.gateConnected, gateSocket)
-                service.integrityGap.withLock { $0 = gap }
+                status.integrityGap.withLock { $0 = gap }
                 if gap {
                     metrics.events.note(.integrityGap, "images", "chunkgate lost its group while they were mounted")
-                    service.logger.critical(
+                    images.parts.logger.critical(
                         "chunkgate lost its group while images were mounted: see docs/operate/troubleshooting.md")
                 }
                 await ports.update()
@@ -45,7 +46,7 @@ struct NoticeRouter: Sendable {
 
     /// Resolves the fetch engine's notices. Each has its own task, since it may have to wait for the gate or a registry.
     func answerEngine() async {
-        let (images, pipeline): (ImageService, FetchPipeline) = (service.images, service.pipeline)
+        let pipeline: FetchPipeline = images.parts.pipeline
         for await notice in pipeline.notices {
             switch notice {
             case .diskFull:

@@ -17,16 +17,16 @@ package actor ImageActor {
 
 /// The agent's services that the image types use.
 package struct ImageDependencies: Sendable {
-    let registry: RegistryClient
-    let gate: GateClient
-    let pipeline: FetchPipeline
-    let catalogue: Catalogue
+    package let registry: RegistryClient
+    package let gate: GateClient
+    package let pipeline: FetchPipeline
+    package let catalogue: Catalogue
     package let content: ContentStore
     package let disk: WorkQueue
-    let metrics: AgentMetrics
-    let logger: Logger
+    package let metrics: AgentMetrics
+    package let logger: Logger
     /// Nil without peers.
-    let cluster: ClusterNode?
+    package let cluster: ClusterNode?
 
     package init(
         registry: RegistryClient, gate: GateClient, pipeline: FetchPipeline, catalogue: Catalogue,

@@ -34,7 +34,7 @@ final class ContainerPuller: Sendable {
     private let images: ImageService
     private let registry: RegistryClient
     /// The images that are known to be native or ordinary, from the mirror or from earlier requests.
-    private let manifests: ManifestNotes
+    let manifests: ManifestNotes
     private let mirrorsEveryRegistry: Bool
     private let metrics: AgentMetrics
     private let logger: Logger

@@ -7,10 +7,16 @@ import PeerNetwork
 import Settings
 import Synchronization
 
-/// Bandwidth limits. Those of the configuration apply until a call changes them.
-extension AgentService {
-    /// Applies the configured limits, before the first call.
-    func startLimits(_ settings: AgentSettings) {
+/// The bandwidth limits in force. Those of the configuration apply until a call changes them. Thread-safe.
+final class BandwidthLimits: Sendable {
+    private let limits: Mutex<LimitsReply> = Mutex(LimitsReply())
+    private let pipeline: FetchPipeline
+    private let cluster: ClusterNode?
+    private let logger: Logger
+
+    /// Applies the configured limits.
+    init(_ settings: AgentSettings, pipeline: FetchPipeline, cluster: ClusterNode?, logger: Logger) {
+        (self.pipeline, self.cluster, self.logger) = (pipeline, cluster, logger)
         limits.withLock { limits in
             limits.downloadBytesPerSecond = settings.limits.downloadBytesPerSecond
             limits.registryBytesPerSecond = settings.limits.registryBytesPerSecond
@@ -23,7 +29,7 @@ extension AgentService {
     }
 
     /// Applies the limits that a new configuration changes. All others stay, including those that a call has set.
-    func takeLimits(of new: AgentSettings, changedFrom old: AgentSettings) async {
+    func reload(_ new: AgentSettings, changedFrom old: AgentSettings) {
         func change(_ rate: KeyPath<AgentSettings, UInt64?>) -> UInt64? {
             new[keyPath: rate] == old[keyPath: rate] ? nil : new[keyPath: rate] ?? 0
         }
@@ -36,12 +42,12 @@ extension AgentService {
             request.uploadPerPeerBytesPerSecond = change(\.cluster.uploadBytesPerSecondPerPeer)
         }
         // The settings have already passed the checks that a request has to pass.
-        do { _ = try await limits(request) } catch {
+        do { _ = try apply(request) } catch {
             logger.error("bandwidth limits not applied", metadata: ["error": "\(error)"])
         }
     }
 
-    package func limits(_ request: LimitsRequest) async throws -> LimitsReply {
+    func apply(_ request: LimitsRequest) throws(ControlError) -> LimitsReply {
         if request.isEmpty { return limits.withLock { $0 } }
         try check(request)
         let reply = limits.withLock { limits in

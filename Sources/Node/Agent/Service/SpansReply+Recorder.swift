@@ -1,13 +1,11 @@
 import AgentTelemetry
 import ChunkModel
 import ChunkResolution
-import Cluster
 import ControlAPI
-import LinuxSystem
 
-/// Control calls about spans.
-extension AgentService {
-    package func spans(_ request: SpansRequest) async throws -> SpansReply {
+extension SpansReply {
+    /// The recorded spans that a request selects.
+    init(_ request: SpansRequest, from spans: SpanRecorder, node: String) {
         let traces = spans.traces(request.trace, slowest: request.slowest)
         let offset = SpanRecorder.unixOffset()
         var left = SpansReply.maxSpans
@@ -22,13 +20,10 @@ extension AgentService {
                     traceId: trace.id, spans: trace.spans.map { Self.record($0, offset) },
                     dropped: UInt64(trace.dropped)))
         }
-        return SpansReply(
-            node: nodeName, version: chunkdVersion, traces: request.slowest == nil ? out.reversed() : out,
+        self.init(
+            node: node, version: chunkdVersion, traces: request.slowest == nil ? out.reversed() : out,
             isCut: out.count < traces.count)
     }
-
-    /// The name of this node in the cluster, or the host's name without one.
-    private var nodeName: String { cluster?.own.text ?? HostSystem.nodeName }
 
     static func record(_ span: Span, _ offset: Int64) -> SpanRecord {
         var attributes: [String: SpanValue] = [:]

@@ -7,10 +7,10 @@ import LinuxSystem
 import OCISpec
 import Synchronization
 
-/// Records access traces.
-extension AgentService {
+/// Records access traces. Thread-safe.
+final class TraceRecorder: Sendable {
     /// A recording that is under way.
-    struct Recording {
+    private struct Recording {
         /// The reference as the client wrote it. The client ends the recording by it.
         let reference: String
         var isEnded = false
@@ -23,24 +23,29 @@ extension AgentService {
     /// How often a recording checks whether it was ended, and reports progress.
     private static let recordingInterval = Duration.milliseconds(200)
 
-    package func recordTrace(
-        _ request: TraceRequest, progress: @escaping @Sendable (ProgressReport) -> Void
-    ) async throws -> TraceReply {
-        try await answering {
-            try await images.sync.waitUntilSynced()
-            let (found, name) = try await images.resolver.resolve(request.reference)
-            // Only then the chunks of an ordinary image are known.
-            let manifest = try await images.opener.pull(found)
-            try begin(manifest.digest, request.reference)
-            defer { recordings.withLock { $0[manifest.digest] = nil } }
-            // The recording starts before the resident chunks are counted, so that no chunk arrives unseen in between.
-            let id = pipeline.record(manifest.keys)
-            defer { pipeline.post(.endRecording(id)) }
-            return try await record(id, manifest, name, request, progress)
-        }
+    private let images: ImageService
+    private let pipeline: FetchPipeline
+    private let events: EventLog
+    private let recordings: Mutex<[Digest: Recording]> = Mutex([:])
+
+    init(images: ImageService, pipeline: FetchPipeline, events: EventLog) {
+        (self.images, self.pipeline, self.events) = (images, pipeline, events)
     }
 
-    package func endTrace(_ request: TraceRequest) async throws -> TraceEndReply {
+    func record(_ request: TraceRequest, progress: @escaping ControlCall.Progress) async throws -> TraceReply {
+        try await images.sync.waitUntilSynced()
+        let (found, name) = try await images.resolver.resolve(request.reference)
+        // Only then the chunks of an ordinary image are known.
+        let manifest = try await images.opener.pull(found)
+        try begin(manifest.digest, request.reference)
+        defer { recordings.withLock { $0[manifest.digest] = nil } }
+        // The recording starts before the resident chunks are counted, so that no chunk arrives unseen in between.
+        let id = pipeline.record(manifest.keys)
+        defer { pipeline.post(.endRecording(id)) }
+        return try await record(id, manifest, name, request, progress)
+    }
+
+    func end(_ request: TraceRequest) -> TraceEndReply {
         let ended = recordings.withLock { recordings in
             let found = recordings.first { $0.value.reference == request.reference }?.key
             if let found { recordings[found]?.isEnded = true }
@@ -67,12 +72,12 @@ extension AgentService {
 
     private func record(
         _ id: UInt64, _ manifest: ImageManifest, _ name: String?, _ request: TraceRequest,
-        _ progress: @escaping @Sendable (ProgressReport) -> Void
+        _ progress: @escaping ControlCall.Progress
     ) async throws -> TraceReply {
         let start = Monotonic.now
         let info = try await images.opener.open(manifest, name: name, mount: false)
-        let chunks = info.blobs.reduce(UInt64(0)) { $0 + UInt64($1.chunkCount) }
-        let resident = info.blobs.reduce(UInt64(0)) { $0 + UInt64($1.residentCount) }
+        let chunks = info.chunkCount
+        let resident = info.residentCount
         guard resident < chunks else {
             throw ControlError(
                 .conflict,
@@ -85,7 +90,7 @@ extension AgentService {
                         + "An OCI image needs chunkctl image index first"
             )
         }
-        let total = info.blobs.reduce(UInt64(0)) { $0 + $1.rawSize }
+        let total = info.rawSize
         var recorded = FetchPipeline.Recorded()
         while true {
             progress(
@@ -93,7 +98,7 @@ extension AgentService {
                     phase: "record", doneChunks: UInt64(recorded.chunks), totalChunks: chunks,
                     doneBytes: recorded.bytes, totalBytes: total))
             let isEnded = recordings.withLock { $0[manifest.digest]?.isEnded ?? true }
-            if isEnded || Self.seconds(since: start) > Self.longestRecording / .seconds(1) { break }
+            if isEnded || start.secondsElapsed > Self.longestRecording / .seconds(1) { break }
             // If the client has disconnected, the task is cancelled and this throws.
             try await Task.sleep(for: Self.recordingInterval)
             recorded = await pipeline.recorded(id)
@@ -106,11 +111,11 @@ extension AgentService {
         }
         let trace = try AccessTrace(
             image: manifest.digest, blobs: manifest.traceBlobs(), runs: recorded.runs, bytes: recorded.bytes)
-        metrics.events.note(.traceRecorded, request.reference, "\(recorded.chunks) of \(chunks) chunks")
+        events.note(.traceRecorded, request.reference, "\(recorded.chunks) of \(chunks) chunks")
         return TraceReply(
             reference: request.reference, manifestDigest: manifest.digest,
             trace: String(decoding: trace.encoded(), as: UTF8.self), chunks: UInt64(recorded.chunks),
             bytes: recorded.bytes, imageChunks: chunks, residentBefore: resident, isFull: recorded.isFull,
-            seconds: Self.seconds(since: start))
+            seconds: start.secondsElapsed)
     }
 }

@@ -1,30 +1,33 @@
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
+import Images
 import LinuxSystem
 import PeerNetwork
-import RegistryClient
 import Synchronization
 
-/// The parts that the doctor checks.
-struct DoctorParts: Sendable {
+/// Runs the checks of `chunkctl doctor` that only chunkd can perform.
+struct Doctor {
+    let gate: GateClient
+    let pipeline: FetchPipeline
     let catalogue: Catalogue
-    let registry: RegistryClient
     let disk: WorkQueue
+    let cluster: ClusterNode?
+    let stranded: StrandedImages
+    let registries: RegistryDoctor
     let stateDirectory: String
     let gateSocket: String
-    /// Registries whose ordinary images chunkd mirrors.
-    let mirrored: [String]
-}
 
-extension AgentService {
     /// Free bytes below which the doctor warns, since the cache is about to take space that others need.
     private static let lowSpace: UInt64 = 1 << 30
+    /// Limit of images that a check names.
+    private static let maxNamed: Int = 16
 
-    package func doctor() async throws -> DoctorReply {
+    func examine() async -> DoctorReply {
         var checks = [gateCheck(), catalogueCheck(), await spaceCheck()]
         let snapshot = await pipeline.snapshot()
         checks.append(
@@ -41,14 +44,14 @@ extension AgentService {
         checks.append(await completionCheck())
         if counters != nil { checks.append(await outageCheck()) }
         if let cluster { checks.append(certificateCheck(cluster)) }
-        return DoctorReply(checks: checks + (await registryChecks()))
+        return DoctorReply(checks: checks + (await registries.checks()))
     }
 
     private func gateCheck() -> DoctorCheck {
         gate.current != nil
-            ? DoctorCheck(name: "gate", status: .ok, found: "connected to \(doctorParts.gateSocket)")
+            ? DoctorCheck(name: "gate", status: .ok, found: "connected to \(gateSocket)")
             : DoctorCheck(
-                name: "gate", status: .fail, found: "no connection to \(doctorParts.gateSocket)",
+                name: "gate", status: .fail, found: "no connection to \(gateSocket)",
                 advice: "start chunkgate; it must run with --agent-user set to chunkd's user")
     }
 
@@ -78,8 +81,8 @@ extension AgentService {
     }
 
     private func catalogueCheck() -> DoctorCheck {
-        switch doctorParts.catalogue.condition {
-        case .opened, .created: DoctorCheck(name: "catalogue", status: .ok, found: doctorParts.catalogue.path)
+        switch catalogue.condition {
+        case .opened, .created: DoctorCheck(name: "catalogue", status: .ok, found: catalogue.path)
         case .withoutSpace(let reason):
             DoctorCheck(
                 name: "catalogue", status: .fail, found: "the disk was full when chunkd started (\(reason))",
@@ -92,9 +95,9 @@ extension AgentService {
     }
 
     private func spaceCheck() async -> DoctorCheck {
-        let path = doctorParts.stateDirectory
+        let path = stateDirectory
         do {
-            let space = try await doctorParts.disk.run { () throws(SystemError) in try FileSystemSpace(at: path) }
+            let space = try await disk.run { () throws(SystemError) in try FileSystemSpace(at: path) }
             let found = "\(space.free >> 20) MiB of \(space.total >> 20) MiB free in \(path)"
             return space.free >= Self.lowSpace
                 ? DoctorCheck(name: "space", status: .ok, found: found)
@@ -147,5 +150,32 @@ extension AgentService {
             advice:
                 "restart the containers of tainted images and unmount them (chunkctl images lists them); see docs/operate/troubleshooting.md, Tainted mounts"
         )
+    }
+
+    private func completionCheck() async -> DoctorCheck {
+        let stranded: [StrandedImage] = await self.stranded.all()
+        guard !stranded.isEmpty else {
+            return DoctorCheck(name: "images", status: .ok, found: "no mounted image is known to have lost its sources")
+        }
+        var lines: [String] = stranded.prefix(Self.maxNamed).map { "\($0.name) cannot be completed: \($0.reason)" }
+        if stranded.count > lines.count { lines.append("and \(stranded.count - lines.count) more") }
+        return DoctorCheck(
+            name: "images", status: .fail, found: lines.joined(separator: "; "),
+            advice: "restore the image in its registry or free disk space, or replace its containers; "
+                + "see docs/operate/alerts.md, ChunkdImageStranded")
+    }
+
+    private func outageCheck() async -> DoctorCheck {
+        guard let outage: FetchLimits.Outage = await pipeline.outage() else {
+            return DoctorCheck(name: "outages", status: .ok, found: "reads fail after gate.deadline")
+        }
+        do throws(AgentError) { try await gate.checkExtension(outage) } catch {
+            return DoctorCheck(
+                name: "outages", status: .warn, found: "reads do not wait through outages: \(error.message)",
+                advice: "upgrade chunkgate, and start it with the options of chunkctl gate-options")
+        }
+        return DoctorCheck(
+            name: "outages", status: .ok,
+            found: "reads wait up to \(outage.deadline.components.seconds) s for an unavailable source")
     }
 }

@@ -7,18 +7,22 @@ import RegistryClient
 
 /// The doctor's checks of registries. Each registry that is configured, mirrored, or has images here is asked, with its
 /// login.
-extension AgentService {
+struct RegistryDoctor {
+    let registry: RegistryClient
+    let catalogue: Catalogue
+    /// Registries whose ordinary images chunkd mirrors.
+    let mirrored: [String]
+
     /// Limit of registries that are asked. All are asked at once.
     private static let maxRegistries = 32
     /// Time after which a registry, its token server or a credential helper counts as silent.
     private static let registryPatience = Duration.seconds(15)
 
-    func registryChecks() async -> [DoctorCheck] {
-        let registry = doctorParts.registry
-        let mirrored: [String] = doctorParts.mirrored.filter { $0 != MirrorRequest.everyRegistry }
+    func checks() async -> [DoctorCheck] {
+        let mirrored: [String] = self.mirrored.filter { $0 != MirrorRequest.everyRegistry }
         let configured = Set(await registry.configuredRegistries() + mirrored)
         var used: Set<String> = []
-        for image in (try? await doctorParts.catalogue.images()) ?? [] {
+        for image in (try? await catalogue.images()) ?? [] {
             if let reference = try? Reference(image.repository) { used.insert(reference.registry) }
         }
         let all = configured.sorted() + used.subtracting(configured).sorted()

@@ -1,0 +1,47 @@
+import AgentTelemetry
+import ChunkModel
+import Cluster
+import ControlAPI
+import Fetching
+import Images
+import LinuxSystem
+import Logging
+
+/// Takes this node out of the cluster, after completing its mounted images.
+struct Drainer {
+    let images: ImageService
+    let gate: GateClient
+    let pipeline: FetchPipeline
+    let cluster: ClusterNode?
+    let events: EventLog
+    let logger: Logger
+
+    func drain(_ request: DrainRequest, progress: @escaping ControlCall.Progress) async throws -> DrainReply {
+        let start = Monotonic.now
+        try await images.sync.waitUntilSynced()
+        cluster?.stopServing()
+        events.note(.draining, cluster?.own.text ?? "this node")
+        logger.notice("draining", metadata: ["hydrate": "\(request.hydrate)"])
+        let mounted = try await gate.list().filter(\.mounted)
+        var outcome = BulkJob.Outcome()
+        if request.hydrate {
+            let keys = await images.table.keys(of: mounted.map(\.manifest))
+            let blobs = mounted.flatMap(\.blobs)
+            let (chunks, bytes) = blobs.reduce((UInt64(0), UInt64(0))) { sum, blob in
+                let absent = UInt64(blob.chunkCount - min(blob.chunkCount, blob.residentCount))
+                return (sum.0 + absent, sum.1 + blob.rawSize - min(blob.rawSize, blob.residentBytes))
+            }
+            outcome = await pipeline.prefetch(keys) { outcome in
+                progress(
+                    ProgressReport(
+                        phase: "drain", doneChunks: min(chunks, outcome.filled), totalChunks: chunks,
+                        doneBytes: min(bytes, outcome.rawBytes), totalBytes: bytes))
+            }
+            try Task.checkCancellation()
+        }
+        await cluster?.depart()
+        return DrainReply(
+            images: UInt64(mounted.count), filledChunks: outcome.filled, missingChunks: outcome.failed,
+            announced: cluster != nil, seconds: start.secondsElapsed)
+    }
+}

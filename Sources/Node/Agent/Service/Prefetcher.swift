@@ -1,0 +1,82 @@
+import AgentTelemetry
+import ChunkModel
+import ControlAPI
+import Fetching
+import Images
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Synchronization
+
+/// Downloads a whole image on request.
+struct Prefetcher {
+    let images: ImageService
+    let pipeline: FetchPipeline
+    let registry: RegistryClient
+    let events: EventLog
+    let stateDirectory: String
+
+    func prefetch(_ request: PrefetchRequest, progress: @escaping ControlCall.Progress) async throws -> PrefetchReply {
+        let start = Monotonic.now
+        try await images.sync.waitUntilSynced()
+        let (resolved, name) = try await images.resolver.resolve(request.reference)
+        let pulled = Mutex<UInt64>(0)
+        let manifest = try await images.opener.pull(resolved) { done, total in
+            pulled.withLock { $0 = total }
+            progress(
+                ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: done, totalBytes: total))
+        }
+        let info = try await images.opener.open(manifest, name: name, mount: false)
+        let chunks = info.chunkCount
+        let resident = info.residentCount
+        let total = info.rawSize
+        let before = chunks == 0 ? 0 : UInt64(Double(total) * Double(resident) / Double(chunks))
+        @Sendable func report(_ outcome: BulkJob.Outcome) {
+            progress(
+                ProgressReport(
+                    phase: "fetch", doneChunks: min(chunks, resident + outcome.filled), totalChunks: chunks,
+                    doneBytes: min(total, before + outcome.rawBytes), totalBytes: total))
+        }
+        report(BulkJob.Outcome())
+        let outcome = await images.locks.holding(manifest.digest) { [pipeline] in
+            await pipeline.prefetch(manifest.keys, progress: report)
+        }
+        try Task.checkCancellation()
+        guard outcome.failed == 0 else {
+            throw await incomplete(
+                request.reference, manifest, "\(outcome.failed) of \(chunks) chunks are missing", since: start)
+        }
+        // Layers that were missing and are complete have come as a whole.
+        let missing = Set(resolved.missingLayers.map(\.archive))
+        let whole = info.blobs.filter { missing.contains($0.digest) && $0.residentCount == $0.chunkCount }
+        return PrefetchReply(
+            reference: request.reference, manifestDigest: manifest.digest, chunks: chunks,
+            filledChunks: whole.reduce(outcome.filled) { $0 + UInt64($1.chunkCount) },
+            fetchedBytes: outcome.fetchedBytes + pulled.withLock { $0 }, seconds: start.secondsElapsed)
+    }
+
+    /// The error for an image that was not fetched completely, with the most likely reason. `start` is when its fetch
+    /// began.
+    private func incomplete(
+        _ name: String, _ manifest: ImageManifest, _ missing: String, since start: Monotonic
+    ) async -> any Error {
+        if await images.space.isSpaceShort {
+            return ControlError(
+                .noSpace, "\(name) does not fit on the disk of \(stateDirectory): \(missing)",
+                hint: "free up space there, or run chunkctl gc, then run it again: fetched chunks are kept")
+        }
+        // An event that repeats soon keeps the time of its first occurrence.
+        let began = WallClock.seconds - start.secondsElapsed - Double(EventLog.sameForMilliseconds) / 1000
+        var reason = events.events(after: 0).events
+            .last { $0.kind == .sourceFailed && $0.subject != "mirror" && $0.unixSeconds >= began }
+            .map { "\($0.subject): \($0.detail)" }
+        do {
+            try await ImageService.within(.seconds(5)) {
+                try await registry.ping(registry: manifest.reference.registry)
+            }
+        } catch let error as RegistryError { reason = error.message } catch {
+            reason = "\(manifest.reference.registry) is not responding"
+        }
+        return AgentError(.incomplete, "could not fetch all of \(name): \(reason ?? "see chunkd's log") (\(missing))")
+    }
+}

@@ -1,0 +1,84 @@
+import ChunkModel
+import ChunkResolution
+import Cluster
+import Concurrency
+import ControlAPI
+import Fetching
+import Images
+
+/// Tells which sources would serve a read, and what blocked readers are waiting for.
+struct ReadDiagnostics {
+    let images: ImageService
+    let gate: GateClient
+    let pipeline: FetchPipeline
+    let cluster: ClusterNode?
+    let disk: WorkQueue
+    /// The names of stores, in the order in which they are asked.
+    let stores: [String]
+
+    func explain(_ request: ExplainRequest) async throws -> ExplainReply {
+        try await images.sync.waitUntilSynced()
+        let (kind, targets) = try await images.queries.find(request.subject)
+        let infos = try await gate.list()
+        var blobs: [ExplainedBlob] = []
+        for target in targets {
+            let info = infos.lazy.flatMap(\.blobs).first { $0.digest == target.key.blob }
+            var blob = ExplainedBlob(
+                blob: target.key.blob, chunks: UInt64(info?.chunkCount ?? 0),
+                residentChunks: UInt64(info?.residentCount ?? 0), sharing: "none",
+                chunk: UInt64(target.chunk ?? 0))
+            let registry = ExplainedSource(
+                "registry/\(target.registry)",
+                why: cluster == nil ? "this node has no peers" : "when peers fail or time out")
+            let stores = stores.map { ExplainedSource($0, why: "tried before the registry") }
+            cluster?.explain(target.key, chunk: target.chunk, others: stores + [registry], &blob)
+            if blob.sources.isEmpty {
+                let why = cluster == nil ? registry.why : "its images are not shared with peers"
+                blob.sources = stores + [ExplainedSource(registry.source, why: why)]
+            }
+            blob.file = await images.queries.file(in: Int(clamping: blob.chunk), of: target.key)
+            blobs.append(blob)
+        }
+        return ExplainReply(subject: request.subject, kind: kind, blobs: blobs)
+    }
+
+    func faults() async throws -> FaultsReply {
+        let readers = try await gate.blocked()
+        let waits = await pipeline.waits(for: Array(Set(readers.map(\.at))))
+        let names = await images.queries.names(of: Set(waits.values.map(\.blob)))
+        let pids = Set(readers.map(\.pid)).subtracting([0])
+        let processes = await disk.run {
+            Dictionary(uniqueKeysWithValues: pids.map { ($0, ProcessName(pid: $0)) })
+        }
+        return FaultsReply(
+            blocked: readers.map { reader in
+                let wait = waits[reader.at]
+                var out = Self.blocked(reader, wait)
+                out.image = wait.flatMap { names[$0.blob] }
+                out.command = processes[reader.pid]?.command
+                out.container = processes[reader.pid]?.container
+                return out
+            }, isCut: readers.count == GateProtocol.maxListedBlocked)
+    }
+
+    private static func blocked(_ reader: GateProtocol.BlockedReader, _ wait: ChunkWait?) -> BlockedReader {
+        var out = BlockedReader(
+            pid: reader.pid, blockedSeconds: Double(reader.milliseconds) / 1000, chunk: UInt64(reader.at.chunk),
+            step: "describing")
+        guard let wait else { return out }
+        out.blob = wait.blob.blob
+        out.chunkBytes = wait.chunkBytes.map(UInt64.init)
+        guard let found = wait.whereabouts else {
+            // The bytes have come, or the miss is on its way here. That takes only a moment.
+            if wait.registry != nil { out.step = "writing" }
+            return out
+        }
+        out.step = found.step.rawValue
+        out.source = found.source.map(wait.name)
+        out.sourceSeconds = wait.asking.map { $0 / .seconds(1) }
+        out.secondSource = found.second.map(wait.name)
+        out.attempts = UInt64(found.attempts)
+        out.asked = found.asked.map(wait.name)
+        return out
+    }
+}
