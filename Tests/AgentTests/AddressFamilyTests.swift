@@ -37,9 +37,9 @@ import Testing
 
     @Test func seedsKeepTheirIPv6Addresses() {
         for seed in ["fd00::1", "[fd00::1]", "[fd00::1]:4710"] {
-            #expect(ClusterNode.resolve(seed).addresses == ["[fd00::1]:4710"], "\(seed)")
+            #expect(SeedFinder.resolve(seed).addresses == ["[fd00::1]:4710"], "\(seed)")
         }
         // Without brackets this is no peer address, so it goes through the resolver as a name does.
-        #expect(ClusterNode.resolve("0:0:0:0:0:0:0:1:7").addresses == ["[::1]:7"])
+        #expect(SeedFinder.resolve("0:0:0:0:0:0:0:1:7").addresses == ["[::1]:7"])
     }
 }

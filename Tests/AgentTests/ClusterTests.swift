@@ -68,23 +68,23 @@ import Testing
         let directory = try TemporaryDirectory()
         var settings = AgentSettings.defaults.cluster
         settings.seeds = "a.example, 10.0.0.1:4710,b.example:7"
-        #expect(ClusterNode.seedNames(settings).names == ["a.example", "10.0.0.1:4710", "b.example:7"])
+        #expect(SeedFinder.seedNames(settings).names == ["a.example", "10.0.0.1:4710", "b.example:7"])
         settings.seedsFile = try directory.write("seeds", Array("# nodes\n c.example \r\n\n10.0.0.2:1\n".utf8))
-        #expect(ClusterNode.seedNames(settings).names.suffix(2) == ["c.example", "10.0.0.2:1"])
+        #expect(SeedFinder.seedNames(settings).names.suffix(2) == ["c.example", "10.0.0.2:1"])
         settings.seedsFile = try directory.write("seeds", "\u{FEFF}c.example  # rack 4\r10.0.0.2:1, d.example")
-        #expect(ClusterNode.seedNames(settings).names.suffix(3) == ["c.example", "10.0.0.2:1", "d.example"])
+        #expect(SeedFinder.seedNames(settings).names.suffix(3) == ["c.example", "10.0.0.2:1", "d.example"])
         settings.seedsFile = "/nonexistent"
-        let (names, problems) = ClusterNode.seedNames(settings)
+        let (names, problems) = SeedFinder.seedNames(settings)
         #expect(names.count == 3, "the list counts although the file is not there yet")
         #expect(problems.map(\.reason) == [.file] && problems.first?.detail.contains("/nonexistent") == true)
     }
 
     @Test func namesGiveTheirAddressesAndNonsenseNone() {
-        #expect(ClusterNode.resolve("10.0.0.1:4711").addresses == ["10.0.0.1:4711"])
-        #expect(ClusterNode.resolve("10.0.0.1").addresses == ["10.0.0.1:4710"])
-        #expect(ClusterNode.resolve("localhost:7").addresses.contains("127.0.0.1:7"))
+        #expect(SeedFinder.resolve("10.0.0.1:4711").addresses == ["10.0.0.1:4711"])
+        #expect(SeedFinder.resolve("10.0.0.1").addresses == ["10.0.0.1:4710"])
+        #expect(SeedFinder.resolve("localhost:7").addresses.contains("127.0.0.1:7"))
         for text in ["", ":", "a.example:port", "a.example:70000", "no-such-host.invalid:1"] {
-            #expect(ClusterNode.resolve(text).addresses.isEmpty, "\(text)")
+            #expect(SeedFinder.resolve(text).addresses.isEmpty, "\(text)")
         }
     }
 

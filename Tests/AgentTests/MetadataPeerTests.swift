@@ -44,7 +44,7 @@ import Testing
             }
             let nodes: [PullRig] = rigs
             let areTogether: Bool = await Wait.eventually(.seconds(30)) {
-                nodes.allSatisfy { $0.cluster.state.withLock { $0.membership.counts.alive } == count }
+                nodes.allSatisfy { $0.cluster.view.state.withLock { $0.membership.counts.alive } == count }
             }
             try #require(areTogether, "the nodes do not find each other")
             try await body(nodes)
@@ -111,15 +111,18 @@ import Testing
     @Test func aWrongConfigFromAPeerIsReplacedByTheRegistrys() async throws {
         try await with(2) { nodes in
             let found = try await nodes[0].registry.imageManifest(image, platform: .current)
-            nodes[0].cluster.shareMetadata(of: found.descriptor.digest, bytes: found.bytes, repository: image.name) {
+            nodes[0].cluster.metadata.shareMetadata(
+                of: found.descriptor.digest, bytes: found.bytes, repository: image.name
+            ) {
                 _ in
                 try? File.sealed(name: "lie", Array("{}".utf8))
             }
-            await nodes[0].cluster.seekMetadata(.config, of: found.descriptor.digest, isFirst: true)
+            await nodes[0].cluster.metadata.seekMetadata(.config, of: found.descriptor.digest, isFirst: true)
             try registry.takeRequests()
             #expect(try await self.loader(nodes[1]).manifests.fetchManifest(image).missingLayers.count == 2)
             #expect(try registry.takeRequests().count == 2)
-            #expect(nodes[1].cluster.state.withLock { $0.metadata.values.first?.avoided } == [nodes[0].cluster.own])
+            #expect(
+                nodes[1].cluster.metadata.state.withLock { $0.shared.values.first?.avoided } == [nodes[0].cluster.own])
         }
     }
 
@@ -128,16 +131,16 @@ import Testing
             let (holder, loader): (ClusterNode, Loaders) = (nodes[0].cluster, try self.loader(nodes[0]))
             let manifest: ImageManifest = try await loader.manifests.fetchManifest(image)
             let (asker, other): (NodeName, NodeName) = (try TestAuthority.name("a"), try TestAuthority.name("b"))
-            let shared: SharedMetadata = try #require(holder.state.withLock { $0.metadata[manifest.digest] })
+            let shared: SharedMetadata = try #require(holder.metadata.state.withLock { $0.shared[manifest.digest] })
             func isServed(_ name: WireID, to peer: NodeName) async -> Bool {
                 let request: PartRequest = PartRequest(part: name, at: 0, blob: shared.id)
-                return if case .found = await holder.part(request, for: peer) { true } else { false }
+                return if case .found = await holder.responder.part(request, for: peer) { true } else { false }
             }
             let name: WireID = shared.name(of: 0, asker: asker, holder: holder.own)
             #expect(await isServed(name, to: asker))
             #expect(await !isServed(name, to: other), "a name is for one asker")
             #expect(await !isServed(WireID(shared.digest(of: 0)), to: asker), "the manifest's digest is no secret")
-            holder.part(manifest.digest, [], alone: [])
+            holder.images.part(manifest.digest, [], alone: [])
             #expect(await !isServed(name, to: asker))
             withExtendedLifetime(loader) {}
         }

@@ -85,7 +85,7 @@ import Testing
             let (all, others) = (rigs, rigs.count - 1)
             return await off {
                 Wait.until(.seconds(30)) {
-                    all.allSatisfy { $0.cluster?.state.withLock { $0.membership.counts.alive } ?? 0 >= others }
+                    all.allSatisfy { $0.cluster?.view.state.withLock { $0.membership.counts.alive } ?? 0 >= others }
                 }
             }
         }
@@ -113,7 +113,7 @@ import Testing
         let name = try #require(node.cluster?.own)
         let isKnown = await off {
             Wait.until(.seconds(20)) {
-                other.cluster?.state.withLock { state in
+                other.cluster?.view.state.withLock { state in
                     state.index.records(of: name).contains { $0.record.state == .complete }
                 } ?? false
             }
@@ -162,7 +162,7 @@ import Testing
             try await expectOnlyAPeerGives(image, to: nodes[1], registry)
             #expect(nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000)
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
-            let whole = try #require(nodes[0].cluster?.state.withLock { $0.wholes.values.first })
+            let whole = try #require(nodes[0].cluster?.wholes.state.withLock { $0.wholes.values.first })
             let (holder, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
             let right = whole.request(1, asker: asker, holder: holder)
             func number(_ request: PartRequest, for asker: NodeName) -> Int? {
@@ -186,7 +186,7 @@ import Testing
             let wrong = try File(path: directory.path + "/wrong", flags: O_CREAT | O_RDWR)
             try wrong.writeAll(image.blobs[1], at: 0)
             try wrong.writeAll([image.blobs[1][500] ^ 1], at: 500)
-            nodes[0].cluster?.wholeSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster?.wholes.wholeSupplier.withLock { $0 = Liar(file: wrong) }
             _ = try await nodes[1].manifest(image)
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             #expect(try await nodes[1].blob(1, of: image).body == image.blobs[1])
@@ -207,7 +207,7 @@ import Testing
             // The node has lost all of the other image, so it must not announce it.
             for digest in other.digests { try Command.run("rm", nodes[0].path(digest)) }
             try await nodes.restart(0)
-            #expect(nodes[0].cluster?.state.withLock { $0.wholes.count } == 1)
+            #expect(nodes[0].cluster?.wholes.state.withLock { $0.wholes.count } == 1)
             let records = try Directory.names(nodes[0].directory + "/images")
             #expect(records == [image.manifest.hex])
 
@@ -234,7 +234,7 @@ import Testing
             #expect(try await nodes[0].manifest(thief, authorization: MirrorRig.good).head.status == 200)
             #expect(try await nodes[0].blob(0, of: thief, authorization: MirrorRig.good).body == thief.blobs[0])
             try await nodes.restart(0)
-            let shared = nodes[0].cluster?.state.withLock { Array($0.wholes.values) } ?? []
+            let shared = nodes[0].cluster?.wholes.state.withLock { Array($0.wholes.values) } ?? []
             #expect(shared.count == 2)
             for image in shared {
                 // As for a peer that can name the image.
@@ -255,7 +255,7 @@ import Testing
         try await with(2, registry, sharing: SharingPolicy(publicImages: [all])) { nodes in
             // Of each image that peers may know, whether its names are keyed.
             func areKeyed() -> [Bool] {
-                nodes[0].cluster?.state.withLock { $0.wholes.values.map { $0.key != nil } } ?? []
+                nodes[0].cluster?.wholes.state.withLock { $0.wholes.values.map { $0.key != nil } } ?? []
             }
             try await nodes[0].pull(image, authorization: MirrorRig.good)
             #expect(areKeyed() == [false])

@@ -42,7 +42,7 @@ import Testing
             let nodes = rigs
             let areTogether = await off {
                 Wait.until(.seconds(30)) {
-                    nodes.allSatisfy { $0.cluster.state.withLock { $0.membership.counts.alive } == count }
+                    nodes.allSatisfy { $0.cluster.view.state.withLock { $0.membership.counts.alive } == count }
                 }
             }
             try #require(areTogether, "the nodes do not find each other")
@@ -65,7 +65,7 @@ import Testing
     private static func isKnown(_ node: PullRig, to other: PullRig) async -> Bool {
         await off {
             Wait.until(.seconds(20)) {
-                other.cluster.state.withLock { state in
+                other.cluster.view.state.withLock { state in
                     state.index.records(of: node.cluster.own).contains { $0.record.state == .complete }
                 }
             }
@@ -93,7 +93,7 @@ import Testing
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [1_000_000, 1_000_001, 1_000_002])
         try await with(2, registry) { nodes in
             func isDownloadingAll(_ node: PullRig) async -> Bool {
-                guard let id = node.cluster.state.withLock({ $0.wholes.keys.first }) else { return false }
+                guard let id = node.cluster.wholes.state.withLock({ $0.wholes.keys.first }) else { return false }
                 for number in 0..<3 {
                     guard case .coming = await node.exchange.piece(number, of: id, mayFetch: false, wait: .zero) else {
                         return false
@@ -106,7 +106,7 @@ import Testing
             let isAhead = await Wait.eventually(.seconds(5)) { await isDownloadingAll(nodes[0]) }
             async let second: Void = nodes[1].pull(image)
             let hasJoined = await Wait.eventually(.seconds(5)) {
-                nodes[1].cluster.state.withLock { !$0.wholes.isEmpty }
+                nodes[1].cluster.wholes.state.withLock { !$0.wholes.isEmpty }
             }
             registry.resume()
             _ = try await (first, second)
@@ -159,7 +159,7 @@ import Testing
         try await with(2, registry) { nodes in
             for image in [image, next] { try await nodes[0].pull(image) }
             let wrong = try File.memory(name: "wrong", size: 4 << 20)
-            nodes[0].cluster.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: wrong) }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             try await nodes[1].pull(image)
             let taken = nodes[1].bytes(from: "peer")
@@ -167,7 +167,7 @@ import Testing
             nodes[1].exchange.dropUnused()
             try await nodes[1].pull(image)
             #expect(nodes[1].bytes(from: "peer") == taken)
-            nodes[0].cluster.pieceSupplier.withLock { $0 = nodes[0].exchange }
+            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = nodes[0].exchange }
             try await nodes[1].pull(next)
             #expect(nodes[1].bytes(from: "peer") == 2 * taken, "the peer may have been right about other images")
         }
@@ -188,7 +188,7 @@ import Testing
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
-            nodes[0].cluster.pieceSupplier.withLock { $0 = Beginning(exchange: nodes[0].exchange) }
+            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Beginning(exchange: nodes[0].exchange) }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             let hex = image.digests[1].hex
             let data = try File(
@@ -198,7 +198,7 @@ import Testing
             await #expect(throws: AgentError.self) { try await nodes[1].pull(image) }
             #expect(!nodes[1].gate.isWriting)
             #expect(nodes[1].bytes(from: "peer") == LayerPieces.size)
-            #expect(nodes[1].cluster.state.withLock { $0.wrongPieces.isEmpty })
+            #expect(nodes[1].cluster.wholes.state.withLock { $0.wrongPieces.isEmpty })
             for place in [0, 5_000_000] { try data.writeAll([image.blobs[1][place]], at: UInt64(place)) }
             try await nodes[1].pull(image)
         }
@@ -258,7 +258,7 @@ import Testing
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image, archive: archive)
             let wrong = try File.memory(name: "wrong", size: 4 << 20)
-            nodes[0].cluster.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: wrong) }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             try await nodes[1].pull(image, archive: archive)
             // The first piece shows the lie. Some more were on their way.
@@ -283,7 +283,7 @@ import Testing
             try await nodes[0].pull(image, archive: SHA256.hash(bytes))
             let wrong = try File.memory(name: "wrong")
             try wrong.writeAll(Array(repeatElement(member, count: 600).joined()), at: 0)
-            nodes[0].cluster.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: wrong) }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             nodes[1].gate.room.withLock { $0 = megabytesOfRoom << 20 }
             try await nodes[1].pull(image, archive: SHA256.hash(bytes))
@@ -298,7 +298,7 @@ import Testing
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [30_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
-            nodes[0].cluster.pieceSupplier.withLock { $0 = Liar(file: nil) }
+            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: nil) }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             if !isThere { await nodes[0].cluster.stop() }
             let begin = ContinuousClock.now
@@ -316,9 +316,9 @@ import Testing
         try await with(2, registry, credential: login) { nodes in
             try await nodes[0].pull(image, key: ManifestKey(manifest: Array("manifest".utf8)))
             let (holder, asker) = (nodes[0].cluster, nodes[1].cluster.own)
-            let whole = try #require(holder.state.withLock { $0.wholes.values.first })
+            let whole = try #require(holder.wholes.state.withLock { $0.wholes.values.first })
             func isGiven(_ request: PartRequest, to asker: NodeName) async -> Bool {
-                if case .found = await holder.part(request, for: asker) { true } else { false }
+                if case .found = await holder.responder.part(request, for: asker) { true } else { false }
             }
             let right = whole.request(1, asker: asker, holder: holder.own)
             #expect(await isGiven(right, to: asker))

@@ -39,7 +39,9 @@ import Testing
         let start = ContinuousClock.now
         try await workshop.run(settings) { agent in
             let cluster = try #require(agent.service.cluster)
-            let isShared = await off { Wait.until(.seconds(30)) { cluster.state.withLock { !$0.swarms.isEmpty } } }
+            let isShared = await off {
+                Wait.until(.seconds(30)) { cluster.blobs.table.withLock { !$0.swarms.isEmpty } }
+            }
             #expect(isShared, "peers are not joined while a registry says nothing")
             #expect(ContinuousClock.now - start >= GateSync.readersFirst)
             workshop.registry.resume()

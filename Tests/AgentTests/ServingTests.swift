@@ -13,7 +13,7 @@ import Testing
 @Suite struct ServingTests {
     private let key: BlobKey
     private let layout: BlobLayout
-    private let state: ClusterState
+    private let state: BlobTable
     private let id: WireID
     /// Of two names, who may have the other fetch and who may not.
     private let below: NodeName
@@ -26,11 +26,7 @@ import Testing
         layout = BlobLayout(raw: try ChunkIndex(chunks: chunks))
         id = WireID.blob(digest, index: digest, key: nil)
         let own = try #require(NodeName("own"))
-        let record = try #require(NodeRecord(name: own, boot: 1, incarnation: 1, address: "10.0.0.1:1"))
-        var state = ClusterState(
-            membership: Membership(
-                configuration: MembershipConfiguration(), own: record, seed: 1, now: .zero),
-            selector: PeerSelector(own: own))
+        var state = BlobTable(own: own)
         state.swarms[key] = Swarm(id: id, key: nil, layout: layout)
         state.byID[id] = key
         self.state = state
@@ -130,7 +126,7 @@ import Testing
         state.swarms[key]?.setResident(1)
         let publicName = WireID(layout.index[1].digest)
         let privateName = WireID.name(
-            of: layout.index[1].digest, key: manifest, asker: below, holder: state.selector.own)
+            of: layout.index[1].digest, key: manifest, asker: below, holder: state.own)
         func isServed(_ name: WireID, in blob: WireID) -> Bool {
             let asked = ChunkRequest(chunk: name, blob: blob, at: 1, count: 1, fetch: false)
             guard case .serve(let ticket, _, _) = state.look(asked, below, hasAsked: false, mayWait: true, now: .zero)
@@ -140,7 +136,7 @@ import Testing
         }
         #expect(isServed(publicName, in: id) && isServed(privateName, in: privateID))
         #expect(!isServed(publicName, in: privateID))
-        state.withdraw(id, now: .zero)
+        state.withdraw(id)
         #expect(!isServed(publicName, in: id) && isServed(privateName, in: privateID))
     }
 
@@ -150,10 +146,11 @@ import Testing
         let privateID = WireID.blob(key.blob, index: key.index, key: manifest)
         state.share(key, as: privateID, key: manifest, layout: layout)
         var swarm = try #require(state.swarms[key])
-        _ = state.index.setMember(above, zone: "", now: .zero)
+        var index = ContentIndex()
+        _ = index.setMember(above, zone: "", now: .zero)
         for (held, version) in [(privateID, UInt32(1)), (id, 2)] {
-            _ = state.index.apply(above, held, version: version, ContentRecord(.complete), now: .zero)
-            swarm.chooseID(for: state.selector.own, in: state.index)
+            _ = index.apply(above, held, version: version, ContentRecord(.complete), now: .zero)
+            swarm.chooseID(for: state.own, in: index)
             #expect(swarm.id == held)
         }
     }
@@ -165,7 +162,7 @@ import Testing
         swarm.file = try File.memory(name: "blob", size: 4 * 4096)
         for chunk in 0..<4 { swarm.setResident(chunk) }
         state.swarms[key] = swarm
-        let own = state.selector.own
+        let own = state.own
         func isServed(_ name: WireID, to peer: NodeName) -> Bool {
             var asked = request(1)
             asked.chunk = name
@@ -193,7 +190,7 @@ import Testing
 
     @Test func aPartIsNamedByItsDigestOrForItsAskerAlone() throws {
         let digests: [Digest?] = [layout.index[0].digest, nil, layout.index[1].digest]
-        let own = state.selector.own
+        let own = state.own
         func number(_ name: WireID, at: Int?, _ key: ManifestKey?, _ asker: NodeName) -> Int? {
             PartRequest(part: name, at: at, blob: id).number(among: digests, key: key, asker: asker, holder: own)
         }

@@ -81,7 +81,8 @@ import Testing
 
     @Test(arguments: [PeerSearch.Kind.blob, .piece])
     func wholeLayersLeaveTheRegistryOnce(_ kind: PeerSearch.Kind) throws {
-        var options = options(40, mebibytes: 128)
+        // The first few objects are fetched before the nodes know each other, so the target needs a full-size image.
+        var options = options(40, mebibytes: 1024)
         (options.objects, options.chunkBytes) = (kind, 4 << 20)
         let report = DistributionSimulation.run(options)
         #expect(report.violations.isEmpty, "\(report.text)")

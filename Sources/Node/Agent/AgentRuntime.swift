@@ -143,7 +143,7 @@ package final class AgentRuntime: Sendable {
             settings.scrub.enabled
             ? Scrubber(settings.scrub, file: directory + "/scrub", parts, images: images.sync) : nil
         let sources: SourceTable = try SourceTable(
-            configuration, registry: registry, peers: cluster, layers: layers, work: layerWork)
+            configuration, registry: registry, peers: cluster?.chunks, layers: layers, work: layerWork)
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
             spans: spans)

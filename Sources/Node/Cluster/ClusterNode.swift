@@ -4,7 +4,6 @@ import ChunkResolution
 import Concurrency
 import ControlAPI
 import Fetching
-import Glibc
 import Gossip
 import HTTPServing
 import LinuxSystem
@@ -31,11 +30,10 @@ extension AgentSettings.ListenAddress {
     }
 }
 
-/// This node among its peers: its view of members and their content, the server that peers ask, and the requests to
-/// peers. Thread-safe.
+/// This node among its peers. Assembles the components, runs the server that peers ask, and starts and stops them all.
+/// Thread-safe.
 ///
-/// The values in `ClusterState` make all decisions, under one lock that is never held during I/O. Information from
-/// peers is only advice: the gate checks every byte.
+/// Information from peers is only advice: the gate checks every byte.
 package final class ClusterNode: Sendable {
     /// The parts that a node uses.
     package struct Dependencies: Sendable {
@@ -64,11 +62,8 @@ package final class ClusterNode: Sendable {
         }
     }
 
-    /// Intervals for checking certificates, and for announcing changes of our own content.
+    /// Interval for checking certificates.
     static let identityInterval = Duration.seconds(5)
-    static let announceInterval = Duration.milliseconds(500)
-    /// Time limit for saying goodbye. The membership lingers for less (`MembershipConfiguration.leaveLinger`).
-    static let goodbye = Duration.seconds(4)
     /// Interval for dropping old records from the index.
     static let sweepInterval = Duration.seconds(60)
 
@@ -78,36 +73,20 @@ package final class ClusterNode: Sendable {
     package let issuerProblem: Mutex<String?> = Mutex(nil)
     package let own: NodeName
     package let store: IdentityStore
-    let client: PeerClient
-    /// The client for whole blobs. They are written to a disk, and no chunk may wait behind them.
-    let wholeClient: PeerClient
-    /// Gives access to the blobs of ordinary images; nil without a mirror.
-    package let wholeSupplier = Mutex<(any WholeSupplier)?>(nil)
-    package let pieceSupplier = Mutex<(any PieceSupplier)?>(nil)
-    let signer: RecordSigner
-    let verifier: RecordVerifier
-    let state: Mutex<ClusterState>
-    private let start = Monotonic.now
-    /// Wakes the thread that runs the membership's timers.
-    let alarm = Monitor(Alarm())
-    private let server = Mutex<PeerServer?>(nil)
-    let exchange = Mutex<PeerExchangeServer?>(nil)
     package let port: ServedPort
-    /// Number of frames on their way to each address.
-    let outbox = Mutex<[String: Int]>([:])
-    /// Ends the thread that looks for seeds.
-    let ending = Monitor(false)
-    /// Number of entries that each full table had refused at the last check, and the time of the last log line about
-    /// them.
-    let refused = Mutex<(counts: [String: Int], logged: Duration?)>(([:], nil))
+    package let chunks: PeerChunkSource
+    package let images: ImageSharing
+    package let metadata: MetadataSharing
+    package let wholes: WholeSharing
+    let view: ClusterView
+    let blobs: SharedBlobs
+    let responder: PeerResponder
+    private let gossip: GossipShell
+    private let seeds: SeedFinder
+    private let trackers: Trackers
+    private let client: PeerClient
+    private let server = Mutex<PeerServer?>(nil)
     private let pool = NIOThreadPool(numberOfThreads: 2)
-
-    struct Alarm {
-        var isRung = false
-        var isStopped = false
-        /// Whether other nodes know that we have left.
-        var hasDeparted = false
-    }
 
     /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
     /// not fit together, since that is an error of the installation. A wrong clock or a late renewal is not, and readers
@@ -134,9 +113,6 @@ package final class ClusterNode: Sendable {
         listen = settings.listen.accepting(advertise)
         port = ServedPort(.peers, listen, parts.metrics, parts.logger)
         client = PeerClient(store: store, observer: observer)
-        wholeClient = PeerClient(store: store, observer: observer)
-        signer = RecordSigner(store)
-        verifier = RecordVerifier(store)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
         guard
             let bare = NodeRecord(
@@ -144,33 +120,26 @@ package final class ClusterNode: Sendable {
                 version: chunkdVersion, commit: chunkdCommit ?? "")
         else { throw AgentError(.cluster, "cluster.zone or cluster.advertise is too long") }
         // Without a certificate nothing is sent. The record is signed when one arrives.
-        let record: NodeRecord = store.current == nil ? bare : try Self.sign(bare, signer)
-        var configuration = MembershipConfiguration()
-        configuration.rejoinInterval = .seconds(10)
-        configuration.settlingRounds = 10
-        state = Mutex(
-            ClusterState(
-                membership: Membership(
-                    configuration: configuration, own: record, seed: Monotonic.now.nanoseconds ^ boot, now: .zero),
-                selector: PeerSelector(own: own)))
-        state.withLock { _ = $0.index.setMember(own, zone: settings.zone, now: .zero) }
-        store.onChange { [weak self] _ in
-            guard let self else { return }
-            perform(handle(.certificateChanged))
-        }
+        let record: NodeRecord = store.current == nil ? bare : try RecordSigner(store).signed(bare)
+        view = ClusterView(record, metrics: parts.metrics, clusterMetrics: parts.clusterMetrics, logger: parts.logger)
+        gossip = GossipShell(view, client: client, store: store)
+        seeds = SeedFinder(settings, view: view, gossip: gossip)
+        trackers = Trackers(view, client: client, gossip: gossip)
+        let waiting: WaitingRoom = WaitingRoom()
+        blobs = SharedBlobs(view, waiting: waiting)
+        chunks = PeerChunkSource(view, blobs: blobs, client: client, gate: parts.gate)
+        metadata = MetadataSharing(
+            view, client: client, trackers: trackers, waiting: waiting,
+            policy: SharingPolicy(unshared: settings.unsharedImages))
+        images = ImageSharing(
+            view, client: client, trackers: trackers, blobs: blobs, metadata: metadata, waiting: waiting)
+        wholes = WholeSharing(view, client: PeerClient(store: store, observer: observer), trackers: trackers)
+        responder = PeerResponder(
+            view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, wholes: wholes, parts: parts)
     }
 
-    /// Monotonic time since this object was made. The state machines use this clock.
-    var now: Duration { .nanoseconds(Int64(Monotonic.now.nanoseconds - start.nanoseconds)) }
-
-    private static func sign(_ record: NodeRecord, _ signer: RecordSigner) throws -> NodeRecord {
-        let body = SignedRecord.body(of: record)
-        let proof = SignedRecord(body: body, signature: try signer.sign(body), certificate: [])
-        guard let signed = record.signed(proof: proof.bytes) else {
-            throw AgentError(.cluster, "the certificate chain is too long for a record: \(proof.bytes.count) bytes")
-        }
-        return signed
-    }
+    /// Whether this node knows no other one that lives.
+    package var isAlone: Bool { view.isAlone }
 
     private static func observer(_ parts: Dependencies) -> PeerTransportObserver {
         let (metrics, clusterMetrics, logger) = (parts.metrics, parts.clusterMetrics, parts.logger)
@@ -217,11 +186,11 @@ package final class ClusterNode: Sendable {
         pool.start()
         let uploads = UploadThrottle(Self.uploadLimits(parts.settings), loop: group.next())
         let exchange = PeerExchangeServer(
-            PeerExchangeServer.Dependencies(chunks: self, gossip: self, mount: self, complaints: self),
+            PeerExchangeServer.Dependencies(chunks: responder, gossip: gossip, mount: trackers, complaints: responder),
             uploads: uploads,
             pool: pool, spanIDs: { [spans = parts.spans] in spans.spanID() },
-            observer: { [weak self] served in self?.noteServed(served) })
-        self.exchange.withLock { $0 = exchange }
+            observer: { [responder] in responder.noteServed($0) })
+        gossip.exchange.withLock { $0 = exchange }
         let limits = PeerServerLimits(descriptors: DescriptorLimit.current)
         await port.open { [self] in
             let server = try await PeerServer.start(
@@ -230,11 +199,8 @@ package final class ClusterNode: Sendable {
             self.server.withLock { $0 = server }
             return server.channel
         }
-        try Thread.start("gossip") { [weak self] in while self?.keepTime() == true {} }
-        try Thread.start("seeds") { [weak self] in
-            var (seeds, problems) = (Seeds(), [SeedProblem]())
-            while self?.findSeeds(&seeds, &problems) == true {}
-        }
+        try gossip.start()
+        try seeds.start()
         parts.logger.info(
             "serving peers", metadata: ["node": "\(own)", "address": "\(listen)", "zone": "\(parts.settings.zone)"])
     }
@@ -244,15 +210,17 @@ package final class ClusterNode: Sendable {
     package func maintain() async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.again(every: Self.identityInterval) { await self.checkIdentity() } }
-            group.addTask { await self.again(every: Self.announceInterval) { self.announce() } }
-            group.addTask { await self.again(every: Self.identityInterval) { self.mirror() } }
+            group.addTask { await self.again(every: TrackerSchedule.announceInterval) { self.announce() } }
+            group.addTask { await self.again(every: Self.identityInterval) { self.view.updateMetrics() } }
             group.addTask {
                 await self.again(every: Self.sweepInterval) {
-                    self.state.withLock { [now = self.now] in $0.index.sweep(now: now, keeping: self.own) }
+                    self.view.state.withLock { [now = self.view.now] in $0.index.sweep(now: now, keeping: self.own) }
                 }
             }
         }
     }
+
+    private func announce() { trackers.announce(fetching: blobs.publishChanges().union(wholes.publishChanges())) }
 
     private func again(every interval: Duration, _ body: () async -> Void) async {
         while !Task.isCancelled {
@@ -276,21 +244,15 @@ package final class ClusterNode: Sendable {
     }
 
     /// Sets new limits for uploads.
-    package func change(_ limits: UploadLimits) { exchange.withLock { $0 }?.uploads.change(limits) }
+    package func change(_ limits: UploadLimits) { gossip.exchange.withLock { $0 }?.uploads.change(limits) }
 
     /// Stops giving anything to peers. This node still asks them.
-    package func stopServing() { state.withLock { $0.isLeaving = true } }
+    package func stopServing() { blobs.table.withLock { $0.isLeaving = true } }
 
-    /// Tells the other nodes that this node has left. Waits for that up to `goodbye`.
+    /// Tells the other nodes that this node has left. Waits for that up to `GossipShell.goodbye`.
     package func depart() async {
         stopServing()
-        guard store.current != nil, !alarm.withLock({ $0.hasDeparted }) else { return }
-        perform(state.withLock { [now] in $0.take(.leave, now: now) })
-        let deadline = now + Self.goodbye
-        while now < deadline, !alarm.withLock({ $0.hasDeparted }) {
-            // If it is cancelled, the caller no longer waits for the goodbye.
-            guard (try? await Task.sleep(for: .milliseconds(50))) != nil else { return }
-        }
+        if store.current != nil { await gossip.depart() }
     }
 
     /// Says goodbye and lets uploads end. This node still asks peers.
@@ -304,7 +266,7 @@ package final class ClusterNode: Sendable {
 
     /// Gives the server the addresses of members, so that strangers cannot keep members out.
     private func noteAddresses() {
-        let addresses = state.withLock { $0.membership.addresses }
+        let addresses = view.state.withLock { $0.membership.addresses }
         server.withLock { $0 }?.setMembers(Set(addresses.compactMap { PeerAddress($0)?.host }))
     }
 
@@ -320,47 +282,10 @@ package final class ClusterNode: Sendable {
     /// Ends everything. Says no goodbye: `leave` does that.
     package func stop() async {
         await endServing()
-        alarm.update { $0.isStopped = true }
-        ending.update { $0 = true }
+        gossip.stop()
+        seeds.stop()
         await client.shutDown()
-        await wholeClient.shutDown()
+        await wholes.client.shutDown()
         try? await pool.shutdownGracefully()
-    }
-
-    private func mirror() {
-        let (counts, full, index) = state.withLock { ($0.membership.counts, $0.refusedCounts, $0.index) }
-        let (blobs, bytes) = (index.blobCount, index.byteCount)
-        noteRefused(full)
-        parts.clusterMetrics.members["alive"].set(counts.alive)
-        parts.clusterMetrics.members["suspect"].set(counts.suspect)
-        parts.clusterMetrics.members["dead"].set(counts.dead)
-        parts.clusterMetrics.members["left"].set(counts.left)
-        parts.clusterMetrics.indexBlobs.set(blobs)
-        parts.clusterMetrics.indexBytes.set(bytes)
-    }
-
-    /// Minimum time between two log lines about full tables.
-    private static let refusedInterval = Duration.seconds(3600)
-
-    /// Counts the entries that full tables have refused since the last call, and logs them now and then.
-    private func noteRefused(_ counts: [String: Int]) {
-        let time = now
-        let (news, isLogged) = refused.withLock { known -> ([String: Int], Bool) in
-            var news: [String: Int] = [:]
-            for (table, count) in counts where count > known.counts[table] ?? 0 {
-                news[table] = count - (known.counts[table] ?? 0)
-            }
-            known.counts = counts
-            guard !news.isEmpty, known.logged.map({ time - $0 >= Self.refusedInterval }) ?? true else {
-                return (news, false)
-            }
-            known.logged = time
-            return (news, true)
-        }
-        for (table, count) in news { parts.clusterMetrics.refused[table].increment(by: UInt64(count)) }
-        guard isLogged else { return }
-        parts.logger.warning(
-            "a cluster table is full: some nodes or images are unknown to this node, so more data comes from the registry",
-            metadata: ["tables": "\(news.keys.sorted().joined(separator: ", "))"])
     }
 }

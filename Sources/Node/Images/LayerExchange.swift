@@ -43,7 +43,7 @@ package final class LayerExchange: PieceSupplier {
         self.directory = directory
         self.logger = logger
         self.keepsAll = keepsAll
-        cluster.pieceSupplier.withLock { $0 = self }
+        cluster.wholes.pieceSupplier.withLock { $0 = self }
     }
 
     /// Tells peers that this node pulls layers of an image. Returns once others that pull it are known; nil when the pull
@@ -71,7 +71,7 @@ package final class LayerExchange: PieceSupplier {
             }
             pulls.withLock { $0.reserved -= pieces.totalSize }
         }
-        if pull != nil, isShared { await parts.cluster.join(image) }
+        if pull != nil, isShared { await parts.cluster.wholes.join(image) }
         return pull
     }
 
@@ -106,7 +106,7 @@ package final class LayerExchange: PieceSupplier {
             for id in dropped.keys { pulls.all[id] = nil }
             return dropped
         }
-        for id in dropped.keys { parts.cluster.leave(whole: id) }
+        for id in dropped.keys { parts.cluster.wholes.leave(whole: id) }
         return !dropped.isEmpty
     }
 

@@ -155,7 +155,7 @@ final class SharedPull: Sendable {
             if given.isEmpty { state.suspects[layer] = nil }
             return (gone, !given.isEmpty)
         }
-        for number in gone { parts.cluster.note(piece: number, of: image.id, isHere: false) }
+        for number in gone { parts.cluster.wholes.note(piece: number, of: image.id, isHere: false) }
         return isOfPeers
     }
 
@@ -165,7 +165,7 @@ final class SharedPull: Sendable {
             state.confirmed.insert(layer)
             return state.suspects.removeValue(forKey: layer) ?? []
         }
-        for peer in liars { parts.cluster.noteWrongPiece(of: peer, in: image.id) }
+        for peer in liars { parts.cluster.wholes.noteWrongPiece(of: peer, in: image.id) }
     }
 
     // MARK: - For the indexer
@@ -239,7 +239,7 @@ final class SharedPull: Sendable {
             return !state.isBroken
         }
         guard isFirst else { return }
-        parts.cluster.leave(whole: image.id)
+        parts.cluster.wholes.leave(whole: image.id)
         // If that fails, the space is free when the last user has ended.
         try? await parts.work.run { [file] in try file.truncate(to: 0) }
     }
@@ -255,7 +255,7 @@ final class SharedPull: Sendable {
             state.pieces[number] = peer.map { .doubtful($0) } ?? .missing
             return false
         }
-        if isHere { parts.cluster.note(piece: number, of: image.id, isHere: true) }
+        if isHere { parts.cluster.wholes.note(piece: number, of: image.id, isHere: true) }
     }
 
     /// Brings a piece into the file. Returns the peer that gave it; nil for the registry.
@@ -292,7 +292,7 @@ final class SharedPull: Sendable {
                 return state.doubts[piece.layer] == nil && state.late < maxLate
             }
             let start: ContinuousClock.Instant = .now
-            let peers: ClusterLayerPeers = ClusterLayerPeers(pull.parts.cluster, image: pull.image.id, number: number) {
+            let peers: ClusterLayerPeers = ClusterLayerPeers(pull.parts.cluster.wholes, image: pull.image.id, number: number) {
                 _ in (pull.file, piece.offset)
             }
             if isAsked, let peer = try await peers.fetch(within: timeout, isLastResort: isLastResort) { return peer }

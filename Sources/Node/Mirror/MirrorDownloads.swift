@@ -120,7 +120,7 @@ extension MirrorService {
         if let cluster = parts.cluster, let id = image?.id,
             let number = image?.blobs.firstIndex(where: { $0.digest == blob.digest })
         {
-            peers = ClusterLayerPeers(cluster, image: id, number: number) { isLastResort in
+            peers = ClusterLayerPeers(cluster.wholes, image: id, number: number) { isLastResort in
                 // Clients may be reading the registry's bytes in the first file.
                 if isLastResort { try await addDraft() }
                 return (download.draft.file, 0)
@@ -132,7 +132,7 @@ extension MirrorService {
         parts.mirrorMetrics.bytes[peer == nil ? "registry" : "peer"].increment(by: blob.size)
         parts.mirrorMetrics.cacheBytes.set(cache.bytes)
         await note(blob.digest, in: reference)
-        parts.cluster?.note(whole: blob.digest, isHere: true)
+        parts.cluster?.wholes.note(whole: blob.digest, isHere: true)
         return lease
     }
 

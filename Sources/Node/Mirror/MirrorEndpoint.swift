@@ -48,7 +48,7 @@ package final class MirrorEndpoint: Sendable {
         disk = try WorkQueue("mirror", threads: Self.diskThreads)
         let cache = try BlobCache(directory: directory, quota: settings.quotaBytes) { [weak cluster] digest in
             mirrorMetrics.evicted.increment()
-            cluster?.note(whole: digest, isHere: false)
+            cluster?.wholes.note(whole: digest, isHere: false)
         }
         accesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
         service = MirrorService(
@@ -56,7 +56,7 @@ package final class MirrorEndpoint: Sendable {
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger))
-        cluster?.wholeSupplier.withLock { $0 = service }
+        cluster?.wholes.wholeSupplier.withLock { $0 = service }
         limitRegistries(configuration)
     }
 
@@ -111,7 +111,7 @@ package final class MirrorEndpoint: Sendable {
     var port: Int { server.withLock { $0?.port } ?? 0 }
 
     package func stop() async {
-        cluster?.wholeSupplier.withLock { $0 = nil }
+        cluster?.wholes.wholeSupplier.withLock { $0 = nil }
         servedPort.close()
         let server = server.withLock { server in
             defer { server = nil }

@@ -51,7 +51,7 @@ extension MirrorService {
             _ = book.note(digest, blobs, of: reference.byDigest(digest), id: image.id, by: nil, now: now)
             return true
         }
-        if isNew { cluster.announce(image) }
+        if isNew { cluster.wholes.announce(image) }
         return nil
     }
 

@@ -126,12 +126,12 @@ final class MirrorService: MirrorResponder {
         }
         let forgotten = book.withLock { $0.note(digest, blobs, of: reference, id: image?.id, by: access, now: now) }
         for old in forgotten {
-            if let id = old.id { parts.cluster?.leave(whole: id) }
+            if let id = old.id { parts.cluster?.wholes.leave(whole: id) }
             await forget(old.manifest)
         }
         guard let image else { return }
         await remember(image, found.bytes, of: reference)
-        await parts.cluster?.join(image)
+        await parts.cluster?.wholes.join(image)
     }
 
     /// Config and layers, each digest once.

@@ -69,12 +69,6 @@ extension ContentIndex {
         }
     }
 
-    /// Live nodes that are interested in a blob, ordered by name: they are registered, or have some of it.
-    package func interested(in blob: WireID) -> [NodeName] {
-        guard let table = blobs[blob] else { return [] }
-        return table.entries.filter { $0.state != .gone && nodes[$0.node].isLive }.map { nodes[$0.node].name }.sorted()
-    }
-
     /// The records of live nodes about a blob, ordered by name.
     package func standings(of blob: WireID) -> [(name: NodeName, record: ContentRecord)] {
         guard let table = blobs[blob] else { return [] }

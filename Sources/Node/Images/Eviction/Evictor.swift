@@ -110,7 +110,7 @@ package struct Evictor {
             replayer.stop(digest)
             parts.pipeline.post(.detach(alone))
             parts.pipeline.post(.removed(digest, keys))
-            parts.cluster?.part(digest, keys, alone: alone)
+            parts.cluster?.images.part(digest, keys, alone: alone)
             table.states[digest] = nil
             parts.metrics.evictedBytes.increment(by: freed)
             parts.metrics.events.note(.imageRemoved, "\(digest)", "\(freed) bytes")

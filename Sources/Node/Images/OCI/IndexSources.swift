@@ -147,14 +147,14 @@ package struct IndexSources: Sendable {
     /// proves nothing, since indexes are made after the first pull.
     func visitPeers(of manifest: ImageManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool {
         guard let cluster = parts.cluster else { return false }
-        await cluster.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
+        await cluster.metadata.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
-            cluster, for: .index, of: manifest.digest, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
+            cluster.metadata, for: .index, of: manifest.digest, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
         while let (peer, bytes) = await search.next() {
             guard let document = try? OCIJSON.decode(IndexDocument.self, from: bytes),
                 document.layers.count <= OCILimits.maxLayers
             else {
-                cluster.noteWrongMetadata(of: manifest.digest, from: peer)
+                cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
                 continue
             }
             let source: IndexSource = IndexSource(name: "peer \(peer)", index: document.index) { _ in
@@ -180,11 +180,11 @@ package struct IndexSources: Sendable {
         else { throw AgentError(.cluster, "the \(kind) that \(peer) has for layer \(archive) are too large") }
         var bytes: [UInt8]? = Array(document.layers[position].voucher.utf8)
         if let number = IndexDocument.number(of: kind, at: position) {
-            bytes = await cluster.metadataPart(number, size: Int(part.size), of: image, from: peer)
+            bytes = await cluster.metadata.metadataPart(number, size: Int(part.size), of: image, from: peer)
         }
         guard let bytes else { throw AgentError(.notFound, "\(peer) does not serve the \(kind) of layer \(archive)") }
         guard SHA256.hash(bytes) == part.digest else {
-            cluster.noteWrongMetadata(of: image, from: peer)
+            cluster.metadata.noteWrongMetadata(of: image, from: peer)
             throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(archive)")
         }
         parts.metrics.imageParts["peer"].increment(by: part.size)

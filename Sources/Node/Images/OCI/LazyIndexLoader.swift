@@ -46,7 +46,7 @@ struct LazyIndexLoader: Sendable {
         var progress: Progress = Progress(manifest: manifest)
         if !progress.missing.isEmpty {
             sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-            node.cluster?.expect([.index], of: manifest.digest)
+            node.cluster?.metadata.expect([.index], of: manifest.digest)
             var failures: IndexSources.Failures = await sources.visitIndexes(of: manifest, isPull: true) {
                 await use($0, &progress)
             }

@@ -83,7 +83,7 @@ final class MetadataExchange: Sendable {
     /// Begins or continues to share an image's metadata.
     func share(_ image: Digest, manifest bytes: [UInt8], of repository: Reference) {
         guard let config = try? OCIJSON.decode(Manifest.self, from: bytes).config.digest else { return }
-        cluster.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
+        cluster.metadata.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
             guard let bytes = await self?.document(number, of: image, config: config) else { return nil }
             return try? File.sealed(name: "metadata", bytes)
         }
@@ -92,9 +92,9 @@ final class MetadataExchange: Sendable {
     /// Announces the stored documents of an ordinary image.
     func announce(_ manifest: ImageManifest) async {
         share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        cluster.settle(.config, of: manifest.digest, isHere: true)
+        cluster.metadata.settle(.config, of: manifest.digest, isHere: true)
         let hasIndex: Bool = await disk.run { [content] in (try? content.file(.lazy, manifest.digest)) != nil }
-        cluster.settle(.index, of: manifest.digest, isHere: hasIndex)
+        cluster.metadata.settle(.index, of: manifest.digest, isHere: hasIndex)
     }
 
     // MARK: - Config
@@ -102,12 +102,12 @@ final class MetadataExchange: Sendable {
     /// The config from a peer, verified. The caller stores it, or gets it elsewhere, and then settles it.
     func config(_ part: Descriptor, of image: Digest, isLastResort: Bool = false) async -> [UInt8]? {
         guard part.size <= OCILimits.maxConfigSize else { return nil }
-        await cluster.seekMetadata(.config, of: image, isFirst: true)
+        await cluster.metadata.seekMetadata(.config, of: image, isFirst: true)
         var search: MetadataSearch = MetadataSearch(
-            cluster, for: .config, of: image, limit: Int(part.size), mayWait: !isLastResort)
+            cluster.metadata, for: .config, of: image, limit: Int(part.size), mayWait: !isLastResort)
         while let (peer, bytes) = await search.next() {
             if SHA256.hash(bytes) == part.digest { return bytes }
-            cluster.noteWrongMetadata(of: image, from: peer)
+            cluster.metadata.noteWrongMetadata(of: image, from: peer)
         }
         return nil
     }
@@ -142,22 +142,22 @@ final class MetadataExchange: Sendable {
             }
             traces[image] = (document, .now + lifetime)
         }
-        cluster.settle(.trace, of: image, isHere: true, validFor: lifetime)
+        cluster.metadata.settle(.trace, of: image, isHere: true, validFor: lifetime)
     }
 
     /// Withdraws what this node knew of an image's trace.
     func forgetTrace(of image: Digest) {
         traces.withLock { $0[image] = nil }
-        cluster.settle(.trace, of: image, isHere: false)
+        cluster.metadata.settle(.trace, of: image, isHere: false)
     }
 
     /// What a peer has recently learned of an image's trace, checked against the image; nil when no peer knows.
     func trace(
         of manifest: ImageManifest, isLastResort: Bool = false
     ) async -> (trace: AccessTrace?, validFor: Duration)? {
-        await cluster.seekMetadata(.trace, of: manifest.digest, isFirst: isLastResort)
+        await cluster.metadata.seekMetadata(.trace, of: manifest.digest, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
-            cluster, for: .trace, of: manifest.digest, limit: TraceDocument.maxBytes, mayWait: !isLastResort)
+            cluster.metadata, for: .trace, of: manifest.digest, limit: TraceDocument.maxBytes, mayWait: !isLastResort)
         while let (peer, bytes) = await search.next() {
             do {
                 let document: TraceDocument = try OCIJSON.decode(TraceDocument.self, from: bytes)
@@ -169,7 +169,7 @@ final class MetadataExchange: Sendable {
                 do { try trace?.check(image: manifest.digest, blobs: try manifest.traceBlobs()) } catch { continue }
                 return (trace, min(.seconds(document.secondsLeft), TraceDocument.lifetime))
             } catch {
-                cluster.noteWrongMetadata(of: manifest.digest, from: peer)
+                cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
             }
         }
         return nil

@@ -106,7 +106,8 @@ package struct ImageOpener {
         guard table.states[manifest.digest] == nil else { return try await openKnown(manifest, mount: mount) }
         do { return try await openNew(manifest, mount: mount) } catch {
             // Peers must not wait for chunks that this node will not have.
-            parts.cluster?.part(manifest.digest, manifest.keys, alone: table.alone(manifest.keys, but: manifest.digest))
+            parts.cluster?.images.part(
+                manifest.digest, manifest.keys, alone: table.alone(manifest.keys, but: manifest.digest))
             throw error
         }
     }
@@ -140,7 +141,7 @@ package struct ImageOpener {
     /// come.
     private func prepare(_ manifest: ImageManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
         let blobs = try await kinds.of(manifest).blobs(isNew: isNew)
-        parts.cluster?.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
+        parts.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         describe(blobs, isMounted: mount || table.isMounted(manifest.digest))
         await recorder.record(manifest, blobs, nil)
         return blobs
@@ -156,7 +157,7 @@ package struct ImageOpener {
         let kind: any ImageKind = kinds.of(manifest)
         await peers.join(manifest, isMounting: table.isMounted(manifest.digest))
         let blobs: [BlobParts] = try await kind.blobs(isNew: false)
-        parts.cluster?.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
+        parts.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         // Peers may ask this node to fetch chunks, even of images that have no reader here.
         describe(blobs, isMounted: table.isMounted(manifest.digest))
         kind.offerToPeers()

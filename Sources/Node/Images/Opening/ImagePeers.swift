@@ -12,7 +12,7 @@ struct ImagePeers: Sendable {
     /// Tells peers that this node is interested in the image, and learns which others are, before any part is fetched.
     func join(_ manifest: ImageManifest, isMounting: Bool) async {
         guard let cluster = parts.cluster, let sharing = await sharing(of: manifest) else { return }
-        await cluster.join(
+        await cluster.images.join(
             manifest.digest, blobs: manifest.keys, digests: manifest.sharedParts, key: sharing.key,
             isMounting: isMounting)
     }

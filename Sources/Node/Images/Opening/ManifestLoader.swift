@@ -69,15 +69,15 @@ struct ManifestLoader: Sendable {
         }
         if let origin = origins.first { exchange?.share(image, manifest: manifest, of: origin.reference) }
         // A peer that gets the config from this node asks for the index next.
-        parts.cluster?.expect([.config, .index], of: image)
+        parts.cluster?.metadata.expect([.config, .index], of: image)
         do {
             let bytes: [UInt8] = try await download(config: part, of: image, origins)
             try await parts.disk.run { () throws(SystemError) in try content.write(.config, part.digest, bytes) }
-            parts.cluster?.settle(.config, of: image, isHere: true)
+            parts.cluster?.metadata.settle(.config, of: image, isHere: true)
             return bytes
         } catch {
             for document in [MetadataDocument.config, .index] {
-                parts.cluster?.settle(document, of: image, isHere: false)
+                parts.cluster?.metadata.settle(document, of: image, isHere: false)
             }
             throw error
         }

@@ -2,6 +2,7 @@ import AgentTelemetry
 import CLinux
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import ControlAPI
@@ -58,7 +59,7 @@ struct NativeImageKind: ImageKind {
     }
 
     func offerToPeers() {
-        parts.cluster?.offer(image.bootstrap.digest, of: manifest.digest) {
+        parts.cluster?.images.offer(image.bootstrap.digest, of: manifest.digest) {
             [gate = parts.gate, digest = manifest.digest] in
             try await gate.bootstrapFile(digest)
         }
@@ -99,7 +100,7 @@ struct NativeImageKind: ImageKind {
     private func download<Part>(
         _ digest: Digest, size: UInt64, read: (File) throws -> Part, from repository: (Reference) async throws -> Part
     ) async throws -> Part {
-        if let file = await parts.cluster?.fetchPart(digest, size: size, of: manifest.digest, .first) {
+        if let file = await parts.cluster?.images.fetchPart(digest, size: size, of: manifest.digest, .first) {
             return try read(file)
         }
         do {
@@ -107,7 +108,8 @@ struct NativeImageKind: ImageKind {
             parts.metrics.imageParts["registry"].increment(by: size)
             return part
         } catch {
-            guard let file = await parts.cluster?.fetchPart(digest, size: size, of: manifest.digest, .last) else {
+            guard let file = await parts.cluster?.images.fetchPart(digest, size: size, of: manifest.digest, .last)
+            else {
                 throw error
             }
             return try read(file)
@@ -117,7 +119,7 @@ struct NativeImageKind: ImageKind {
     /// Offers a part to peers. The file is hashed before each answer: if it were damaged, peers would distrust this
     /// node, and this node could not tell why.
     private func offer(_ kind: ContentStore.Kind, _ digest: Digest) {
-        parts.cluster?.offer(digest, of: manifest.digest) { [content = parts.content, disk = parts.disk] in
+        parts.cluster?.images.offer(digest, of: manifest.digest) { [content = parts.content, disk = parts.disk] in
             try await disk.run {
                 guard let bytes = content.verified(kind, digest, limit: Limits.maxChunkIndexSize) else {
                     throw AgentError(.image, "\(kind.rawValue) \(digest) is missing or damaged on disk")

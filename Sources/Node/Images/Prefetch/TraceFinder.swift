@@ -18,7 +18,7 @@ struct TraceFinder: Sendable {
     /// Without one, peers are asked before the registry.
     func trace(of manifest: ImageManifest) async throws -> AccessTrace? {
         exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        parts.cluster?.expect([.trace], of: manifest.digest)
+        parts.cluster?.metadata.expect([.trace], of: manifest.digest)
         do {
             let answer: Answer = try await findTrace(of: manifest)
             exchange?.note(answer.trace, of: manifest.digest, in: manifest.reference, validFor: answer.validFor)

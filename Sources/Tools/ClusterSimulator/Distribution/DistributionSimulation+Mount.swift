@@ -147,8 +147,10 @@ extension DistributionSimulation {
                 return
             }
             if let kind = options.objects {
-                // A pull has up to 16 pieces on their way.
-                for number in (chunk..<node.resident.count).prefix(16) { search(number, kind, at: node) }
+                // A pull has up to 16 pieces on their way, and containerd three blobs.
+                for number in (chunk..<node.resident.count).prefix(kind == .piece ? 16 : 3) {
+                    search(number, kind, at: node)
+                }
                 guard node.resident[chunk] else { return }
                 node.reading = chunk + 1
                 continue

@@ -10,7 +10,11 @@ extension DistributionSimulation {
     /// Serves a request or refuses it, by the rules of `BlobTable.look`.
     mutating func serve(_ request: DistributionMessage.Request, to asker: Int, at node: DistributionNode) {
         let first = request.chunks.lowerBound
-        let isComing = request.wait > .zero && node.isPending(first)
+        // A child waits only for its own download from the registry, since it may be waiting for the asker.
+        let isChild: Bool = options.objects == .piece && !request.fetch
+        let isComing =
+            request.wait > .zero && node.isPending(first)
+            && (!isChild || node.sought.values.contains { $0.number == first && $0.request == nil })
         let segment: UInt64 = options.objects?.segment(of: first) ?? layout.segment(of: first)
         let mayFetch =
             request.fetch && node.begun != nil

@@ -1,5 +1,7 @@
-import ChunkModel
 import Catalogue
+import ChunkModel
+import Concurrency
+import Synchronization
 
 /// Requests of peers that wait for a chunk or a part that this node is fetching. A value.
 struct Waiting {
@@ -53,4 +55,29 @@ struct Waiting {
         if waiters[goal]?.isEmpty == true { waiters[goal] = nil }
         return waiter
     }
+}
+
+/// Suspends requests of peers until their goal is reached or given up. Thread-safe.
+final class WaitingRoom: Sendable {
+    /// Time after which a request has to come again when too many are waiting.
+    static let crowded: Duration = .seconds(1)
+
+    private let waiting: Mutex<Waiting> = Mutex(Waiting())
+
+    /// Waits until the goal was reached or given up, or the time is over. Does not wait if `isWorthIt` is false.
+    /// Returns false when too many requests are waiting already. Repeating the request at once does not help then.
+    func wait(for goal: Waiting.Goal, atMost time: Duration, ifStill isWorthIt: () -> Bool) async -> Bool {
+        let signal: Signal = Signal()
+        let generation: UInt64 = signal.generation
+        // The condition is checked after the waiter is added, so that no change in between is missed.
+        guard let id = waiting.withLock({ $0.add(goal) { signal.wake() } }) else { return !isWorthIt() }
+        defer { _ = waiting.withLock { $0.take(goal, id) } }
+        if isWorthIt() { await signal.wait(after: generation, atMost: max(.zero, time)) }
+        return true
+    }
+
+    /// Resumes the requests that wait for a goal. Call it after the change that they wait for.
+    func wake(_ goal: Waiting.Goal) { for waiter in waiting.withLock({ $0.take(goal) }) { waiter.resume() } }
+
+    func wake(chunksOf blobs: [BlobKey]) { for waiter in waiting.withLock({ $0.take(blobs) }) { waiter.resume() } }
 }

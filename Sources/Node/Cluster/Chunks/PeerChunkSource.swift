@@ -11,20 +11,28 @@ import PeerNetwork
 import Synchronization
 import Telemetry
 
-/// Asks peers for chunks.
-extension ClusterNode: PeerFetcher {
+/// Asks peers for chunks, and reports the outcomes to `PeerSelector`. Thread-safe.
+package final class PeerChunkSource: PeerFetcher {
+    private let view: ClusterView
+    private let blobs: SharedBlobs
+    private let client: PeerClient
+    private let gate: GateClient
+    private var now: Duration { view.now }
+
+    init(_ view: ClusterView, blobs: SharedBlobs, client: PeerClient, gate: GateClient) {
+        (self.view, self.blobs, self.client, self.gate) = (view, blobs, client, gate)
+    }
+
     package func plan(_ chunks: [(chunk: Int, rank: FetchRank)], of blob: BlobKey, layout: BlobLayout) -> [PeerSelector
         .Plan]
     {
         let time = now
-        var plans: [PeerSelector.Plan] = state.withLock { state in
-            let index = state.index
-            state.swarms[blob]?.chooseID(for: own, in: index)
-            guard let swarm = state.swarms[blob] else { return chunks.map { _ in PeerSelector.Plan() } }
-            for (chunk, _) in chunks { state.swarms[blob]?.inFlight[chunk] = time }
-            return state.selector.plan(chunks, of: swarm.id, layout: layout, index: state.index, now: time)
+        let id: WireID? = blobs.begin(chunks.map(\.chunk), of: blob)
+        var plans: [PeerSelector.Plan] = view.state.withLock { state in
+            guard let id else { return chunks.map { _ in PeerSelector.Plan() } }
+            return state.selector.plan(chunks, of: id, layout: layout, index: state.index, now: time)
         }
-        if time < Self.joinTime, state.withLock({ $0.swarms[blob] == nil || $0.index.liveCount <= 1 }) {
+        if time < Self.joinTime, id == nil || view.state.withLock({ $0.index.liveCount <= 1 }) {
             for number in plans.indices { plans[number].expectsPeer = true }
         }
         return plans
@@ -59,15 +67,15 @@ extension ClusterNode: PeerFetcher {
             return RangeEnd(Self.source, failure: .permanent, word: "unknown", isError: true)
         }
         let begun = now
-        let patience = state.withLock {
+        let patience = view.state.withLock {
             $0.selector.noteStarted(name, bytes: asking.bytes, wait: plan.wait, now: begun)
         }
-        let pace = Mutex(PeerPace(begun: begun, limits: state.withLock { $0.selector.limits }))
+        let pace = Mutex(PeerPace(begun: begun, limits: view.state.withLock { $0.selector.limits }))
         let isNoted = Atomic(false)
         @Sendable func note(_ outcome: PeerSelector.Outcome) {
             guard !isNoted.exchange(true, ordering: .relaxed) else { return }
             let time = now
-            state.withLock {
+            view.state.withLock {
                 $0.selector.noteEnded(
                     name, bytes: asking.bytes, of: asking.blob, segment: asking.segment, fetch: isFetch, outcome,
                     now: time)
@@ -90,7 +98,7 @@ extension ClusterNode: PeerFetcher {
                 note(outcome)
                 return end
             } catch {
-                parts.metrics.noteFetchError(Self.source, error.reason)
+                view.metrics.noteFetchError(Self.source, error.reason)
                 note(outcome(of: error, pace.withLock { $0 }))
                 return RangeEnd(
                     Self.source, failure: .transient(retryAfter: nil), word: error.reason,
@@ -104,10 +112,10 @@ extension ClusterNode: PeerFetcher {
 
     private func asking(_ asked: SourceRequest, _ name: NodeName, _ isFetch: Bool) -> Asking? {
         let (plan, layout) = (asked.plan, asked.description.layout)
-        return state.withLock { state in
-            guard let swarm = state.swarms[asked.blob],
-                let chunk = swarm.name(of: plan.chunks.lowerBound, asker: own, holder: name),
-                let member = state.membership.member(name), let address = PeerAddress(member.record.address)
+        guard let endpoint = view.endpoint(of: name) else { return nil }
+        return blobs.table.withLock { table in
+            guard let swarm = table.swarms[asked.blob],
+                let chunk = swarm.name(of: plan.chunks.lowerBound, asker: view.own, holder: name)
             else { return nil }
             let rank: PeerRank =
                 switch plan.rank {
@@ -120,7 +128,7 @@ extension ClusterNode: PeerFetcher {
                     chunk: chunk, blob: swarm.id, at: plan.chunks.lowerBound,
                     count: min(plan.chunks.count, PeerProtocol.maxCount), rank: rank, wait: plan.wait, fetch: isFetch,
                     trace: asked.trace),
-                endpoint: PeerEndpoint(name: name, address: address), blob: swarm.id,
+                endpoint: endpoint, blob: swarm.id,
                 segment: layout.segment(of: plan.chunks.lowerBound),
                 bytes: plan.chunks.reduce(0) { $0 + layout.index[$1].size })
         }
@@ -135,12 +143,12 @@ extension ClusterNode: PeerFetcher {
             guard let residency, let window = ResidencyWindow(first: residency.first, bits: residency.bits) else {
                 return
             }
-            state.withLock { $0.index.learn(name, asking.blob, window, now: time) }
+            view.state.withLock { $0.index.learn(name, asking.blob, window, now: time) }
         }
         switch result {
         case .delivered(let bytes, let residency):
             note(residency)
-            state.withLock { state in
+            view.state.withLock { state in
                 if residency == nil {
                     state.index.learn(name, asking.blob, chunk: asking.request.at, isResident: true, now: time)
                 }
@@ -158,7 +166,7 @@ extension ClusterNode: PeerFetcher {
                 RangeEnd(Self.source, failure: .transient(retryAfter: nil), word: "busy")
             )
         case .refused(let reason):
-            parts.metrics.noteFetchError(Self.source, "refused_" + reason)
+            view.metrics.noteFetchError(Self.source, "refused_" + reason)
             return (.refused, RangeEnd(Self.source, failure: .permanent, word: "refused_" + reason, isError: true))
         }
     }
@@ -173,56 +181,37 @@ extension ClusterNode: PeerFetcher {
     }
 
     package func complain(to peer: NodeName, of blob: BlobKey, chunk: Int) {
-        let time = now
-        let told = state.withLock { state -> (PeerComplaint, PeerEndpoint)? in
-            state.selector.quarantine(peer, reason: "wrong_bytes", now: time)
-            guard let swarm = state.swarms[blob], let name = swarm.name(of: chunk, asker: own, holder: peer),
-                let member = state.membership.member(peer), let address = PeerAddress(member.record.address)
-            else { return nil }
-            return (PeerComplaint(chunk: name, blob: swarm.id, at: chunk), PeerEndpoint(name: peer, address: address))
-        }
-        parts.clusterMetrics.quarantined["wrong_bytes"].increment()
-        parts.metrics.events.note(.peerQuarantined, "\(peer)", "sent corrupt data for chunk \(chunk) of \(blob.blob)")
-        guard let told else { return }
+        view.quarantine(peer, because: "sent corrupt data for chunk \(chunk) of \(blob.blob)")
+        guard let swarm = blobs.table.withLock({ $0.swarms[blob] }), let endpoint = view.endpoint(of: peer),
+            let name = swarm.name(of: chunk, asker: view.own, holder: peer)
+        else { return }
         Task { [client] in
             // An error can be ignored: the peer is in quarantine in any case.
-            try? await client.complain(told.0, to: told.1)
+            try? await client.complain(PeerComplaint(chunk: name, blob: swarm.id, at: chunk), to: endpoint)
         }
     }
 
     // MARK: - Our own content
 
-    package func noteResident(_ blob: BlobKey, _ chunk: Int) {
-        let resumed = state.withLock { state in
-            state.swarms[blob]?.setResident(chunk)
-            return state.waiting.take(.chunk(blob, chunk))
-        }
-        for waiter in resumed { waiter.resume() }
-    }
+    package func noteResident(_ blob: BlobKey, _ chunk: Int) { blobs.end(chunk, of: blob, isResident: true) }
 
-    package func noteFailed(_ blob: BlobKey, _ chunk: Int) {
-        let resumed = state.withLock { state in
-            state.swarms[blob]?.inFlight[chunk] = nil
-            return state.waiting.take(.chunk(blob, chunk))
-        }
-        for waiter in resumed { waiter.resume() }
-    }
+    package func noteFailed(_ blob: BlobKey, _ chunk: Int) { blobs.end(chunk, of: blob, isResident: false) }
 
     package func attached(_ blob: BlobKey, handle: UInt32, on connection: GateConnection, residency: [UInt8]) {
-        let isShared = state.withLock { state in
-            state.swarms[blob]?.set(residency)
-            return state.swarms[blob] != nil
+        let isShared = blobs.table.withLock { table in
+            table.swarms[blob]?.set(residency)
+            return table.swarms[blob] != nil
         }
         // This is called again when the blob is shared. After a restart blobs are attached for readers first, and
         // shared later.
         guard isShared else { return }
         Task { [self] in
             do throws(AgentError) {
-                let file = try await parts.gate.blobFile(handle, on: connection)
-                state.withLock { $0.swarms[blob]?.file = file }
+                let file = try await gate.blobFile(handle, on: connection)
+                blobs.table.withLock { $0.swarms[blob]?.file = file }
             } catch {
                 // Peers are told "busy"; the next connection to the gate tries again.
-                parts.logger.warning("a blob cannot be served to peers", metadata: ["error": "\(error)"])
+                view.logger.warning("a blob cannot be served to peers", metadata: ["error": "\(error)"])
             }
         }
     }

@@ -11,7 +11,7 @@ import Telemetry
 
 /// Looks up the addresses of other nodes: the seeds of the settings and of the seeds file. This has a thread of its
 /// own, since a name server that does not answer takes half a minute per name.
-extension ClusterNode {
+final class SeedFinder: Sendable {
     /// Time between two reads of the seeds file.
     static let seedInterval = Duration.seconds(10)
     /// Bytes of a seeds file: 10,000 names of a hundred bytes.
@@ -19,26 +19,44 @@ extension ClusterNode {
     /// Limit of addresses per name, which is the most that an answer can have.
     static let maxAddresses = 4_096
 
+    private let settings: AgentSettings.Cluster
+    private let view: ClusterView
+    private let gossip: GossipShell
+    private let ending: Monitor<Bool> = Monitor(false)
+
+    init(_ settings: AgentSettings.Cluster, view: ClusterView, gossip: GossipShell) {
+        (self.settings, self.view, self.gossip) = (settings, view, gossip)
+    }
+
+    func start() throws {
+        try Thread.start("seeds") { [weak self] in
+            var (seeds, problems) = (Seeds(), [SeedProblem]())
+            while self?.findSeeds(&seeds, &problems) == true {}
+        }
+    }
+
+    func stop() { ending.update { $0 = true } }
+
     /// One turn of the thread for seeds. Looks up one name at most. False at the end.
-    func findSeeds(_ seeds: inout Seeds, _ known: inout [SeedProblem]) -> Bool {
-        let (names, wrong) = Self.seedNames(parts.settings)
+    private func findSeeds(_ seeds: inout Seeds, _ known: inout [SeedProblem]) -> Bool {
+        let (names, wrong) = Self.seedNames(settings)
         seeds.set(names)
-        let isJoined = state.withLock { $0.membership.counts.alive > 1 }
-        if let seed = seeds.next(isJoined: isJoined, now: now) {
+        let isJoined = !view.isAlone
+        if let seed = seeds.next(isJoined: isJoined, now: view.now) {
             let question = seeds.question(for: seed)
             var found = Self.resolve(question)
             // The domain may have changed.
             if found.addresses.isEmpty, question != seed { found = Self.resolve(seed) }
-            seeds.note(seed, found.addresses, full: found.full, isJoined: isJoined, now: now)
+            seeds.note(seed, found.addresses, full: found.full, isJoined: isJoined, now: view.now)
             if found.addresses.isEmpty {
-                parts.clusterMetrics.seedErrors[SeedProblem.Reason.name.rawValue].increment()
+                view.clusterMetrics.seedErrors[SeedProblem.Reason.name.rawValue].increment()
             }
         }
-        for problem in wrong { parts.clusterMetrics.seedErrors[problem.reason.rawValue].increment() }
+        for problem in wrong { view.clusterMetrics.seedErrors[problem.reason.rawValue].increment() }
         report(wrong + seeds.problems, &known)
-        perform(handle(.seeds(seeds.addresses)))
+        gossip.post(.seeds(seeds.addresses))
         let pause =
-            seeds.next(isJoined: isJoined, now: now) == nil ? (isJoined ? Self.seedInterval : .seconds(1)) : .zero
+            seeds.next(isJoined: isJoined, now: view.now) == nil ? (isJoined ? Self.seedInterval : .seconds(1)) : .zero
         let deadline = Monotonic.now.adding(milliseconds: Int(pause / .milliseconds(1)))
         return ending.wait(until: deadline) { $0 ? true : nil } == nil
     }
@@ -46,7 +64,7 @@ extension ClusterNode {
     private func report(_ problems: [SeedProblem], _ known: inout [SeedProblem]) {
         defer { known = problems }
         for problem in problems where !known.contains(problem) {
-            parts.logger.warning(
+            view.logger.warning(
                 "a seed is of no use now; it is tried again",
                 metadata: ["reason": "\(problem.reason.rawValue)", "detail": "\(problem.detail)"])
         }

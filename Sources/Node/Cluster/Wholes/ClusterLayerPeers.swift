@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import LinuxSystem
 import RegistryClient
 
@@ -7,18 +8,18 @@ package struct ClusterLayerPeers: LayerPeers {
     /// Returns the file and offset that a peer's bytes go to. It is called once for each round of requests.
     package typealias Destination = @Sendable (_ isLastResort: Bool) async throws -> (file: File, offset: UInt64)
 
-    private let cluster: ClusterNode
+    private let wholes: WholeSharing
     private let image: WireID
     private let number: Int
     private let destination: Destination
 
-    package init(_ cluster: ClusterNode, image: WireID, number: Int, into destination: @escaping Destination) {
-        (self.cluster, self.image, self.number, self.destination) = (cluster, image, number, destination)
+    package init(_ wholes: WholeSharing, image: WireID, number: Int, into destination: @escaping Destination) {
+        (self.wholes, self.image, self.number, self.destination) = (wholes, image, number, destination)
     }
 
     package func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
         let (file, offset): (File, UInt64) = try await destination(isLastResort)
-        return try await cluster.fetchWhole(
+        return try await wholes.fetchWhole(
             image, number, into: file, at: offset, within: timeout, isLastResort ? .last : .first)
     }
 }

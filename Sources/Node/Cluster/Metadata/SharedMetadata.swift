@@ -57,12 +57,3 @@ struct SharedMetadata {
         MetadataDocument(rawValue: number).flatMap { coming[$0] }.map { now < $0 } ?? false
     }
 }
-
-extension ClusterState {
-    /// Ends the sharing of an image's metadata. Returns the requests that waited for it.
-    mutating func withdrawMetadata(of manifest: Digest, now: Duration) -> [Waiting.Waiter] {
-        guard let shared = metadata.removeValue(forKey: manifest) else { return [] }
-        noteOwn(shared.id, ContentRecord(.gone), now: now)
-        return MetadataDocument.allCases.flatMap { waiting.take(.part(shared.digest(of: $0.rawValue))) }
-    }
-}

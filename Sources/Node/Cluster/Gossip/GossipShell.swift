@@ -2,7 +2,6 @@ import AgentTelemetry
 import ChunkModel
 import ChunkResolution
 import ControlAPI
-import Glibc
 import Gossip
 import LinuxSystem
 import Logging
@@ -10,13 +9,54 @@ import PeerNetwork
 import Synchronization
 import Telemetry
 
-/// The shell around `Membership`: frames, timers and seeds.
-extension ClusterNode: GossipHandler {
+/// The shell around `Membership`: its timers, its signatures, and the frames to and from peers. Thread-safe.
+final class GossipShell: GossipHandler {
+    /// Time limit for saying goodbye. The membership lingers for less (`MembershipConfiguration.leaveLinger`).
+    static let goodbye = Duration.seconds(4)
+
+    private let view: ClusterView
+    private let client: PeerClient
+    private let signer: RecordSigner
+    private let verifier: RecordVerifier
+    /// Wakes the thread that runs the membership's timers.
+    private let alarm: Monitor<Alarm> = Monitor(Alarm())
+    /// Number of frames on their way to each address.
+    private let outbox: Mutex<[String: Int]> = Mutex([:])
+    /// The server that charges peers for the work they cause; nil until it runs.
+    let exchange: Mutex<PeerExchangeServer?> = Mutex(nil)
+
+    private struct Alarm {
+        var isRung = false
+        var isStopped = false
+        /// Whether other nodes know that we have left.
+        var hasDeparted = false
+    }
+
+    init(_ view: ClusterView, client: PeerClient, store: IdentityStore) {
+        (self.view, self.client, signer, verifier) = (view, client, RecordSigner(store), RecordVerifier(store))
+        store.onChange { [weak self] _ in self?.post(.certificateChanged) }
+    }
+
+    func start() throws { try Thread.start("gossip") { [weak self] in while self?.keepTime() == true {} } }
+
+    func stop() { alarm.update { $0.isStopped = true } }
+
+    /// Tells the other nodes that this node has left. Waits for that up to `goodbye`.
+    func depart() async {
+        guard !alarm.withLock({ $0.hasDeparted }) else { return }
+        post(.leave)
+        let deadline = view.now + Self.goodbye
+        while view.now < deadline, !alarm.withLock({ $0.hasDeparted }) {
+            // If it is cancelled, the caller no longer waits for the goodbye.
+            guard (try? await Task.sleep(for: .milliseconds(50))) != nil else { return }
+        }
+    }
+
     /// One turn of the thread that wakes the membership in time. False at the end.
-    func keepTime() -> Bool {
-        let due = state.withLock { $0.membership.nextDeadline }
+    private func keepTime() -> Bool {
+        let due = view.state.withLock { $0.membership.nextDeadline }
         let deadline = Monotonic.now.adding(
-            milliseconds: Int(max(.zero, min(due - now, .seconds(5))) / .milliseconds(1)) + 1)
+            milliseconds: Int(max(.zero, min(due - view.now, .seconds(5))) / .milliseconds(1)) + 1)
         let isStopped: Bool? = alarm.wait(until: deadline) { alarm in
             if alarm.isStopped { return true }
             guard alarm.isRung else { return nil }
@@ -25,36 +65,25 @@ extension ClusterNode: GossipHandler {
         }
         if isStopped == true { return false }
         // This does not use `handle`, which wakes this same thread.
-        let time = now
-        perform(state.withLock { Self.take(.tick, &$0, now: time) })
+        let time = view.now
+        perform(view.state.withLock { $0.take(.tick, now: time) })
         return true
     }
 
     /// Passes an event to the membership, and lets the thread check the next deadline.
-    func handle(_ event: Membership.Event) -> [Membership.Directive] {
-        let time = now
+    private func handle(_ event: Membership.Event) -> [Membership.Directive] {
+        let time = view.now
         defer { alarm.update { $0.isRung = true } }
-        return state.withLock { Self.take(event, &$0, now: time) }
+        return view.state.withLock { $0.take(event, now: time) }
     }
 
-    /// Passes an event to the state. Peers that it shows to have left or restarted are expected back with their content.
-    private static func take(
-        _ event: Membership.Event, _ state: inout ClusterState, now: Duration
-    ) -> [Membership.Directive] {
-        let directives: [Membership.Directive] = state.take(event, now: now)
-        for case .changed(let member) in directives where member.record.name != state.selector.own {
-            let name: NodeName = member.record.name
-            var content: [(blob: WireID, record: ContentRecord)] = state.index.takeRecords(beforeRestartOf: name)
-            if !state.index.isLive(name) { content += state.index.records(of: name) }
-            if !content.isEmpty { state.selector.noteDeparted(name, with: content, now: now) }
-        }
-        return directives
-    }
+    /// Passes an event to the membership, and carries out its directives.
+    func post(_ event: Membership.Event) { perform(handle(event)) }
 
     /// Carries out the membership's directives. A frame to `asker`, whose request is being answered, is returned
     /// instead of sent.
     @discardableResult
-    func perform(_ directives: [Membership.Directive], answering asker: NodeName? = nil) -> GossipFrame? {
+    private func perform(_ directives: [Membership.Directive], answering asker: NodeName? = nil) -> GossipFrame? {
         var answer: GossipFrame?
         for directive in directives {
             switch directive {
@@ -63,7 +92,7 @@ extension ClusterNode: GossipHandler {
             case .sign(let record): sign(record)
             case .changed(let member): note(member)
             case .conflict(let record):
-                parts.logger.error(
+                view.logger.error(
                     "another process is using this node's name: it has the same certificate, or the clock went back",
                     metadata: ["node": "\(record.name)", "address": "\(record.address)"])
             case .departed: alarm.update { $0.hasDeparted = true }
@@ -74,8 +103,8 @@ extension ClusterNode: GossipHandler {
     }
 
     private func note(_ member: Member) {
-        guard member.record.name != own else { return }
-        parts.clusterMetrics.changes["\(member.state)"].increment()
+        guard member.record.name != view.own else { return }
+        view.clusterMetrics.changes["\(member.state)"].increment()
         let kind: NodeEvent.Kind =
             switch member.state {
             case .alive: .peerJoined
@@ -83,8 +112,8 @@ extension ClusterNode: GossipHandler {
             case .dead: .peerDied
             case .left: .peerLeft
             }
-        parts.metrics.events.note(kind, "\(member.record.name)", member.record.address)
-        parts.logger.info(
+        view.metrics.events.note(kind, "\(member.record.name)", member.record.address)
+        view.logger.info(
             "member",
             metadata: [
                 "node": "\(member.record.name)", "state": "\(member.state)", "address": "\(member.record.address)",
@@ -93,14 +122,9 @@ extension ClusterNode: GossipHandler {
     }
 
     private func sign(_ record: NodeRecord) {
-        let body = SignedRecord.body(of: record)
         do throws(IdentityError) {
-            let proof = SignedRecord(body: body, signature: try signer.sign(body), certificate: [])
-            guard let signed = record.signed(proof: proof.bytes) else {
-                throw IdentityError(.chainTooLong, "record of \(proof.bytes.count) bytes")
-            }
-            perform(handle(.signed(signed)))
-        } catch { parts.logger.error("cannot sign this node's record", metadata: ["error": "\(error.message)"]) }
+            post(.signed(try signer.signed(record)))
+        } catch { view.logger.error("cannot sign this node's record", metadata: ["error": "\(error.message)"]) }
     }
 
     // MARK: - Outgoing frames
@@ -114,17 +138,17 @@ extension ClusterNode: GossipHandler {
         let bytes: [UInt8]
         do throws(PeerWireError) { bytes = try GossipCodec.encode(frame) } catch {
             // The frames of a Membership are never too long. If one is, the others go on without it.
-            return parts.logger.error("cannot send gossip", metadata: ["error": "\(error)"])
+            return view.logger.error("cannot send gossip", metadata: ["error": "\(error)"])
         }
         let hasRoom = outbox.withLock { outbox in
             guard outbox[text, default: 0] < Self.maxUnderWay else { return false }
             outbox[text, default: 0] += 1
             return true
         }
-        guard hasRoom else { return parts.clusterMetrics.gossipErrors["crowded"].increment() }
+        guard hasRoom else { return view.clusterMetrics.gossipErrors["crowded"].increment() }
         Task { [self] in
             defer { outbox.withLock { $0[text] = $0[text].flatMap { $0 > 1 ? $0 - 1 : nil } } }
-            let begun = now
+            let begun = view.now
             do throws(PeerError) {
                 let (name, answer) =
                     if let name = to.name {
@@ -132,27 +156,28 @@ extension ClusterNode: GossipHandler {
                     } else {
                         try await client.greet(bytes, at: address)
                     }
-                parts.clusterMetrics.gossipBytes["out"].increment(by: UInt64(bytes.count))
+                view.clusterMetrics.gossipBytes["out"].increment(by: UInt64(bytes.count))
                 // A load-balanced seed can lead back to this node. The next attempt may lead elsewhere.
-                guard name != own else { return }
-                state.withLock { [now] in $0.selector.noteRoundTrip(name, now - begun, now: now) }
+                guard name != view.own else { return }
+                view.state.withLock { [now = view.now] in $0.selector.noteRoundTrip(name, now - begun, now: now) }
                 receive(answer, from: name)
             } catch {
-                parts.clusterMetrics.gossipErrors[error.reason].increment()
-                if let name = to.name { perform(handle(.unreachable(name))) }
+                view.clusterMetrics.gossipErrors[error.reason].increment()
+                if let name = to.name { post(.unreachable(name)) }
             }
         }
     }
 
-    private func receive(_ bytes: [UInt8], from name: NodeName) {
+    /// Verifies a frame and passes it to the membership.
+    func receive(_ bytes: [UInt8], from name: NodeName) {
         guard !bytes.isEmpty, let frame = verified(bytes, from: name) else { return }
-        perform(handle(.received(frame, from: name)))
+        post(.received(frame, from: name))
     }
 
     // MARK: - Incoming frames
 
     /// Takes a peer's frame. Returns the answer, which is sent with the response.
-    package func gossip(_ bytes: [UInt8], from peer: NodeName) async -> [UInt8]? {
+    func gossip(_ bytes: [UInt8], from peer: NodeName) async -> [UInt8]? {
         guard let frame = verified(bytes, from: peer) else { return nil }
         let directives = handle(.received(frame, from: peer))
         let further = directives.reduce(0) { sum, directive in
@@ -172,14 +197,14 @@ extension ClusterNode: GossipHandler {
 
     /// Decodes a frame. Records that are no news, and those that their owners have not signed, are left out.
     func verified(_ bytes: [UInt8], from peer: NodeName) -> GossipFrame? {
-        parts.clusterMetrics.gossipBytes["in"].increment(by: UInt64(bytes.count))
+        view.clusterMetrics.gossipBytes["in"].increment(by: UInt64(bytes.count))
         var frame: GossipFrame
         do throws(PeerWireError) { frame = try GossipCodec.decode(bytes).frame } catch {
-            parts.clusterMetrics.gossipErrors["malformed"].increment()
-            parts.logger.warning("malformed gossip", metadata: ["peer": "\(peer)", "error": "\(error)"])
+            view.clusterMetrics.gossipErrors["malformed"].increment()
+            view.logger.warning("malformed gossip", metadata: ["peer": "\(peer)", "error": "\(error)"])
             return nil
         }
-        frame.items = state.withLock { [items = frame.items] state in
+        frame.items = view.state.withLock { [items = frame.items] state in
             items.filter { item in
                 guard case .record(let record) = item else { return true }
                 return state.membership.isNews(record, from: peer)
@@ -199,12 +224,24 @@ extension ClusterNode: GossipHandler {
             if name == record.name { return true }
             throw IdentityError(.wrongName, "a record of \(record.name) is signed by \(name)")
         } catch {
-            parts.clusterMetrics.refusals[error.reason.rawValue].increment()
+            view.clusterMetrics.refusals[error.reason.rawValue].increment()
             charge(teller, bytes: Self.costOfSignature)
-            parts.logger.warning(
+            view.logger.warning(
                 "record rejected",
                 metadata: ["node": "\(record.name)", "from": "\(teller)", "error": "\(error.message)"])
             return false
         }
+    }
+}
+
+extension RecordSigner {
+    func signed(_ record: NodeRecord) throws(IdentityError) -> NodeRecord {
+        let body = SignedRecord.body(of: record)
+        let proof = SignedRecord(body: body, signature: try sign(body), certificate: [])
+        guard let signed = record.signed(proof: proof.bytes) else {
+            throw IdentityError(
+                .chainTooLong, "the certificate chain is too long for a record: \(proof.bytes.count) bytes")
+        }
+        return signed
     }
 }

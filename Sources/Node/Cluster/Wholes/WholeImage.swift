@@ -73,7 +73,8 @@ package struct WholeImage: Sendable {
 
     mutating func noteSuccess(of peer: NodeName) { failures[peer] = nil }
 
-    func isAvoided(_ peer: NodeName) -> Bool { failures[peer] ?? 0 >= Self.maxFailures }
+    /// The peers that have failed too often to be asked for pieces.
+    var avoided: Set<NodeName> { isInPieces ? Set(failures.filter { $0.value >= Self.maxFailures }.keys) : [] }
 
     /// Whether its blobs are being fetched.
     func isFetching(_ now: Duration) -> Bool {
@@ -107,18 +108,4 @@ package protocol WholeSupplier: Sendable {
 package protocol PieceSupplier: Sendable {
     /// Finds a piece of an image. The arguments are those of `WholeSupplier`.
     func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer
-}
-
-extension ClusterState {
-    /// Announces the changes of ordinary images.
-    mutating func publishWholes(now: Duration) {
-        let news = wholes.filter { $0.value.record != $0.value.announced }.keys.sorted()
-        for id in news { publish(whole: id, now: now) }
-    }
-
-    mutating func publish(whole id: WireID, now: Duration) {
-        guard let image = wholes[id] else { return }
-        wholes[id]?.announced = image.record
-        noteOwn(id, image.record, isRemembered: image.pulled == nil, now: now)
-    }
 }

@@ -2,28 +2,28 @@ import Catalogue
 import ChunkModel
 import ChunkResolution
 import Gossip
+import Integrity
 import LinuxSystem
 import PeerNetwork
 
-/// Decides on the answers to peers' requests for chunks and for parts of images.
-extension ClusterState {
-    enum FoundPart {
-        /// No image that is shared here has a part of that name for this peer.
-        case unknown
-        case coming(Digest)
-        case here(@Sendable () async throws -> File)
+/// The blobs whose chunks this node shares. Decides on the answers to peers' requests for them. A value.
+struct BlobTable {
+    let own: NodeName
+    var isLeaving: Bool = false
+    var desk = UploadDesk()
+    var swarms: [BlobKey: Swarm] = [:]
+    /// The blobs by their names on the wire. Images with the same blob and policy share one name.
+    var byID: [WireID: BlobKey] = [:]
+
+    /// Shares a blob under the id that one of its images has for it.
+    mutating func share(_ blob: BlobKey, as id: WireID, key: ManifestKey?, layout: BlobLayout) {
+        swarms[blob, default: Swarm(id: id, key: key, layout: layout)].add(id, key: key)
+        byID[id] = blob
     }
 
-    func find(_ request: PartRequest, _ peer: NodeName) -> FoundPart {
-        var found = FoundPart.unknown
-        // Public images may have the same first blob.
-        for image in images.values where image.first == request.blob {
-            let number = request.number(among: image.digests, key: image.key, asker: peer, holder: selector.own)
-            guard let number, let part = image.digests[number] else { continue }
-            if let open = image.parts[part] { return .here(open) }
-            found = .coming(part)
-        }
-        return found
+    /// Ends the sharing of a blob under one id.
+    mutating func withdraw(_ id: WireID) {
+        if let blob = byID.removeValue(forKey: id) { swarms[blob] = swarms[blob]?.without(id) }
     }
 
     enum Look {
@@ -41,7 +41,7 @@ extension ClusterState {
         guard !isLeaving else { return .answer(.refused(.leaving)) }
         // An unknown blob, an unknown number and a wrong name look the same from outside.
         guard let key = byID[request.blob], let swarm = swarms[key],
-            swarm.name(of: request.at, in: request.blob, asker: peer, holder: selector.own) == request.chunk
+            swarm.name(of: request.at, in: request.blob, asker: peer, holder: own) == request.chunk
         else { return .answer(.absent(nil)) }
         if swarm.isResident(request.at) {
             // The gate's descriptor comes a moment after the connection to it, and no event here tells when.
@@ -51,7 +51,7 @@ extension ClusterState {
         let isInFlight = swarm.isInFlight(request.at, now)
         let segment = swarm.layout.segment(of: request.at)
         if request.fetch, mayWait, !hasAsked, !isInFlight,
-            ContentIndex.mayAsk(peer, selector.own, request.blob, segment: segment)
+            ContentIndex.mayAsk(peer, own, request.blob, segment: segment)
         {
             let end = min(request.at + request.count, swarm.count)
             return .get(key, (request.at..<end).filter { !swarm.isResident($0) })

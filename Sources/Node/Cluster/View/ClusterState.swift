@@ -1,32 +1,14 @@
-import Catalogue
 import ChunkModel
 import ChunkResolution
 import Gossip
-import Integrity
 
-/// All state about peers, which one lock protects: the state machines, and the data that they share.
+/// What this node knows about its peers: the state machines that feed each other. A value.
 struct ClusterState {
     var membership: Membership
     var index = ContentIndex()
     /// Decides what this node tells trackers about its content, and when it asks them.
     var announcements: Announcements
     var selector: PeerSelector
-    var desk = UploadDesk()
-    var swarms: [BlobKey: Swarm] = [:]
-    /// The blobs by their names on the wire. Images with the same blob and policy share one name.
-    var byID: [WireID: BlobKey] = [:]
-    var waiting = Waiting()
-    /// Images that are shared, or are about to be, by manifest.
-    var images: [Digest: SharedImage] = [:]
-    /// Ordinary images that went through the mirror, or whose layers are pulled whole, by their names on the wire.
-    var wholes: [WireID: WholeImage] = [:]
-    /// The metadata of images that is shared, by manifest.
-    var metadata: [Digest: SharedMetadata] = [:]
-    /// Nodes that gave wrong pieces of an image's layers, and the time until which they are not asked for any of them.
-    var wrongPieces: [(peer: NodeName, image: WireID, until: Duration)] = []
-    /// Bytes given to each peer since the start.
-    var given: [NodeName: UInt64] = [:]
-    var isLeaving = false
 
     init(membership: Membership, selector: PeerSelector) {
         self.membership = membership
@@ -61,6 +43,10 @@ struct ClusterState {
             index.forget(record.name, now: now)
             selector.noteGone(record.name)
         }
+        // A peer that has left or restarted is expected back with its content.
+        var content: [(blob: WireID, record: ContentRecord)] = index.takeRecords(beforeRestartOf: record.name)
+        if !index.isLive(record.name) { content += index.records(of: record.name) }
+        if !content.isEmpty { selector.noteDeparted(record.name, with: content, now: now) }
     }
 
     /// Takes the records of a node about its own content. Its records about the content of others are ignored.
@@ -93,38 +79,4 @@ struct ClusterState {
         if record.state == .complete || record.state == .gone { index.forgetHeard(blob) }
     }
 
-    /// Announces the chunks of a blob that are here now.
-    mutating func publish(_ key: BlobKey, now: Duration) {
-        guard let swarm = swarms[key] else { return }
-        swarms[key]?.announced = swarm.residentCount
-        for (id, _) in swarm.ids { noteOwn(id, swarm.record, now: now) }
-    }
-
-    /// Shares a blob under the id that one of its images has for it.
-    mutating func share(_ blob: BlobKey, as id: WireID, key: ManifestKey?, layout: BlobLayout) {
-        swarms[blob, default: Swarm(id: id, key: key, layout: layout)].add(id, key: key)
-        byID[id] = blob
-    }
-
-    /// Ends the sharing of a blob under one id.
-    mutating func withdraw(_ id: WireID, now: Duration) {
-        if let blob = byID.removeValue(forKey: id) { swarms[blob] = swarms[blob]?.without(id) }
-        noteOwn(id, ContentRecord(.gone), now: now)
-    }
-
-    /// The calls that a mount makes to trackers. They tell which chunks of the blobs are here now.
-    mutating func ask(_ ids: [WireID], turn: Int, now: Duration) -> [Announcements.Call] {
-        for key in ids.compactMap({ byID[$0] }) { publish(key, now: now) }
-        return announcements.ask(ids, turn: turn, index, now: now)
-    }
-
-    /// Notes the changes since the last announcement, and returns the calls to trackers that are due.
-    mutating func announce(now: Duration) -> [Announcements.Call] {
-        let news = swarms.filter { $0.value.isNews }.keys.sorted { ($0.blob, $0.index) < ($1.blob, $1.index) }
-        for key in news { publish(key, now: now) }
-        publishWholes(now: now)
-        return announcements.turn(index, now: now) { [swarms, byID, wholes] blob in
-            byID[blob].flatMap { swarms[$0] }?.isFetching(now) ?? wholes[blob]?.isFetching(now) ?? false
-        }
-    }
 }

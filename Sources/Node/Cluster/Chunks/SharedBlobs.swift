@@ -1,0 +1,73 @@
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Gossip
+import Integrity
+import Synchronization
+
+/// Keeps the `BlobTable`, and passes its changes on to the content index and to waiting peers. Thread-safe.
+final class SharedBlobs: Sendable {
+    let table: Mutex<BlobTable>
+    private let view: ClusterView
+    private let waiting: WaitingRoom
+
+    init(_ view: ClusterView, waiting: WaitingRoom) {
+        (self.view, self.waiting) = (view, waiting)
+        table = Mutex(BlobTable(own: view.own))
+    }
+
+    /// Declares interest in the blobs that are not shared yet.
+    func register(_ ids: [WireID]) {
+        table.withLock { for id in ids where $0.byID[id] == nil { view.noteOwn(id, ContentRecord(.registered)) } }
+    }
+
+    /// Ends the sharing under these ids, and under all ids of `blobs`.
+    func withdraw(_ ids: [WireID], and blobs: [BlobKey]) {
+        table.withLock { table in
+            for id in Set(ids + blobs.flatMap { table.swarms[$0]?.ids.map(\.id) ?? [] }) {
+                table.withdraw(id)
+                view.noteOwn(id, ContentRecord(.gone))
+            }
+        }
+        waiting.wake(chunksOf: blobs)
+    }
+
+    /// Notes that chunks are on their way. Returns the id under which to request them; nil if the blob is not shared.
+    func begin(_ chunks: [Int], of blob: BlobKey) -> WireID? {
+        table.withLock { [now = view.now] table in
+            if table.swarms[blob]?.ids.count ?? 0 > 1 {
+                table.swarms[blob]?.chooseID(for: view.own, in: view.state.withLock { $0.index })
+            }
+            for chunk in chunks { table.swarms[blob]?.inFlight[chunk] = now }
+            return table.swarms[blob]?.id
+        }
+    }
+
+    /// Notes that a chunk has become resident, or could not be fetched.
+    func end(_ chunk: Int, of blob: BlobKey, isResident: Bool) {
+        table.withLock {
+            if isResident { $0.swarms[blob]?.setResident(chunk) } else { $0.swarms[blob]?.inFlight[chunk] = nil }
+        }
+        waiting.wake(.chunk(blob, chunk))
+    }
+
+    /// Updates the records of these blobs with the chunks that are here.
+    func publish(_ ids: [WireID]) {
+        table.withLock { table in for key in ids.compactMap({ table.byID[$0] }) { publish(key, &table) } }
+    }
+
+    /// Updates the records that have changed enough. Returns the ids of the blobs that are being fetched.
+    func publishChanges() -> Set<WireID> {
+        table.withLock { [now = view.now] table in
+            let news = table.swarms.filter { $0.value.isNews }.keys.sorted { ($0.blob, $0.index) < ($1.blob, $1.index) }
+            for key in news { publish(key, &table) }
+            return Set(table.swarms.values.filter { $0.isFetching(now) }.flatMap { $0.ids.map(\.id) })
+        }
+    }
+
+    private func publish(_ key: BlobKey, _ table: inout BlobTable) {
+        guard let swarm = table.swarms[key] else { return }
+        table.swarms[key]?.announced = swarm.residentCount
+        for (id, _) in swarm.ids { view.noteOwn(id, swarm.record) }
+    }
+}

@@ -1,0 +1,159 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Gossip
+import Integrity
+import LinuxSystem
+import Logging
+import PeerNetwork
+import Synchronization
+import Telemetry
+
+/// The images that this node mounts, and the parts that a mount needs before its first chunk: bootstrap, chunk indexes
+/// and seek tables. Peers are asked before the registry, so that only one of a thousand nodes that mount an image at once
+/// fetches them there. Thread-safe.
+package final class ImageSharing: Sendable {
+    /// Images that are shared, or are about to be, by manifest.
+    private let images: Mutex<[Digest: SharedImage]> = Mutex([:])
+    private let view: ClusterView
+    private let client: PeerClient
+    private let trackers: Trackers
+    private let blobs: SharedBlobs
+    private let metadata: MetadataSharing
+    private let waiting: WaitingRoom
+
+    init(
+        _ view: ClusterView, client: PeerClient, trackers: Trackers, blobs: SharedBlobs, metadata: MetadataSharing,
+        waiting: WaitingRoom
+    ) {
+        (self.view, self.client, self.trackers) = (view, client, trackers)
+        (self.blobs, self.metadata, self.waiting) = (blobs, metadata, waiting)
+    }
+
+    /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
+    /// interested nodes, or the time is over. For an image that was here before, trackers are told later, little by
+    /// little.
+    package func join(
+        _ image: Digest, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?, isMounting: Bool = true
+    ) async {
+        guard let shared = SharedImage(keys, digests: digests, key: key) else { return }
+        let isNew: Bool = images.withLock { images in
+            guard images[image] == nil else { return false }
+            images[image] = shared
+            metadata.keep(image)
+            blobs.register(shared.blobs)
+            return true
+        }
+        guard isNew, isMounting else { return }
+        blobs.publish(shared.blobs)
+        await trackers.seek(shared.blobs)
+        trackers.seekAgain(shared.blobs) { [blobs] in blobs.publish(shared.blobs) }
+    }
+
+    /// Shares the blobs of a joined image with peers, now that their layouts are known.
+    package func share(_ blobs: [(key: BlobKey, layout: BlobLayout)], of image: Digest) {
+        images.withLock { images in
+            guard let shared = images[image] else { return }
+            for (blob, id) in zip(blobs, shared.blobs) {
+                self.blobs.table.withLock { $0.share(blob.key, as: id, key: shared.key, layout: blob.layout) }
+            }
+        }
+    }
+
+    /// Forgets an image with these blobs, which is no longer here. `alone` are the blobs that no other image has.
+    package func part(_ image: Digest, _ keys: [BlobKey], alone: [BlobKey]) {
+        images.withLock { images in
+            let shared: SharedImage? = images.removeValue(forKey: image)
+            metadata.withdraw(image)
+            for case let part? in shared?.digests ?? [] { waiting.wake(.part(part)) }
+            // An id goes with the last image that has it: the images that stay may be private.
+            let staying = Set(images.values.flatMap(\.blobs))
+            let gone = zip(keys, shared?.blobs ?? []).filter { alone.contains($0) || !staying.contains($1) }.map(\.1)
+            blobs.withdraw(gone, and: alone)
+        }
+    }
+
+    func manifest(withBlob id: WireID) -> Digest? { images.withLock { $0.filter { $1.blobs.contains(id) }.keys.min() } }
+
+    // MARK: - From peers
+
+    /// Fetches a part of an image from a peer and verifies it. Returns a memory file that is not sealed. Nil when no
+    /// peer gave the part, or the image is not shared.
+    package func fetchPart(_ digest: Digest, size: UInt64, of image: Digest, _ round: PeerSearch.Round) async -> File? {
+        guard size > 0, let shared = images.withLock({ $0[image] }) else { return nil }
+        var search: PeerSearch = PeerSearch(.part, round, in: shared.first)
+        while let (asked, peer) = await view.next(in: &search),
+            let request = shared.request(digest, asker: view.own, holder: peer.name, wait: asked.wait)
+        {
+            do {
+                let file: File = try File.memory(name: "part")
+                let download: PartDownload = .init(view: view, client: client, digest: digest, size: size, file: file)
+                if try await download.attempt(request, to: peer, within: asked.timeout) == nil {
+                    view.metrics.imageParts["peer"].increment(by: size)
+                    return file
+                }
+            } catch let error as PeerError {
+                view.metrics.noteFetchError("peer", error.reason)
+            } catch is CancellationError {
+                return nil
+            } catch {
+                view.logger.warning(
+                    "cannot fetch image metadata from a peer",
+                    metadata: ["peer": "\(peer.name)", "part": "\(digest)", "error": "\(error)"])
+            }
+            search.note(.answered, of: asked, now: view.now)
+        }
+        return nil
+    }
+
+    // MARK: - For peers
+
+    /// Makes a part of an image available to peers.
+    package func offer(_ digest: Digest, of image: Digest, open: @escaping @Sendable () async throws -> File) {
+        images.withLock { $0[image]?.parts[digest] = open }
+        waiting.wake(.part(digest))
+    }
+
+    func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
+        let deadline = view.now + min(request.wait, PeerProtocol.maxWait)
+        while true {
+            switch find(request, peer) {
+            case .unknown: return .absent(nil)
+            case .here(let open):
+                do {
+                    let file = try await open()
+                    return .found([ChunkBytes(file: file, range: 0..<(try file.size()))], residency: nil)
+                } catch {
+                    view.logger.warning("cannot serve image metadata", metadata: ["error": "\(error)"])
+                    return .absent(nil)
+                }
+            case .coming(let part):
+                guard view.now < deadline, !Task.isCancelled else { return .absent(nil) }
+                let hasWaited = await waiting.wait(for: .part(part), atMost: deadline - view.now) {
+                    if case .coming = find(request, peer) { true } else { false }
+                }
+                if !hasWaited { return .busy(retryAfter: WaitingRoom.crowded, holders: []) }
+            }
+        }
+    }
+
+    private enum FoundPart {
+        /// No image that is shared here has a part of that name for this peer.
+        case unknown
+        case coming(Digest)
+        case here(@Sendable () async throws -> File)
+    }
+
+    private func find(_ request: PartRequest, _ peer: NodeName) -> FoundPart {
+        var found = FoundPart.unknown
+        // Public images may have the same first blob.
+        for image in images.withLock({ $0.values.filter { $0.first == request.blob } }) {
+            let number = request.number(among: image.digests, key: image.key, asker: peer, holder: view.own)
+            guard let number, let part = image.digests[number] else { continue }
+            if let open = image.parts[part] { return .here(open) }
+            found = .coming(part)
+        }
+        return found
+    }
+}

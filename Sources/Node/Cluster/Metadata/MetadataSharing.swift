@@ -1,0 +1,248 @@
+import AgentTelemetry
+import ChunkModel
+import ChunkResolution
+import Gossip
+import HTTPTransfer
+import Integrity
+import LinuxSystem
+import Logging
+import OCISpec
+import PeerNetwork
+import Synchronization
+import Telemetry
+
+/// An image's config, lazy index and access trace, from peers and for them, so that a node needs only the manifest from
+/// the registry: docs/internals/formats/lazy.md, "Metadata among peers". Callers verify what they get.
+package final class MetadataSharing: Sendable {
+    /// Time for which the metadata of an image that never arrives on this node is shared.
+    private static let metadataLifetime: Duration = .seconds(600)
+    /// Time for which peers may wait for a document that this node is getting.
+    private static let comingTime: Duration = .seconds(10)
+    /// Trackers that take longer are asked only once in a pull.
+    private static let quickTrackers: Duration = .milliseconds(200)
+    /// A part may take `PeerSearch.documentTime`, and one second more for so many bytes.
+    private static let partBytesPerSecond: Int = 1 << 20
+    private static let forever: Duration = .seconds(1 << 40)
+
+    struct State {
+        var shared: [Digest: SharedMetadata] = [:]
+        /// The images that are on this node. Their metadata does not expire.
+        var kept: Set<Digest> = []
+    }
+
+    let state: Mutex<State> = Mutex(State())
+    fileprivate let view: ClusterView
+    private let client: PeerClient
+    private let trackers: Trackers
+    private let waiting: WaitingRoom
+    private let policy: SharingPolicy
+    private var now: Duration { view.now }
+
+    init(_ view: ClusterView, client: PeerClient, trackers: Trackers, waiting: WaitingRoom, policy: SharingPolicy) {
+        (self.view, self.client, self.trackers, self.waiting, self.policy) = (view, client, trackers, waiting, policy)
+    }
+
+    // MARK: - Announcing
+
+    /// Shares the metadata of an image, unless its repository is not shared. Does nothing new if it is shared already.
+    /// - Parameters:
+    ///   - bytes: the manifest. Only nodes that have it can find or request the metadata.
+    ///   - supplier: opens a document by its number; nil when it is not here.
+    package func shareMetadata(
+        of manifest: Digest, bytes: [UInt8], repository: String, supplier: @escaping @Sendable (Int) async -> File?
+    ) {
+        guard policy.policy(of: repository) != .none else { return }
+        let new: SharedMetadata = SharedMetadata(manifest, key: ManifestKey(manifest: bytes), supplier: supplier)
+        state.withLock { [now] in $0.shared[manifest, default: new].keptUntil = now + Self.metadataLifetime }
+        expireMetadata(of: manifest, after: Self.metadataLifetime)
+    }
+
+    /// Notes that this node begins to get documents, so that peers wait for them.
+    package func expect(_ documents: [MetadataDocument], of manifest: Digest) {
+        changeMetadata(of: manifest) { [now] shared in
+            for document in documents { shared.coming[document] = now + Self.comingTime }
+        }
+    }
+
+    /// Notes whether a document is here now, and answers the peers that wait for it.
+    package func settle(
+        _ document: MetadataDocument, of manifest: Digest, isHere: Bool, validFor lifetime: Duration? = nil
+    ) {
+        changeMetadata(of: manifest) { [now] shared in
+            shared.coming[document] = nil
+            shared.present[document] = isHere ? lifetime.map { now + $0 } ?? Self.forever : nil
+        }
+        waiting.wake(.part(WireID.document(UInt32(document.rawValue), of: manifest)))
+        if isHere, let lifetime { expireMetadata(of: manifest, after: lifetime) }
+    }
+
+    private func changeMetadata(of manifest: Digest, _ change: @Sendable (inout SharedMetadata) -> Void) {
+        state.withLock { state in
+            guard var shared = state.shared[manifest] else { return }
+            change(&shared)
+            state.shared[manifest] = shared
+            view.noteOwn(shared.id, shared.record)
+        }
+    }
+
+    private func expireMetadata(of manifest: Digest, after pause: Duration) {
+        Task { [weak self] in
+            // This task is never cancelled.
+            try? await Task.sleep(for: pause + .seconds(1))
+            guard let self else { return }
+            let time: Duration = now
+            changeMetadata(of: manifest) { $0.present = $0.present.filter { time < $0.value } }
+            state.withLock { state in
+                guard let shared = state.shared[manifest], shared.keptUntil <= time else { return }
+                // The next pull asks the trackers anew.
+                view.state.withLock { $0.index.forgetHeard(shared.id) }
+                if !state.kept.contains(manifest) { withdraw(manifest, &state) }
+            }
+        }
+    }
+
+    /// Notes that an image is on this node, so that its metadata is shared until `withdraw`.
+    func keep(_ manifest: Digest) { state.withLock { _ = $0.kept.insert(manifest) } }
+
+    func withdraw(_ manifest: Digest) { state.withLock { withdraw(manifest, &$0) } }
+
+    private func withdraw(_ manifest: Digest, _ state: inout State) {
+        state.kept.remove(manifest)
+        guard let shared = state.shared.removeValue(forKey: manifest) else { return }
+        view.noteOwn(shared.id, ContentRecord(.gone))
+        for document in MetadataDocument.allCases { waiting.wake(.part(shared.digest(of: document.rawValue))) }
+    }
+
+    fileprivate func shared(_ manifest: Digest) -> SharedMetadata? { state.withLock { $0.shared[manifest] } }
+
+    // MARK: - From peers
+
+    /// Asks trackers for the nodes that share an image's metadata, unless one is known to have the document.
+    /// - Parameter isFirst: a pull begins, or has no other source left. Earlier failures no longer count.
+    package func seekMetadata(_ document: MetadataDocument, of manifest: Digest, isFirst: Bool) async {
+        if isFirst { changeMetadata(of: manifest) { ($0.avoided, $0.hasSlowTrackers) = ([], false) } }
+        let began: Duration = now
+        guard let shared = shared(manifest), !shared.hasSlowTrackers, !view.isAlone,
+            isFirst || !hasHolder(of: document, shared)
+        else { return }
+        await trackers.seek([shared.id])
+        if now - began > Self.quickTrackers { changeMetadata(of: manifest) { $0.hasSlowTrackers = true } }
+    }
+
+    private func hasHolder(of document: MetadataDocument, _ shared: SharedMetadata) -> Bool {
+        view.state.withLock { [now] state in
+            let selector: PeerSelector = state.selector
+            return !state.index.holders(
+                ofChunk: document.rawValue, of: SharedMetadata.chunkCount, in: shared.id, for: view.own, now: now
+            ) { !shared.avoided.contains($0) && selector.isUsable($0, now: now) }.isEmpty
+        }
+    }
+
+    /// Fetches a part that a peer's index document names. Nil when the peer does not serve it.
+    package func metadataPart(_ number: Int, size: Int, of manifest: Digest, from peer: NodeName) async -> [UInt8]? {
+        let time: Duration = PeerSearch.documentTime + .seconds(size / Self.partBytesPerSecond)
+        return await metadata(number, of: manifest, from: peer, limit: size, wait: .zero, within: time)
+    }
+
+    /// Notes that a peer's document failed its check.
+    package func noteWrongMetadata(of manifest: Digest, from peer: NodeName) {
+        changeMetadata(of: manifest) { $0.avoided.insert(peer) }
+        view.metrics.noteFetchError("peer", "wrong_bytes")
+        view.logger.warning("a peer sent corrupt metadata", metadata: ["peer": "\(peer)", "manifest": "\(manifest)"])
+    }
+
+    /// Requests a document from one peer, and again while that is busy. Nil when it is not served within `time`.
+    fileprivate func metadata(
+        _ number: Int, of manifest: Digest, from peer: NodeName, limit: Int, wait: Duration, within time: Duration
+    ) async -> [UInt8]? {
+        guard let shared = shared(manifest), !shared.avoided.contains(peer), let endpoint = view.endpoint(of: peer)
+        else { return nil }
+        let request: PartRequest = PartRequest(
+            part: shared.name(of: number, asker: view.own, holder: peer), at: number, blob: shared.id, wait: wait)
+        do {
+            return try await withPeerTimeout(time, peer) {
+                try await self.download(request, from: endpoint, limit: limit)
+            }
+        } catch {
+            if let error = error as? PeerError { view.metrics.noteFetchError("peer", error.reason) }
+            changeMetadata(of: manifest) { $0.avoided.insert(peer) }
+            return nil
+        }
+    }
+
+    private func download(_ request: PartRequest, from peer: PeerEndpoint, limit: Int) async throws -> [UInt8]? {
+        while true {
+            let bytes: Mutex<[UInt8]> = Mutex([])
+            let result: ChunkFetchResult = try await client.fetch(request, from: peer, size: UInt64(limit)) { piece in
+                bytes.withLock { $0.append(contentsOf: piece) }
+                return .continue
+            }
+            switch result {
+            case .delivered: return bytes.withLock { $0 }
+            case .absent, .refused: return nil
+            case .busy(let retryAfter, _): try await Task.sleep(for: max(retryAfter, .milliseconds(50)))
+            }
+        }
+    }
+
+    // MARK: - For peers
+
+    /// Answers a request for a document. Nil when no metadata with that id is shared here.
+    func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer? {
+        guard let shared = state.withLock({ $0.shared.values.first { $0.id == request.blob } }) else { return nil }
+        guard let number = request.at, shared.name(of: number, asker: peer, holder: view.own) == request.part else {
+            return .absent(nil)
+        }
+        func isComing() -> Bool { self.shared(shared.manifest)?.isComing(number, now: now) == true }
+        var file: File? = await shared.supplier(number)
+        if file == nil, request.wait > .zero {
+            let time: Duration = min(request.wait, PeerProtocol.maxWait)
+            guard await waiting.wait(for: .part(shared.digest(of: number)), atMost: time, ifStill: isComing) else {
+                return .busy(retryAfter: WaitingRoom.crowded, holders: [])
+            }
+            if isComing() { return .busy(retryAfter: .zero, holders: []) }
+            file = await shared.supplier(number)
+        }
+        guard let file, let size = try? file.size(), size > 0 else { return .absent(nil) }
+        return .found([ChunkBytes(file: file, range: 0..<size)], residency: nil)
+    }
+}
+
+/// Requests one document from peers, one peer at a time, so that a caller stops at the first answer that it can use.
+package struct MetadataSearch {
+    private let sharing: MetadataSharing
+    private let document: MetadataDocument
+    private let manifest: Digest
+    private let limit: Int
+    /// Nil when the metadata is not shared.
+    private var search: PeerSearch?
+
+    /// - Parameters:
+    ///   - limit: of the document's bytes.
+    ///   - mayWait: whether to wait for a peer that is getting the document.
+    package init(
+        _ sharing: MetadataSharing, for document: MetadataDocument, of manifest: Digest, limit: Int,
+        mayWait: Bool = true
+    ) {
+        (self.sharing, self.document, self.manifest, self.limit) = (sharing, document, manifest, limit)
+        guard let id = sharing.shared(manifest)?.id else { return }
+        search = PeerSearch(
+            .document, mayWait ? .first : .last, number: document.rawValue, of: SharedMetadata.chunkCount, in: id,
+            within: PeerSearch.documentTime)
+    }
+
+    package mutating func next() async -> (peer: NodeName, bytes: [UInt8])? {
+        guard var search else { return nil }
+        defer { self.search = search }
+        while let shared = sharing.shared(manifest),
+            let (asked, _) = await sharing.view.next(in: &search, avoiding: shared.avoided)
+        {
+            let bytes: [UInt8]? = await sharing.metadata(
+                document.rawValue, of: manifest, from: asked.peer, limit: limit, wait: asked.wait, within: asked.timeout
+            )
+            search.note(.answered, of: asked, now: sharing.view.now)
+            if let bytes { return (asked.peer, bytes) }
+        }
+        return nil
+    }
+}

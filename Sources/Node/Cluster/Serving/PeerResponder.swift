@@ -1,0 +1,147 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import ControlAPI
+import Fetching
+import Logging
+import PeerNetwork
+import Synchronization
+import Telemetry
+
+/// Answers peers: serves chunks, routes requests for parts to their owners, and checks complaints. Thread-safe.
+final class PeerResponder: ChunkSupplier, ComplaintHandler {
+    /// Bytes given to each peer since the start.
+    let given: Mutex<[NodeName: UInt64]> = Mutex([:])
+    private let view: ClusterView
+    private let blobs: SharedBlobs
+    private let waiting: WaitingRoom
+    private let images: ImageSharing
+    private let metadata: MetadataSharing
+    private let wholes: WholeSharing
+    private let parts: ClusterNode.Dependencies
+
+    init(
+        _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing, metadata: MetadataSharing,
+        wholes: WholeSharing, parts: ClusterNode.Dependencies
+    ) {
+        (self.view, self.blobs, self.waiting, self.parts) = (view, blobs, waiting, parts)
+        (self.images, self.metadata, self.wholes) = (images, metadata, wholes)
+    }
+
+    func chunks(_ request: ChunkRequest, for peer: NodeName) async -> ChunkAnswer {
+        let deadline = view.now + min(request.wait, PeerProtocol.maxWait)
+        var hasAsked = false
+        var isFollowed = false
+        while true {
+            let time = view.now
+            let look = blobs.table.withLock {
+                $0.look(request, peer, hasAsked: hasAsked, mayWait: time < deadline, now: time)
+            }
+            switch look {
+            case .answer(let answer): return answer
+            case .serve(let ticket, let bytes, let residency):
+                return .found([bytes], residency: residency) { [weak self] in self?.endUpload(ticket, isSent: $0) }
+            case .get(let key, let chunks):
+                (hasAsked, isFollowed) = (true, true)
+                parts.pipeline.post(.relay(key, chunks, request.trace))
+            case .wait(let key):
+                if let trace = request.trace, !isFollowed { parts.pipeline.post(.follow(key, request.at, trace)) }
+                isFollowed = true
+                let hasWaited = await waiting.wait(for: .chunk(key, request.at), atMost: deadline - view.now) {
+                    blobs.table.withLock { $0.swarms[key]?.isResident(request.at) == false }
+                }
+                if !hasWaited { return .busy(retryAfter: WaitingRoom.crowded, holders: []) }
+                if Task.isCancelled { return .absent(nil) }
+            }
+        }
+    }
+
+    func part(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
+        var isLeaving: Bool { blobs.table.withLock { $0.isLeaving } }
+        guard !isLeaving else { return .refused(.leaving) }
+        if let answer = await wholes.answer(request, for: peer) { return answer }
+        if let answer = await metadata.answer(request, for: peer) { return answer }
+        let answer: ChunkAnswer = await images.answer(request, for: peer)
+        return isLeaving ? .refused(.leaving) : answer
+    }
+
+    func residency(
+        blob: WireID, proof: WireID, for peer: NodeName
+    ) async -> (residency: PeerResidency, chunkCount: Int)? {
+        blobs.table.withLock { table in
+            guard let key = table.byID[blob], let swarm = table.swarms[key],
+                swarm.name(of: 0, in: blob, asker: peer, holder: view.own) == proof,
+                let residency = PeerResidency(first: 0, bits: swarm.residency)
+            else { return nil }
+            return (residency, swarm.count)
+        }
+    }
+
+    /// Notes the end of an answer to a peer.
+    func noteServed(_ served: PeerServed) {
+        view.clusterMetrics.served[served.kind.rawValue, served.outcome.rawValue].increment()
+        record(served)
+        guard served.kind == .chunks, [.sent, .lost, .unreadable].contains(served.outcome) else { return }
+        view.clusterMetrics.servedBytes.increment(by: served.bytes)
+        given.withLock { $0[served.peer, default: 0] += served.bytes }
+    }
+
+    /// Adds an answer as a span to the trace of its request.
+    private func record(_ served: PeerServed) {
+        if served.isTraceIgnored { view.clusterMetrics.ignoredTraces.increment() }
+        guard let request = served.request, let own = request.trace, let parent = served.parent else { return }
+        let end = SpanRecorder.now
+        let key: BlobKey? = blobs.table.withLock { $0.byID[request.blob] }
+        let manifest: Digest? = images.manifest(withBlob: request.blob)
+        let span = Span(
+            id: own.span, parent: parent,
+            step: .serve(
+                Span.Subject(blob: key?.blob, manifest: manifest, chunk: request.at), peer: served.peer,
+                rank: request.rank.rawValue, count: request.count),
+            begin: end - served.elapsed, end: end, bytes: served.bytes, result: served.outcome.rawValue,
+            isError: [.lost, .unreadable].contains(served.outcome))
+        view.metrics.spansDropped.increment(
+            by: parts.spans.add([SpanTracker.Ended(trace: own.trace, spans: [span])]))
+    }
+
+    private func endUpload(_ ticket: UInt64, isSent: Bool) {
+        let time = view.now
+        blobs.table.withLock { table in
+            if isSent { table.desk.noteSent(ticket, now: time) }
+            table.desk.finish(ticket)
+        }
+    }
+
+    // MARK: - Complaints
+
+    /// Handles the complaint of a peer that we sent wrong bytes. The chunk is hashed on disk, and fetched again if it
+    /// is damaged.
+    func complaint(_ complaint: PeerComplaint, from peer: NodeName) async {
+        view.clusterMetrics.complaints.increment()
+        let key = blobs.table.withLock { table -> BlobKey? in
+            guard let key = table.byID[complaint.blob], let swarm = table.swarms[key],
+                swarm.name(of: complaint.at, in: complaint.blob, asker: peer, holder: view.own) == complaint.chunk,
+                swarm.isResident(complaint.at)
+            else { return nil }
+            return key
+        }
+        guard let key, let handle = await parts.pipeline.handle(of: key),
+            let checked = try? await parts.gate.verify(handle, first: complaint.at, count: 1)
+        else { return }
+        let isDamaged = checked.bad.contains(complaint.at)
+        view.metrics.events.note(
+            .complaint, "\(peer)",
+            "chunk \(complaint.at) of \(key.blob) is " + (isDamaged ? "damaged on this disk" : "intact on this node"))
+        view.logger.warning(
+            isDamaged
+                ? "a peer's report is confirmed: a chunk on disk is damaged"
+                : "a peer reported a chunk that is intact on this node",
+            metadata: ["peer": "\(peer)", "blob": "\(key.blob)", "chunk": "\(complaint.at)"])
+        guard isDamaged else { return }
+        blobs.table.withLock { $0.swarms[key]?.clear(complaint.at) }
+        if await parts.pipeline.repair(key, [complaint.at]).contains(complaint.at) {
+            blobs.end(complaint.at, of: key, isResident: true)
+        }
+    }
+}
