@@ -67,7 +67,7 @@ extension EndToEnd.Containers {
             #expect(try cluster.stat(2).bytes(from: "peer") >= 16 << 20)
         }
 
-        @Test("a pull that takes longer than one request of chunksnap may is waited for")
+        @Test("a pull that takes longer than one progress interval is waited for")
         func slowly() async throws {
             let cluster = try Cluster(nodes: 1, settings: ["snapshotter: {enabled: true}"])
             let image = try cluster.makeContainerImage("app", megabytes: 16)
