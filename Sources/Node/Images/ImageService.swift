@@ -107,20 +107,4 @@ package struct ImageService: Sendable {
         await stranded.report()
         await sync.retryUnserved()
     }
-
-    /// Runs `body`, and cancels it after `limit`.
-    package static func within<Value: Sendable>(
-        _ limit: Duration, _ body: @escaping @Sendable () async throws -> Value
-    ) async throws -> Value {
-        try await withThrowingTaskGroup(of: Value?.self) { group in
-            group.addTask { try await body() }
-            group.addTask {
-                try await Task.sleep(for: limit)
-                return nil
-            }
-            defer { group.cancelAll() }
-            guard let first = try await group.next(), let value = first else { throw CancellationError() }
-            return value
-        }
-    }
 }

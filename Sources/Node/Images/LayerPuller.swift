@@ -59,13 +59,7 @@ package struct LayerPuller: Sendable {
         _ layers: [OrdinaryImage.Layer], of origins: [ImageOrigin], with shared: SharedPull?,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            for (number, layer) in layers.enumerated() {
-                if number >= Self.layersAtOnce { try await group.next() }
-                group.addTask { try await pull(layer, of: origins, shared, progress) }
-            }
-            try await group.waitForAll()
-        }
+        try await layers.concurrentMap(width: Self.layersAtOnce) { try await pull($0, of: origins, shared, progress) }
     }
 
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,

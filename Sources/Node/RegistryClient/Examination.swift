@@ -1,3 +1,4 @@
+import Concurrency
 import HTTPTransfer
 import LinuxSystem
 import OCISpec
@@ -38,19 +39,12 @@ extension RegistryClient {
         do throws(RegistryError) { endpoints = try await pullEndpoints(of: registry) } catch {
             return [RegistryExamination(host: registry, isMirror: false, answer: .failure(error))]
         }
-        return await withTaskGroup(of: (Int, RegistryExamination).self) { group in
-            for (number, endpoint) in endpoints.enumerated() {
-                group.addTask {
-                    var answer: Result<RegistryExamination.Answer, RegistryError>
-                    do throws(RegistryError) { answer = .success(try await self.examine(endpoint)) } catch {
-                        answer = .failure(error)
-                    }
-                    return (number, .init(host: endpoint.key, isMirror: endpoint.isMirror, answer: answer))
-                }
+        return await endpoints.concurrentMap { endpoint in
+            var answer: Result<RegistryExamination.Answer, RegistryError>
+            do throws(RegistryError) { answer = .success(try await self.examine(endpoint)) } catch {
+                answer = .failure(error)
             }
-            var found: [(Int, RegistryExamination)] = []
-            for await one in group { found.append(one) }
-            return found.sorted { $0.0 < $1.0 }.map(\.1)
+            return RegistryExamination(host: endpoint.key, isMirror: endpoint.isMirror, answer: answer)
         }
     }
 

@@ -239,7 +239,7 @@ final class ContainerPuller: Sendable {
         guard let layer = request.firstLayer else { return false }
         let seen: Monitor<UInt8?> = Monitor(nil)
         do {
-            try await ImageService.within(Self.manifestPatience) { [registry] in
+            try await withTimeout(Self.manifestPatience) { [registry] in
                 _ = try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
                     try await registry.blobRange(layer, of: reference, range: 0..<1) { piece in
                         seen.withLock { $0 = piece.first }

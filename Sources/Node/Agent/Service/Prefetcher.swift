@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import Images
@@ -71,7 +72,7 @@ struct Prefetcher {
             .last { $0.kind == .sourceFailed && $0.subject != "mirror" && $0.unixSeconds >= began }
             .map { "\($0.subject): \($0.detail)" }
         do {
-            try await ImageService.within(.seconds(5)) {
+            try await withTimeout(.seconds(5)) {
                 try await registry.ping(registry: manifest.reference.registry)
             }
         } catch let error as RegistryError { reason = error.message } catch {

@@ -1,4 +1,5 @@
 import Catalogue
+import Concurrency
 import ControlAPI
 import HTTPTransfer
 import Images
@@ -26,20 +27,11 @@ struct RegistryDoctor {
             if let reference = try? Reference(image.repository) { used.insert(reference.registry) }
         }
         let all = configured.sorted() + used.subtracting(configured).sorted()
-        var checks = await withTaskGroup(of: [DoctorCheck].self) { group in
-            for name in all.prefix(Self.maxRegistries) {
-                group.addTask {
-                    let examined = try? await ImageService.within(Self.registryPatience) {
-                        await registry.examine(registry: name)
-                    }
-                    guard let examined else { return [Self.silent(name)] }
-                    return examined.map { Self.check($0, of: name, isConfigured: configured.contains(name)) }
-                }
-            }
-            var checks: [DoctorCheck] = []
-            for await some in group { checks += some }
-            return checks.sorted { $0.name < $1.name }
-        }
+        var checks: [DoctorCheck] = await all.prefix(Self.maxRegistries).concurrentMap { name -> [DoctorCheck] in
+            let examined = try? await withTimeout(Self.registryPatience) { await registry.examine(registry: name) }
+            guard let examined else { return [Self.silent(name)] }
+            return examined.map { Self.check($0, of: name, isConfigured: configured.contains(name)) }
+        }.joined().sorted { $0.name < $1.name }
         if all.count > Self.maxRegistries {
             let rest = all.dropFirst(Self.maxRegistries).joined(separator: ", ")
             checks.append(

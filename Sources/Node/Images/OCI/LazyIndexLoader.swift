@@ -76,11 +76,12 @@ struct LazyIndexLoader: Sendable {
         }
         let read: IndexSource.Reader = source.reader(
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.archive]?.voucher })
-        let results: [Digest: Offered] = await offer(
-            missing, read, atOnce: source.index.artifact == nil ? Self.peerLayersAtOnce : missing.count)
+        let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : missing.count
+        let results: [Offered] = await missing.concurrentMap(width: width) { await offer($0.0, $0.1, read) }
         var isTrusted: Bool?
-        for (layer, parts) in missing {
-            switch results[layer.archive] {
+        for ((layer, parts), result) in zip(missing, results) {
+            progress.results[layer.archive] = result
+            switch result {
             case .taken(let voucher):
                 isTrusted = true
                 progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
@@ -90,10 +91,8 @@ struct LazyIndexLoader: Sendable {
                 node.logger.warning(
                     "the lazy index of a layer is not used",
                     metadata: ["layer": "\(layer.archive)", "index": "\(source.name)", "error": "\(error)"])
-            case nil: break
             }
         }
-        progress.results.merge(results) { $1 }
         if let isTrusted, let signer = source.index.signerID {
             sources.lookups.note(signer: signer, isTrusted: isTrusted)
         }
@@ -177,20 +176,6 @@ struct LazyIndexLoader: Sendable {
     private func keep(places: [UInt8], of layer: OrdinaryImage.Layer) async throws {
         try await node.disk.run { [content = node.content] () throws(SystemError) in
             try content.write(.places, layer.descriptor.digest, places)
-        }
-    }
-
-    private func offer(
-        _ layers: [(OrdinaryImage.Layer, LazyIndex.Layer)], _ read: @escaping IndexSource.Reader, atOnce width: Int
-    ) async -> [Digest: Offered] {
-        await withTaskGroup(of: (Digest, Offered).self) { group in
-            var results: [Digest: Offered] = [:]
-            for (number, (layer, parts)) in layers.enumerated() {
-                if number >= width, let (archive, result) = await group.next() { results[archive] = result }
-                group.addTask { (layer.archive, await offer(layer, parts, read)) }
-            }
-            for await (archive, result) in group { results[archive] = result }
-            return results
         }
     }
 

@@ -29,12 +29,9 @@ package struct ContentStore: Sendable {
 
     /// The bytes of a file, if they match the digest; nil when they are missing or damaged. Not for `image`.
     package func verified(_ kind: Kind, _ digest: Digest, limit: Int) -> [UInt8]? {
-        bytes(kind, digest, expecting: digest, limit: limit)
-    }
-
-    /// The bytes of a file that is not named by its own digest, if they have this one.
-    package func bytes(_ kind: Kind, _ name: Digest, expecting digest: Digest, limit: Int) -> [UInt8]? {
-        guard let bytes = try? file(kind, name).contents(limit: limit), SHA256.hash(bytes) == digest else { return nil }
+        guard let bytes = try? file(kind, digest).contents(limit: limit), SHA256.hash(bytes) == digest else {
+            return nil
+        }
         return bytes
     }
 
@@ -63,12 +60,14 @@ package struct ContentStore: Sendable {
         }
     }
 
-    /// The contents of a stored manifest; nil when it is missing or damaged.
-    package func image(_ manifest: Digest) -> ChunkdImage? {
-        guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize),
-            let document = try? OCIJSON.decode(Manifest.self, from: bytes)
-        else { return nil }
-        return try? ChunkdImage(manifest: document, bytes: bytes)
+    /// A stored manifest; nil when it is missing or damaged.
+    private func stored(_ manifest: Digest) -> (document: Manifest, bytes: [UInt8])? {
+        guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
+        return (try? OCIJSON.decode(Manifest.self, from: bytes)).map { ($0, bytes) }
+    }
+
+    private func image(_ manifest: Digest) -> ChunkdImage? {
+        stored(manifest).flatMap { try? ChunkdImage(manifest: $0.document, bytes: $0.bytes) }
     }
 
     /// A stored manifest, with the config if the image is an ordinary one; nil when either is missing or damaged.
@@ -79,11 +78,7 @@ package struct ContentStore: Sendable {
     }
 
     private func ordinaryManifest(_ digest: Digest) -> Manifest? {
-        guard let bytes = verified(.manifest, digest, limit: Limits.maxManifestSize),
-            let document = try? OCIJSON.decode(Manifest.self, from: bytes),
-            document.layers.first?.mediaType != MediaTypes.bootstrap
-        else { return nil }
-        return document
+        stored(digest).flatMap { ImageManifest.isOrdinary($0.document) ? $0.document : nil }
     }
 
     /// Removes the seek tables and places that only one image has. `others` are the manifests of the images that stay.
@@ -113,13 +108,6 @@ package struct ContentStore: Sendable {
     }
 
     package func remove(_ kind: Kind, _ digest: Digest) { unlink(path(kind, digest)) }
-
-    /// Digests of all files of a kind, sorted.
-    package func digests(_ kind: Kind) throws(SystemError) -> [Digest] {
-        try Directory.names(directory).compactMap { name in
-            name.hasSuffix(".\(kind.rawValue)") ? Digest(hex: name.dropLast(kind.rawValue.count + 1)) : nil
-        }
-    }
 
     // MARK: - Image indexes
 

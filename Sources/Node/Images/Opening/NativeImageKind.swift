@@ -40,14 +40,7 @@ struct NativeImageKind: ImageKind {
 
     /// The indexes and seek tables of all blobs are fetched at once.
     func blobs(isNew: Bool) async throws -> [BlobParts] {
-        try await withThrowingTaskGroup(of: (Int, BlobParts).self) { group in
-            for (number, key) in manifest.keys.enumerated() {
-                group.addTask { (number, try await self.blob(image.blobs[number], key)) }
-            }
-            var out: [(Int, BlobParts)] = []
-            for try await part in group { out.append(part) }
-            return out.sorted { $0.0 < $1.0 }.map(\.1)
-        }
+        try await Array(zip(image.blobs, manifest.keys)).concurrentMap { try await blob($0.0, $0.1) }
     }
 
     func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened {

@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import Logging
@@ -34,7 +35,7 @@ final class TraceReplayer {
             if known.mounted || known.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) { return nil }
         }
         return Task { [finder] in
-            try await ImageService.within(Self.traceLookupLimit) { try await finder.trace(of: manifest) }
+            try await withTimeout(Self.traceLookupLimit) { try await finder.trace(of: manifest) }
         }
     }
 

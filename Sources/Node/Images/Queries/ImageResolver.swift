@@ -35,7 +35,7 @@ package struct ImageResolver {
         guard let known else { return (try await loader.fetchManifest(reference), name) }
         do {
             return (
-                try await ImageService.within(Self.resolvePatience) { try await loader.fetchManifest(reference) }, name
+                try await withTimeout(Self.resolvePatience) { try await loader.fetchManifest(reference) }, name
             )
         } catch  where Self.isOutage(error) {
             parts.logger.warning(

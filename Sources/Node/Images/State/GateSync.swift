@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import Logging
@@ -116,11 +117,8 @@ package final class GateSync {
         _ images: [GateClient.Opened], width: Int,
         _ body: @escaping @ImageActor (GateClient.Opened) async -> Void
     ) async {
-        await withTaskGroup(of: Void.self) { group in
-            for (number, image) in images.enumerated() {
-                if number >= width { await group.next() }
-                group.addTask { await self.locks.exclusively(image.info.manifest) { await body(image) } }
-            }
+        await images.concurrentMap(width: width) { image in
+            await self.locks.exclusively(image.info.manifest) { await body(image) }
         }
     }
 
