@@ -27,7 +27,7 @@ package struct Digest: Hashable, Sendable {
         var parts: [UInt64] = [0, 0, 0, 0]
         var count = 0
         for unit in hex.utf8 {
-            guard count < 64, let nibble = Self.nibble(unit) else { return nil }
+            guard count < 64, let nibble = unit.lowerHexValue else { return nil }
             parts[count / 16] = parts[count / 16] << 4 | UInt64(nibble)
             count += 1
         }
@@ -41,14 +41,6 @@ package struct Digest: Hashable, Sendable {
         let prefix = "sha256:"
         guard string.utf8.count == prefix.utf8.count + 64, string.hasPrefix(prefix) else { return nil }
         self.init(hex: string.dropFirst(prefix.count))
-    }
-
-    private static func nibble(_ unit: UInt8) -> UInt8? {
-        switch unit {
-        case UInt8(ascii: "0")...UInt8(ascii: "9"): unit - UInt8(ascii: "0")
-        case UInt8(ascii: "a")...UInt8(ascii: "f"): unit - UInt8(ascii: "a") + 10
-        default: nil
-        }
     }
 
     /// The 32 raw bytes.

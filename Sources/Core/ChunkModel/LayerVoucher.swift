@@ -32,7 +32,7 @@ package struct LayerVoucher: Equatable, Sendable {
     }
 
     package func encoded() -> [UInt8] {
-        statement + Array("certificate \(Self.hex(certificate))\nsignature \(Self.hex(signature))\n".utf8)
+        statement + Array("certificate \(Hex.text(certificate))\nsignature \(Hex.text(signature))\n".utf8)
     }
 
     /// Nil for anything but a whole voucher. The signature is not checked.
@@ -45,8 +45,8 @@ package struct LayerVoucher: Equatable, Sendable {
         }
         guard let archive = value(1, "archive").flatMap({ Digest(hex: $0) }),
             let headers = value(2, "headers").flatMap({ Digest(hex: $0) }), let index = value(3, "index"),
-            let certificate = value(4, "certificate").flatMap(Self.bytes),
-            let signature = value(5, "signature").flatMap(Self.bytes)
+            let certificate = value(4, "certificate").flatMap(Hex.bytes),
+            let signature = value(5, "signature").flatMap(Hex.bytes)
         else { return nil }
         self.init(
             archive: archive, headers: headers, index: Digest(hex: index), certificate: certificate,
@@ -54,26 +54,4 @@ package struct LayerVoucher: Equatable, Sendable {
         guard encoded() == bytes else { return nil }
     }
 
-    private static func hex(_ bytes: [UInt8]) -> String {
-        let digits = Array("0123456789abcdef".utf8)
-        return String(decoding: bytes.flatMap { [digits[Int($0 >> 4)], digits[Int($0 & 15)]] }, as: UTF8.self)
-    }
-
-    private static func bytes(_ hex: Substring) -> [UInt8]? {
-        let digits = Array(hex.utf8)
-        guard digits.count % 2 == 0 else { return nil }
-        func nibble(_ digit: UInt8) -> UInt8? {
-            switch digit {
-            case 48...57: digit - 48
-            case 97...102: digit - 87
-            default: nil
-            }
-        }
-        var out: [UInt8] = []
-        for at in stride(from: 0, to: digits.count, by: 2) {
-            guard let high = nibble(digits[at]), let low = nibble(digits[at + 1]) else { return nil }
-            out.append(high << 4 | low)
-        }
-        return out
-    }
 }

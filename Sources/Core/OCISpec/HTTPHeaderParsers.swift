@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// `Content-Range` of a single byte range (RFC 9110 section 14.4). Value type, safe on any thread.
 package struct ContentRange: Hashable, Sendable {
     /// The range of bytes in the response; nil in the unsatisfied form `bytes */N` of a 416 response.
@@ -191,9 +193,6 @@ struct HeaderScanner {
         return true
     }
 
-    static func isAlphanumeric(_ unit: UInt8) -> Bool {
-        (48...57).contains(unit) || (65...90).contains(unit) || (97...122).contains(unit)
-    }
-    static func isTokenUnit(_ unit: UInt8) -> Bool { isAlphanumeric(unit) || "!#$%&'*+-.^_`|~".utf8.contains(unit) }
-    private static func isToken68Unit(_ unit: UInt8) -> Bool { isAlphanumeric(unit) || "-._~+/".utf8.contains(unit) }
+    static func isTokenUnit(_ unit: UInt8) -> Bool { unit.isAlphanumeric || "!#$%&'*+-.^_`|~".utf8.contains(unit) }
+    private static func isToken68Unit(_ unit: UInt8) -> Bool { unit.isAlphanumeric || "-._~+/".utf8.contains(unit) }
 }

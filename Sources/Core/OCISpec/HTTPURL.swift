@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// An absolute `http` or `https` URL, strictly parsed (RFC 3986 without the parts that no registry needs): no user
 /// info, no fragment, ASCII only. Its text is made again from the checked parts, so that every other parser reads it in
 /// the same way.
@@ -112,11 +114,13 @@ package struct HTTPURL: Hashable, Sendable, CustomStringConvertible {
         while index < bytes.count {
             let unit = bytes[index]
             if unit == UInt8(ascii: "%") {
-                guard index + 2 < bytes.count, isHex(bytes[index + 1]), isHex(bytes[index + 2]) else { return false }
+                guard index + 2 < bytes.count, bytes[index + 1].hexValue != nil, bytes[index + 2].hexValue != nil else {
+                    return false
+                }
                 index += 3
                 continue
             }
-            guard HeaderScanner.isAlphanumeric(unit) || "-._~!$&'()*+,;=:@/?[]|".utf8.contains(unit) else {
+            guard unit.isAlphanumeric || "-._~!$&'()*+,;=:@/?[]|".utf8.contains(unit) else {
                 return false
             }
             index += 1
@@ -124,16 +128,12 @@ package struct HTTPURL: Hashable, Sendable, CustomStringConvertible {
         return bytes.prefix { $0 != 63 }.split(separator: 47).allSatisfy { !$0.elementsEqual([46]) && $0 != [46, 46] }
     }
 
-    private static func isHex(_ unit: UInt8) -> Bool {
-        (48...57).contains(unit) || (65...70).contains(unit) || (97...102).contains(unit)
-    }
-
     /// Percent-encodes everything but RFC 3986 unreserved characters, for one query value.
     package static func encodeQueryValue(_ text: some StringProtocol) -> String {
         let digits = Array("0123456789ABCDEF".utf8)
         var out: [UInt8] = []
         for unit in text.utf8 {
-            if HeaderScanner.isAlphanumeric(unit) || "-._~".utf8.contains(unit) {
+            if unit.isAlphanumeric || "-._~".utf8.contains(unit) {
                 out.append(unit)
             } else {
                 out += [UInt8(ascii: "%"), digits[Int(unit >> 4)], digits[Int(unit & 15)]]

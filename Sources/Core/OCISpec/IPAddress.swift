@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// An IPv4 or IPv6 address literal, with its scope, since a redirect from outside must not lead to this machine or its
 /// link.
 ///
@@ -70,12 +72,8 @@ package struct IPAddress: Hashable, Sendable {
             guard (1...4).contains(part.count) else { return nil }
             var value: UInt16 = 0
             for unit in part {
-                switch unit {
-                case 48...57: value = value << 4 | UInt16(unit - 48)
-                case 97...102: value = value << 4 | UInt16(unit - 87)
-                case 65...70: value = value << 4 | UInt16(unit - 55)
-                default: return nil
-                }
+                guard let nibble = unit.hexValue else { return nil }
+                value = value << 4 | UInt16(nibble)
             }
             out += [UInt8(value >> 8), UInt8(value & 255)]
         }

@@ -88,7 +88,7 @@ package struct MirrorRequest: Hashable, Sendable {
         while let unit = rest.popFirst() {
             var value = unit
             if unit == UInt8(ascii: "%") {
-                guard let high = rest.popFirst().flatMap(nibble), let low = rest.popFirst().flatMap(nibble) else {
+                guard let high = rest.popFirst()?.hexValue, let low = rest.popFirst()?.hexValue else {
                     return nil
                 }
                 value = high << 4 | low
@@ -99,14 +99,6 @@ package struct MirrorRequest: Hashable, Sendable {
         return String(decoding: out, as: UTF8.self)
     }
 
-    private static func nibble(_ unit: UInt8) -> UInt8? {
-        switch unit {
-        case 48...57: unit - 48
-        case 65...70: unit - 55
-        case 97...102: unit - 87
-        default: nil
-        }
-    }
 }
 
 /// The reason why the mirror refuses a request. The raw value is a metric label. Closed set.

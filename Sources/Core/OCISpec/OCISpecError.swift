@@ -29,18 +29,8 @@ package struct OCISpecError: Error, Equatable, Sendable, CustomStringConvertible
 
     /// Foreign text made safe for a message or a log line: printable ASCII only and at most `limit` characters.
     package static func quote(_ text: some StringProtocol, limit: Int = 120) -> String {
-        var out: [UInt8] = [UInt8(ascii: "'")]
-        var count = 0
-        for unit in text.utf8 {
-            guard count < limit else {
-                out += Array("…".utf8)
-                break
-            }
-            out.append((0x20...0x7E).contains(unit) ? unit : UInt8(ascii: "?"))
-            count += 1
-        }
-        out.append(UInt8(ascii: "'"))
-        return String(decoding: out, as: UTF8.self)
+        let shown: [UInt8] = text.utf8.prefix(limit).map { (0x20...0x7E).contains($0) ? $0 : UInt8(ascii: "?") }
+        return "'" + String(decoding: shown, as: UTF8.self) + (text.utf8.count > limit ? "…'" : "'")
     }
 }
 

@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// The operating system and CPU that an image is for (OCI image-index.md, "platform"), in Go's names.
 ///
 /// Value type, safe on any thread.
@@ -34,9 +36,7 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
         let parts = string.split(separator: "/", omittingEmptySubsequences: false)
         let isWord: (Substring) -> Bool = { part in
             (1...32).contains(part.utf8.count)
-                && part.utf8.allSatisfy {
-                    (97...122).contains($0) || (48...57).contains($0) || "._-".utf8.contains($0)
-                }
+                && part.utf8.allSatisfy { $0.isLowerAlphanumeric || "._-".utf8.contains($0) }
         }
         guard (2...3).contains(parts.count), parts.map({ Substring($0) }).allSatisfy(isWord) else {
             throw OCISpecError(

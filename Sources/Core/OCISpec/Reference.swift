@@ -169,7 +169,7 @@ extension Reference {
     package static func normalizedRegistry(_ string: String) -> String? {
         var bytes = Array(string.utf8)
         guard !bytes.isEmpty, bytes.count <= OCILimits.maxNameLength else { return nil }
-        for index in bytes.indices where isUpper(bytes[index]) { bytes[index] += 32 }
+        for index in bytes.indices where bytes[index].isUppercase { bytes[index] += 32 }
         var host = bytes[...]
         if host.first == UInt8(ascii: "[") {
             guard let close = host.firstIndex(of: UInt8(ascii: "]")) else { return nil }
@@ -183,7 +183,7 @@ extension Reference {
             host = host[..<colon]
         }
         for component in host.split(separator: UInt8(ascii: "."), omittingEmptySubsequences: false) {
-            guard (1...63).contains(component.count), component.allSatisfy({ isLowerAlphanumeric($0) || $0 == 45 }),
+            guard (1...63).contains(component.count), component.allSatisfy({ $0.isLowerAlphanumeric || $0 == 45 }),
                 component.first != 45, component.last != 45
             else { return nil }
         }
@@ -191,7 +191,7 @@ extension Reference {
     }
 
     private static func isPort(_ digits: ArraySlice<UInt8>) -> Bool {
-        guard (1...5).contains(digits.count), digits.allSatisfy(isDigit) else { return false }
+        guard (1...5).contains(digits.count), digits.allSatisfy(\.isDigit) else { return false }
         let value = digits.reduce(0) { $0 * 10 + Int($1 - 48) }
         return (1...65535).contains(value)
     }
@@ -204,12 +204,12 @@ extension Reference {
     }
 
     private static func isPathComponent(_ component: ArraySlice<UInt8>) -> Bool {
-        guard let first = component.first, let last = component.last, isLowerAlphanumeric(first),
-            isLowerAlphanumeric(last)
+        guard let first = component.first, let last = component.last, first.isLowerAlphanumeric,
+            last.isLowerAlphanumeric
         else { return false }
         var separator: [UInt8] = []
         for unit in component {
-            if isLowerAlphanumeric(unit) {
+            if unit.isLowerAlphanumeric {
                 let allowed = separator.count <= 1 || separator == [95, 95] || separator.allSatisfy { $0 == 45 }
                 guard allowed else { return false }
                 separator = []
@@ -229,13 +229,7 @@ extension Reference {
         guard (1...128).contains(bytes.count), bytes[0] != UInt8(ascii: "."), bytes[0] != UInt8(ascii: "-") else {
             return false
         }
-        return bytes.allSatisfy {
-            isLowerAlphanumeric($0) || isUpper($0) || $0 == UInt8(ascii: "_") || $0 == UInt8(ascii: ".")
-                || $0 == UInt8(ascii: "-")
-        }
+        return bytes.allSatisfy { $0.isAlphanumeric || "_.-".utf8.contains($0) }
     }
 
-    private static func isUpper(_ unit: UInt8) -> Bool { (65...90).contains(unit) }
-    private static func isDigit(_ unit: UInt8) -> Bool { (48...57).contains(unit) }
-    private static func isLowerAlphanumeric(_ unit: UInt8) -> Bool { isDigit(unit) || (97...122).contains(unit) }
 }

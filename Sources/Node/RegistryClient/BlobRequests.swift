@@ -1,6 +1,5 @@
 import Concurrency
 import HTTPTransfer
-import OCISpec
 import Synchronization
 
 /// The answer to one request for a blob.

@@ -1,3 +1,4 @@
+import ChunkModel
 import FoundationEssentials
 import OCISpec
 
@@ -20,11 +21,7 @@ enum CredentialHelper {
         _ name: String, registry: String, directory: String?, timeout: Duration
     ) throws(RegistryError) -> RegistryCredential? {
         let isName =
-            (1...64).contains(name.utf8.count)
-            && name.utf8.allSatisfy { unit in
-                (48...57).contains(unit) || (65...90).contains(unit) || (97...122).contains(unit)
-                    || "._-".utf8.contains(unit)
-            }
+            (1...64).contains(name.utf8.count) && name.utf8.allSatisfy { $0.isAlphanumeric || "._-".utf8.contains($0) }
         guard isName else {
             throw RegistryError(.credentials, "credential helper name \(OCISpecError.quote(name)) is not a plain name")
         }

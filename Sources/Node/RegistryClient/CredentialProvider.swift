@@ -1,4 +1,3 @@
-import OCISpec
 import Yams
 
 /// One plugin of the kubelet's CredentialProviderConfig (kubernetes.io, "Kubelet Configuration (v1)"). Pure.

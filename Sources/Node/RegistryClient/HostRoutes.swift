@@ -1,6 +1,5 @@
 import HTTPTransfer
 import LinuxSystem
-import OCISpec
 import Synchronization
 
 /// The routes that a directory in the format of containerd's `certs.d` defines. Thread-safe.

@@ -1,6 +1,5 @@
 import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// Records whether each image can be pulled without credentials. That decides how it is shared with peers, so the
 /// record outlives restarts and the credentials themselves. Thread-safe.

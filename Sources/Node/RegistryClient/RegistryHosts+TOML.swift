@@ -1,4 +1,3 @@
-import OCISpec
 import TOMLKit
 
 /// Reads and writes `hosts.toml`. Error messages never quote a value, because headers may hold secrets.

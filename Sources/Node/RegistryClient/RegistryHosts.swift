@@ -47,11 +47,6 @@ package struct RegistryHosts: Equatable, Sendable {
         package var certificateFile: String
         /// Empty when the key is in the certificate's file.
         package var keyFile: String
-
-        package init(certificateFile: String, keyFile: String) {
-            self.certificateFile = certificateFile
-            self.keyFile = keyFile
-        }
     }
 
     /// Tried in this order, before `server`.

@@ -1,3 +1,4 @@
+import ChunkModel
 import OCISpec
 
 /// One row of the table of settings: the single place that knows a setting's key, form, default and meaning.
@@ -91,10 +92,7 @@ extension Setting {
     /// A user or group name, as useradd(8) allows it.
     static func name(_ key: String, _ field: any Field<String>, _ fallback: String, _ doc: String) -> Setting {
         Setting(key: key, form: "name", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            let allowed = text.utf8.allSatisfy { unit in
-                (0x30...0x39).contains(unit) || (0x41...0x5A).contains(unit) || (0x61...0x7A).contains(unit)
-                    || "_-.".utf8.contains(unit)
-            }
+            let allowed = text.utf8.allSatisfy { $0.isAlphanumeric || "_-.".utf8.contains($0) }
             guard allowed, (1...32).contains(text.utf8.count), !text.hasPrefix("-") else { return "a user name" }
             settings[keyPath: field] = text
             return nil
@@ -107,9 +105,7 @@ extension Setting {
     ) -> Setting {
         Setting(key: key, form: "trust domain", defaultText: fallback, doc: doc, isSame: same(field)) {
             text, settings in
-            let allowed = text.utf8.allSatisfy { unit in
-                (0x30...0x39).contains(unit) || (0x61...0x7A).contains(unit) || "_-.".utf8.contains(unit)
-            }
+            let allowed = text.utf8.allSatisfy { $0.isLowerAlphanumeric || "_-.".utf8.contains($0) }
             guard allowed, (1...255).contains(text.utf8.count) else { return "a trust domain, of a-z 0-9 . - _" }
             settings[keyPath: field] = text
             return nil

@@ -53,11 +53,6 @@ enum FileTransfer {
 
     /// Writes a new file.
     static func write(_ bytes: [UInt8], to path: String) throws(SystemError) {
-        let file = try File(path: path, flags: O_WRONLY | O_CREAT | O_TRUNC, mode: 0o644)
-        var failure: SystemError?
-        bytes.withUnsafeBytes { raw in
-            do throws(SystemError) { try file.writeAll(raw, at: 0) } catch { failure = error }
-        }
-        if let failure { throw failure }
+        try File(path: path, flags: O_WRONLY | O_CREAT | O_TRUNC, mode: 0o644).writeAll(bytes, at: 0)
     }
 }

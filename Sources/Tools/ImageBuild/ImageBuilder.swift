@@ -1,8 +1,5 @@
-import ChunkModel
 import Glibc
-import ImageFormat
 import Integrity
-import LinuxSystem
 import OCISpec
 import RegistryClient
 

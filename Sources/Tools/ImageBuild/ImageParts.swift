@@ -1,4 +1,3 @@
-import ChunkModel
 import Integrity
 import OCISpec
 import RegistryClient

@@ -1,5 +1,4 @@
 import OCISpec
-import RegistryClient
 
 extension ImageReader {
     /// Entries for the images of an index and of the indexes nested in it, each with its platform. Never empty.

@@ -1,6 +1,4 @@
-import ChunkModel
 import Glibc
-import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient

@@ -1,4 +1,3 @@
-import ChunkModel
 import Glibc
 import Integrity
 import LinuxSystem

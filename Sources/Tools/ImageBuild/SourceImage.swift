@@ -5,7 +5,6 @@ import ImageFormat
 import Integrity
 import LinuxSystem
 import OCISpec
-import RegistryClient
 import Zstandard
 
 /// An ordinary image as a source: its config, and its layers in their order.

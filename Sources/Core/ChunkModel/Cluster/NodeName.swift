@@ -20,20 +20,14 @@ package struct NodeName: Hashable, Sendable {
         var previous: UInt8 = 0
         for byte in bytes {
             let isDot = byte == UInt8(ascii: ".")
-            guard Self.isLetterOrDigit(byte) || isDot || byte == UInt8(ascii: "-") else { return nil }
+            guard byte.isLowerAlphanumeric || isDot || byte == UInt8(ascii: "-") else { return nil }
             if isDot, previous == byte { return nil }
             previous = byte
         }
-        guard let first = bytes.first, Self.isLetterOrDigit(first), Self.isLetterOrDigit(previous) else { return nil }
+        guard let first = bytes.first, first.isLowerAlphanumeric, previous.isLowerAlphanumeric else { return nil }
         self.text = String(text)
     }
 
-    private static func isLetterOrDigit(_ byte: UInt8) -> Bool {
-        switch byte {
-        case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "0")...UInt8(ascii: "9"): true
-        default: false
-        }
-    }
 }
 
 extension NodeName: Comparable, TextCodable {

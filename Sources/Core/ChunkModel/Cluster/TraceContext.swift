@@ -93,11 +93,8 @@ package struct TraceContext: Hashable, Sendable {
 private func word(_ digits: some Sequence<UInt8>) -> UInt64? {
     var value: UInt64 = 0
     for digit in digits {
-        switch digit {
-        case UInt8(ascii: "0")...UInt8(ascii: "9"): value = value << 4 | UInt64(digit - UInt8(ascii: "0"))
-        case UInt8(ascii: "a")...UInt8(ascii: "f"): value = value << 4 | UInt64(digit - UInt8(ascii: "a") + 10)
-        default: return nil
-        }
+        guard let nibble = digit.lowerHexValue else { return nil }
+        value = value << 4 | UInt64(nibble)
     }
     return value
 }

@@ -137,20 +137,10 @@ package struct LayerPlaces: Equatable, Sendable {
         package struct Point: Sendable {
             let archive: UInt64
             let stored: UInt64
-            let bits: UInt8
-            let headerBits: Int
+            var bits: UInt8 = 0
+            var headerBits: Int = 0
             /// Compressed with zstd.
-            let window: [UInt8]
-
-            package init(
-                archive: UInt64, stored: UInt64, bits: UInt8 = 0, headerBits: Int = 0, window: [UInt8] = []
-            ) {
-                self.archive = archive
-                self.stored = stored
-                self.bits = bits
-                self.headerBits = headerBits
-                self.window = window
-            }
+            var window: [UInt8] = []
         }
 
         private(set) var points = [Point(archive: 0, stored: 0)]

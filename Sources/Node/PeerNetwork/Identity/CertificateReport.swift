@@ -123,6 +123,6 @@ extension Certificate {
         var out = [UInt8](repeating: 0, count: Int(EVP_MAX_MD_SIZE))
         var count: UInt32 = 0
         guard X509_digest(pointer, EVP_sha256(), &out, &count) == 1 else { return "" }
-        return out.prefix(Int(count)).map { ($0 < 16 ? "0" : "") + String($0, radix: 16) }.joined()
+        return Hex.text(out.prefix(Int(count)))
     }
 }

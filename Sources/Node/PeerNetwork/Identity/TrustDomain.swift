@@ -17,14 +17,7 @@ package struct TrustDomain: Hashable, Sendable, CustomStringConvertible {
     package init?(_ text: some StringProtocol) {
         let bytes = text.utf8
         guard !bytes.isEmpty, bytes.count <= Self.maxByteCount,
-            bytes.allSatisfy({
-                switch $0 {
-                case UInt8(ascii: "a")...UInt8(ascii: "z"), UInt8(ascii: "0")...UInt8(ascii: "9"), UInt8(ascii: "."),
-                    UInt8(ascii: "-"), UInt8(ascii: "_"):
-                    true
-                default: false
-                }
-            })
+            bytes.allSatisfy({ $0.isLowerAlphanumeric || ".-_".utf8.contains($0) })
         else { return nil }
         self.text = String(text)
     }

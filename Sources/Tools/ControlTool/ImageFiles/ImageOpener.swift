@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import Concurrency
 import Glibc
@@ -10,30 +9,16 @@ import RegistryClient
 
 /// Opens images, so that their files can be read without a mount. Manifest, config and metadata are fetched.
 package struct ImageOpener: Sendable {
-    private let registry: RegistryClient
-    private let platform: Platform?
+    let registry: RegistryClient
+    let platform: Platform?
     /// File with the authorities whose indexers may vouch for the layers of ordinary images.
-    private let indexers: String
+    let indexers: String
     /// The setting `indexer.repository`; empty without one.
-    private let indexRepository: String
-    private let temporaryDirectory: String?
+    let indexRepository: String
+    let temporaryDirectory: String?
     /// Tells the user why an image has to come as a whole.
-    private let note: @Sendable (String) -> Void
-    private let progress: @Sendable (BuildProgress) -> Void
-
-    package init(
-        registry: RegistryClient, platform: Platform?, indexers: String, indexRepository: String,
-        temporaryDirectory: String?,
-        note: @escaping @Sendable (String) -> Void, progress: @escaping @Sendable (BuildProgress) -> Void
-    ) {
-        self.registry = registry
-        self.platform = platform
-        self.indexers = indexers
-        self.indexRepository = indexRepository
-        self.temporaryDirectory = temporaryDirectory
-        self.note = note
-        self.progress = progress
-    }
+    let note: @Sendable (String) -> Void
+    let progress: @Sendable (BuildProgress) -> Void
 
     /// Opens an image for the time of `body`.
     package func open<Value: Sendable>(

@@ -15,18 +15,11 @@ package struct IndexFinder: Sendable {
         package let read: PartReader
     }
 
-    private let client: RegistryClient
-    private let repository: String
-    private let note: @Sendable (String) -> Void
-
-    /// - Parameters:
-    ///   - repository: the setting `indexer.repository`; empty without one.
-    ///   - note: tells the user why no index comes from there.
-    package init(client: RegistryClient, repository: String, note: @escaping @Sendable (String) -> Void) {
-        self.client = client
-        self.repository = repository
-        self.note = note
-    }
+    let client: RegistryClient
+    /// The setting `indexer.repository`; empty without one.
+    let repository: String
+    /// Tells the user why no index comes from there.
+    let note: @Sendable (String) -> Void
 
     /// The first index that an indexer of `authorities`, certificates in PEM, has signed. Without such an index, or
     /// without authorities, the first of all.

@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import Concurrency
 import Glibc

@@ -1,9 +1,7 @@
 import ArgumentParser
-import ControlAPI
 import ImageBuild
 import ImageFormat
 import OCISpec
-import RegistryClient
 import Settings
 
 /// Options of commands that read files of an image without a mount.

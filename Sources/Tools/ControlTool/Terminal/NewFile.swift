@@ -14,8 +14,5 @@ package enum NewFile {
         }
     }
 
-    package static func write(_ bytes: [UInt8], to path: String) throws {
-        let file = try create(path)
-        try bytes.withUnsafeBytes { try file.writeAll($0, at: 0) }
-    }
+    package static func write(_ bytes: [UInt8], to path: String) throws { try create(path).writeAll(bytes, at: 0) }
 }

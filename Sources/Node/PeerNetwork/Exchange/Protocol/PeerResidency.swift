@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// The chunks of a blob that a node has, as bits from a first chunk on. It is only a hint. Value type.
 package struct PeerResidency: Sendable, Equatable {
     /// The chunk of the first bit, a multiple of 8.
@@ -35,37 +37,13 @@ package struct PeerResidency: Sendable, Equatable {
     }
 
     /// `<first>:<hex bits>`
-    package var headerValue: String {
-        let digits = Array("0123456789abcdef".utf8)
-        var out: [UInt8] = Array("\(first):".utf8)
-        for byte in bits {
-            out.append(digits[Int(byte >> 4)])
-            out.append(digits[Int(byte & 15)])
-        }
-        return String(decoding: out, as: UTF8.self)
-    }
+    package var headerValue: String { "\(first):" + Hex.text(bits) }
 
     /// Parses a header value; nil for anything malformed or too long.
     package init?(headerValue text: some StringProtocol) {
         guard let colon = text.firstIndex(of: ":"), let first = decimal(text[..<colon]) else { return nil }
-        let digits = text[text.index(after: colon)...].utf8
-        guard digits.count % 2 == 0, digits.count <= PeerProtocol.maxHeaderBits * 2 else { return nil }
-        var bits: [UInt8] = []
-        var high: UInt8?
-        for digit in digits {
-            let value: UInt8
-            switch digit {
-            case 48...57: value = digit - 48
-            case 97...102: value = digit - 87
-            default: return nil
-            }
-            if let upper = high {
-                bits.append(upper << 4 | value)
-                high = nil
-            } else {
-                high = value
-            }
-        }
+        let digits = text[text.index(after: colon)...]
+        guard digits.utf8.count <= PeerProtocol.maxHeaderBits * 2, let bits = Hex.bytes(digits) else { return nil }
         self.init(first: first, bits: bits)
     }
 }

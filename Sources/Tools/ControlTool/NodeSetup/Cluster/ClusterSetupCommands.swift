@@ -6,10 +6,8 @@ import PKI
 import PeerNetwork
 import Settings
 
-package struct ClusterSetupCommand: AsyncParsableCommand {
-    package init() {}
-
-    package static let configuration: CommandConfiguration = CommandConfiguration(
+struct ClusterSetupCommand: AsyncParsableCommand {
+    static let configuration: CommandConfiguration = CommandConfiguration(
         commandName: "cluster", abstract: "Connect plain hosts, so that they share chunks.",
         discussion: """
             EXAMPLES:

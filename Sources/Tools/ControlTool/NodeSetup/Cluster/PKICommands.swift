@@ -4,10 +4,8 @@ import LinuxSystem
 import PKI
 import PeerNetwork
 
-package struct PKICommand: AsyncParsableCommand {
-    package init() {}
-
-    package static let configuration = CommandConfiguration(
+struct PKICommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
         commandName: "pki", abstract: "Create and inspect the certificates by which nodes identify each other.",
         discussion: """
             EXAMPLES:

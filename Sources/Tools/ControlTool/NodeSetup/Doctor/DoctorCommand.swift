@@ -2,10 +2,8 @@ import ArgumentParser
 import ControlAPI
 import Settings
 
-package struct DoctorCommand: AsyncParsableCommand {
-    package init() {}
-
-    package static let configuration = CommandConfiguration(
+struct DoctorCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
         commandName: "doctor", abstract: "Check this node, and suggest a fix for each problem.",
         discussion: """
             EXAMPLES:
@@ -21,7 +19,7 @@ package struct DoctorCommand: AsyncParsableCommand {
 
     @OptionGroup var common: CommonOptions
 
-    package func run() async throws {
+    func run() async throws {
         let settings = try common.settings()
         if let serveNode {
             return try await OwnThread.run { try NodeCheckRelay.serve(root: serveNode, settings: settings) }

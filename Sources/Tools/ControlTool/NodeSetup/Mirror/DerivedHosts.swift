@@ -1,6 +1,5 @@
 import ChunkModel
 import Integrity
-import LinuxSystem
 import RegistryClient
 import Settings
 

@@ -1,13 +1,10 @@
 import ArgumentParser
-import ControlAPI
 import OCISpec
 import RegistryClient
 import Settings
 
-package struct MirrorCommand: AsyncParsableCommand {
-    package init() {}
-
-    package static let configuration = CommandConfiguration(
+struct MirrorCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
         commandName: "mirror", abstract: "Make containerd pull OCI images through chunkd, from peers first.",
         discussion: """
             EXAMPLES:

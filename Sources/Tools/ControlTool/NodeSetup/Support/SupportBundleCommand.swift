@@ -1,13 +1,10 @@
 import ArgumentParser
 import ChunkModel
-import ControlAPI
 import Glibc
 import LinuxSystem
 
-package struct SupportBundleCommand: AsyncParsableCommand {
-    package init() {}
-
-    package static let configuration = CommandConfiguration(
+struct SupportBundleCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
         commandName: "support-bundle",
         abstract: "Collect the state of this node for support into one file, without secrets.",
         discussion: """
@@ -34,13 +31,13 @@ package struct SupportBundleCommand: AsyncParsableCommand {
 
     @OptionGroup var common: CommonOptions
 
-    package func validate() throws {
+    func validate() throws {
         guard (0...1_000_000).contains(journalLines) else {
             throw ValidationError("--journal-lines: expected 0 to 1000000, found \(journalLines)")
         }
     }
 
-    package func run() async throws {
+    func run() async throws {
         let settings = try common.settings()
         let now = ContinuousClock.now
         let time = WallClock.seconds.rounded(.down)

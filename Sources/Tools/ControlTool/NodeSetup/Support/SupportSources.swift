@@ -1,5 +1,4 @@
 import ControlAPI
-import FoundationEssentials
 import Glibc
 import HTTPTransfer
 import LinuxSystem
