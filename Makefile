@@ -4,7 +4,9 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 SWIFT ?= swift
-RELEASE = $(COMPILE) -c release --static-swift-stdlib
+RELEASE = $(COMPILE) -c release --static-swift-stdlib $(RELEASE_FLAGS) $$(scripts/precompile-headers $(SWIFT))
+# Only as much debug information as backtraces and profilers need. For a debugger: make release RELEASE_FLAGS=
+RELEASE_FLAGS ?= -Xswiftc -gline-tables-only -Xcxx -gline-tables-only
 # A shorter debug build: one compiler process per module, no index of the system's modules, a faster linker, and only as much
 # debug information as backtraces need. For a debugger, or for many processors: make build DEBUG_FLAGS=
 DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-clang-modules -use-ld=lld -gline-tables-only

@@ -52,20 +52,21 @@ programs_directory() {
     echo "${programs:-$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && swift build -c release --show-bin-path)}"
 }
 
-# build_programs PROGRAM…: sets PROGRAMS to where they are: CHUNKD_PROGRAMS, or this tree's own, of which these alone are built.
+# build_programs PROGRAM…: sets PROGRAMS to where they are: CHUNKD_PROGRAMS, or this tree's own. A debug build makes only these.
 build_programs() {
     PROGRAMS=${CHUNKD_PROGRAMS:-}
     if [ -n "$PROGRAMS" ]; then return; fi
+    if [ -x .build/release/chunkctl ]; then
+        # Any other options than those of `make release` would compile everything again.
+        make --no-print-directory release
+        PROGRAMS=$PWD/.build/release
+        return
+    fi
     # Whole modules at once: a fifth less work than file by file, which only a second build gains from. Without -num-threads the
     # compiler writes one object for all files, and the build looks for one for each.
     local options=(--disable-index-store -debug-info-format none
         -Xswiftc -whole-module-optimization -Xswiftc -num-threads -Xswiftc 2) program
     PROGRAMS=$PWD/.build/debug
-    if [ -x .build/release/chunkctl ]; then
-        # `make release` has been here: with its options little is left to do.
-        options=(-c release --static-swift-stdlib)
-        PROGRAMS=$PWD/.build/release
-    fi
     scripts/install-deps build
     for program in "$@"; do "${SWIFT:-swift}" build "${options[@]}" --product "$program"; done
 }
