@@ -1,7 +1,8 @@
-import Gate
 import Glibc
 import LinuxSystem
 import Testing
+
+@testable import Gate
 
 @Suite struct GateLogTests {
     private let file: File

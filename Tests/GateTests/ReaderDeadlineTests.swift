@@ -1,8 +1,9 @@
 import ChunkModel
-import Gate
 import LinuxSystem
 import PreContent
 import Testing
+
+@testable import Gate
 
 @Suite("How long a reader may wait") struct ReaderDeadlineTests {
     private static func second(_ seconds: Double) -> Monotonic {

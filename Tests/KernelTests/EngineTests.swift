@@ -1,12 +1,13 @@
 import CLinux
 import ChunkModel
-import Gate
 import Glibc
 import ImageFormat
 import LinuxSystem
 import PreContent
 import TestSupport
 import Testing
+
+@testable import Gate
 
 /// Reads that come through device files, for kernels without pre-content events. All other tests of the gate run with
 /// this engine too: `CHUNKD_ENGINE=fuse scripts/run-tests --filter KernelTests`.

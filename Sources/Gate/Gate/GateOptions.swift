@@ -3,43 +3,41 @@ import Glibc
 
 /// chunkgate's settings: a few flags, each also a `CHUNKD_…` variable. It reads no file, so that the trusted process
 /// parses as little as possible.
-package struct GateOptions: Equatable, Sendable {
+struct GateOptions: Equatable, Sendable {
     /// Directory of all state; the gate's own is `<stateDirectory>/gate`.
-    package var stateDirectory = "/var/lib/chunkd"
+    var stateDirectory = "/var/lib/chunkd"
     /// Directory of the sockets.
-    package var runDirectory = "/run/chunkd"
+    var runDirectory = "/run/chunkd"
     /// The user that chunkd runs as. It may connect, and owns `<stateDirectory>/agent`. If empty, only root may
     /// connect.
-    package var agentUser = "chunkd"
+    var agentUser = "chunkd"
     /// The user that chunksnap runs as. It may connect to `snapshots.sock`, and owns `<stateDirectory>/snapshotter`. If
     /// empty or unknown, only root may connect.
-    package var snapshotterUser = "chunksnap"
+    var snapshotterUser = "chunksnap"
     /// The socket that containerd calls. If empty, it is `snapshotter.sock` in the run directory.
-    package var snapshotterSocket = ""
+    var snapshotterSocket = ""
     /// How reads are made to wait.
-    package var engine = EngineName.auto
+    var engine = EngineName.auto
     /// Number of fanotify groups. Every answer wakes all waiting readers of its group (docs/internals/kernel.md, law 14: 1,000
     /// readers are released in 0.27 s, 4,000 in 7.4 s).
-    package var shards = 4
+    var shards = 4
     /// How long a read may wait for its bytes while chunkd is connected, in milliseconds: `ReaderDeadline`.
-    package var deadlineMilliseconds = 30_000
+    var deadlineMilliseconds = 30_000
     /// How long a read may wait for its bytes while chunkd is not connected, in milliseconds.
-    package var agentAwayDeadlineMilliseconds = 120_000
+    var agentAwayDeadlineMilliseconds = 120_000
     /// Read-ahead of the mounts, in KiB (/sys/class/bdi/erofs-N/read_ahead_kb).
-    package var readAheadKiB = 512
+    var readAheadKiB = 512
     /// Certificates (PEM) of the authorities whose indexers may vouch for layers of ordinary images. If the file is
     /// missing, no index is believed.
-    package var indexers = "/etc/chunkd/indexers.pem"
+    var indexers = "/etc/chunkd/indexers.pem"
     /// `text` or `json`. If nil, it depends on whether standard error is a terminal.
-    package var logFormat: LogFormat?
+    var logFormat: LogFormat?
 
     /// The format of log lines.
-    package enum LogFormat: String, Sendable { case text, json }
-
-    package init() {}
+    enum LogFormat: String, Sendable { case text, json }
 
     /// The request of a command line.
-    package enum Command: Equatable, Sendable {
+    enum Command: Equatable, Sendable {
         case run(GateOptions)
         case help
         case version
@@ -103,9 +101,7 @@ package struct GateOptions: Equatable, Sendable {
             return $1.isEmpty || $1.hasPrefix("/")
         },
         Option(flag: "--log-format", help: "FORMAT text or json (default: text on a terminal)") {
-            guard let format = LogFormat(rawValue: $1.lowercased()) else { return false }
-            $0.logFormat = format
-            return true
+            assign(&$0.logFormat, LogFormat(rawValue: $1.lowercased()).map(Optional.some))
         },
     ]
 
@@ -122,7 +118,7 @@ package struct GateOptions: Equatable, Sendable {
     }
 
     /// Reads `--flag value`, `--flag=value` and `CHUNKD_FLAG` variables. Flags win over variables.
-    package static func parse(_ arguments: [String], environment: [String: String]) -> Command {
+    static func parse(_ arguments: [String], environment: [String: String]) -> Command {
         let reading = Reading(arguments, environment: environment)
         if let first = reading.refused.first { return .usage(first) }
         return reading.question ?? .run(reading.options)
@@ -130,7 +126,7 @@ package struct GateOptions: Equatable, Sendable {
 
     /// Reads the options of a process that must start in any case. Returns the options that were understood, and a
     /// message for each argument that was not.
-    package static func parseLeniently(
+    static func parseLeniently(
         _ arguments: [String], environment: [String: String]
     ) -> (options: GateOptions, refused: [String]) {
         let reading = Reading(arguments, environment: environment)
@@ -139,7 +135,7 @@ package struct GateOptions: Equatable, Sendable {
 
     /// The flags among the arguments, as variables. A program of another release ignores variables that it does not
     /// know, but would end at an unknown flag.
-    package static func variables(_ arguments: [String]) -> [String: String] {
+    static func variables(_ arguments: [String]) -> [String: String] {
         Reading(arguments, environment: [:]).variables
     }
 
@@ -204,7 +200,7 @@ package struct GateOptions: Equatable, Sendable {
     }
 
     /// The text of `--help`, for 80 columns.
-    package static var help: String {
+    static var help: String {
         """
         OVERVIEW: Mounts images as EROFS; a read waits until its data is verified.
 

@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ArgumentParser
 import ChunkModel
 import ControlAPI
@@ -134,9 +133,7 @@ package struct AgentCommand: ParsableCommand {
         switch role {
         case .node:
             let enrollment: NodeEnrollment? = try NodeEnrollment(configuration.settings, logger: logger)
-            let runtime: AgentRuntime =
-                try enrollment?.makeRuntime(configuration, logger: logger)
-                ?? AgentRuntime(configuration, logger: logger)
+            let runtime: AgentRuntime = try AgentRuntime(configuration, logger: logger, enrolledName: enrollment?.name)
             Task.detached { await enrollment?.run(for: runtime) }
             let reloader = Reloader(runtime: runtime, started: configuration, loader: loader, log: log)
             Task.detached { await reloader.run(requests) }

@@ -4,7 +4,6 @@ import Cluster
 import ControlAPI
 import Fetching
 import LinuxSystem
-import Logging
 import PeerNetwork
 import Settings
 
@@ -34,18 +33,16 @@ extension AgentRuntime {
         (try? advertised(settings)).map(settings.listen.accepting) ?? settings.listen
     }
 
-    /// Nil when the settings name no indexer.
-    static func indexRequests(
-        _ settings: AgentSettings, _ cluster: ClusterNode?, _ metrics: AgentMetrics, _ logger: Logger
-    ) throws(AgentError) -> IndexRequests? {
-        guard let address = settings.indexer.address else { return nil }
+    /// The indexer's address, and the identity with which this node calls it. Nil when the settings name no indexer.
+    static func indexer(
+        _ settings: AgentSettings.Indexer, _ cluster: ClusterNode?
+    ) throws(AgentError) -> (address: PeerAddress, store: IdentityStore)? {
+        guard let address = settings.address else { return nil }
         guard let cluster else {
             throw AgentError(
                 .cluster, "indexer.address: the indexer identifies nodes by their certificates: set cluster.certFile")
         }
-        return IndexRequests(
-            PeerAddress(configuredHost: address.host, port: address.port), store: cluster.store, metrics: metrics,
-            logger: logger)
+        return (PeerAddress(configuredHost: address.host, port: address.port), cluster.store)
     }
 }
 

@@ -110,9 +110,12 @@ package final class AgentRuntime: Sendable {
                 settings.mirror, directory: directory + "/mirror", registry: configuration.registry, cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger) : nil
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
-        indexerHTTP = try IndexerHTTP(settings.indexer, cluster)
+        let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
+        indexerHTTP = settings.indexer.store == .cluster ? link.map { IndexerHTTP($0.address, store: $0.store) } : nil
         let indexer: IndexerClient? = indexerHTTP.map { IndexerClient($0) }
-        let indexRequests = indexer == nil ? try Self.indexRequests(settings, cluster, metrics, logger) : nil
+        let indexRequests =
+            indexer == nil
+            ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
         self.indexRequests = indexRequests
         let exchange = cluster.map { [registry] in
             LayerExchange(

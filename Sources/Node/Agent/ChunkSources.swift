@@ -1,6 +1,5 @@
 import Concurrency
 import Fetching
-import HTTPTransfer
 import Images
 import RegistryClient
 import Settings

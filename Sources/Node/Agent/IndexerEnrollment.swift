@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ControlAPI
 import HTTPServing
 import Logging

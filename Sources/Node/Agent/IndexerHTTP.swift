@@ -1,11 +1,7 @@
-import AgentTelemetry
 import ChunkModel
-import Cluster
-import ControlAPI
 import HTTPTransfer
 import LazyIndex
 import PeerNetwork
-import Settings
 import Synchronization
 
 /// A node's connection to the indexer, over mutual TLS. Thread-safe.
@@ -32,16 +28,6 @@ final class IndexerHTTP: IndexerConnection {
     init(_ address: PeerAddress, store: IdentityStore) {
         self.address = address
         http = PeerHTTP(store: store)
-    }
-
-    /// Nil unless the settings name an indexer that keeps the cluster's indexes.
-    convenience init?(_ settings: AgentSettings.Indexer, _ cluster: ClusterNode?) throws(AgentError) {
-        guard settings.store == .cluster, let address = settings.address else { return nil }
-        guard let cluster else {
-            throw AgentError(
-                .cluster, "indexer.address: the indexer identifies nodes by their certificates: set cluster.certFile")
-        }
-        self.init(PeerAddress(configuredHost: address.host, port: address.port), store: cluster.store)
     }
 
     func stop() async { await http.shutDown() }

@@ -36,7 +36,8 @@ final class IndexerRuntime: Sendable {
     /// For certificate files, which must not wait until a layer has been read.
     private let disk: WorkQueue
     private let logger: Logger
-    private let stopping: (requests: AsyncStream<Never>, end: AsyncStream<Never>.Continuation)
+    private let stopping: (stream: AsyncStream<Never>, continuation: AsyncStream<Never>.Continuation) =
+        AsyncStream.makeStream()
 
     /// Reads files, so it blocks.
     init(_ configuration: AgentRuntime.Configuration, logger: Logger) throws {
@@ -75,8 +76,6 @@ final class IndexerRuntime: Sendable {
                     metrics: metrics, report: { Self.log($0, to: logger) }))
             mode = .cluster(ClusterIndexerServer(indexer: indexer))
         }
-        let (requests, end) = AsyncStream.makeStream(of: Never.self)
-        stopping = (requests, end)
     }
 
     private static func signer(_ settings: AgentSettings.Indexer) throws -> IndexMaker.Signer {
@@ -95,7 +94,7 @@ final class IndexerRuntime: Sendable {
         }
     }
 
-    func stop() { stopping.end.finish() }
+    func stop() { stopping.continuation.finish() }
 
     /// Runs until `stop`.
     func run() async throws {
@@ -125,7 +124,7 @@ final class IndexerRuntime: Sendable {
                     server.tick()
                 }
             }
-            tasks.addTask { [self] in for await _ in stopping.requests {} }
+            tasks.addTask { [self] in for await _ in stopping.stream {} }
             await tasks.next()
             tasks.cancelAll()
         }

@@ -1,4 +1,3 @@
-import ChunkModel
 import LazyIndex
 import OCISpec
 import PeerNetwork
@@ -9,11 +8,9 @@ final class IndexerServer: PeerRequestHandler {
     static let path = "/v1/indexes"
     private static let maxBody = 1024
 
-    private let queue: Mutex<IndexQueue>
+    private let queue: Mutex<IndexQueue> = Mutex(IndexQueue())
     private let start = ContinuousClock.now
     private let (news, arrival) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-
-    init() { queue = Mutex(IndexQueue()) }
 
     var count: Int { queue.withLock { $0.count } }
 

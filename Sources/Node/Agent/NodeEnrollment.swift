@@ -9,7 +9,8 @@ import Synchronization
 
 /// Connects an agent to the issuer. The agent starts at once, and joins its peers when the certificate arrives.
 struct NodeEnrollment: Sendable {
-    private let name: NodeName
+    /// The name that the certificate will have.
+    let name: NodeName
     private let enrollment: Enrollment
 
     /// Nil without `issuer.address`. Blocks on file I/O.
@@ -19,11 +20,6 @@ struct NodeEnrollment: Sendable {
         enrollment = Enrollment(
             node: name, from: source, certificateFile: settings.cluster.certFile, keyFile: settings.cluster.keyFile,
             logger: logger)
-    }
-
-    /// Creates a runtime that does not need its certificate files yet.
-    func makeRuntime(_ configuration: AgentRuntime.Configuration, logger: Logger) throws -> AgentRuntime {
-        try AgentRuntime(configuration, logger: logger, enrolledName: name)
     }
 
     /// Runs until the task is cancelled.

@@ -1,5 +1,4 @@
 import AgentTelemetry
-import ChunkModel
 import ControlAPI
 import Fetching
 import Images

@@ -7,15 +7,11 @@ import LinuxSystem
 ///
 /// The sockets held never listen (`PortReservation`), so nothing comes in from the network. The keeper and systemd hold
 /// them.
-package struct KeptPorts: Sendable {
+struct KeptPorts: Sendable {
     let keeper: KeeperClient
 
-    package init(keeper: KeeperClient) {
-        self.keeper = keeper
-    }
-
     /// Holds these reservations and drops all others.
-    package func keep(_ files: [File]) -> GateProtocol.Event {
+    func keep(_ files: [File]) -> GateProtocol.Event {
         guard files.count <= KeptName.ports.count, files.allSatisfy({ PortReservation.isReservation($0) }) else {
             let message =
                 "expected bound TCP sockets of chunkgate's network that do not listen, \(KeptName.ports.count) at most"

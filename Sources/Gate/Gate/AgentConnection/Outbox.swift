@@ -3,8 +3,8 @@ import LinuxSystem
 
 /// The request that an answer belongs to, by its number and its connection. Each chunkd counts from the start, so an
 /// answer must not reach another connection.
-package struct Caller: Sendable {
-    fileprivate let connection: UInt64
+struct Caller: Sendable {
+    let connection: UInt64
     /// The client's number; 0 for a request that wants no answer.
     let number: UInt32
 }
@@ -13,7 +13,7 @@ package struct Caller: Sendable {
 ///
 /// A chunkd that does not read is disconnected when `maxBytes` wait for it. Nothing is lost: readers stay parked, and
 /// their misses are sent again to the next chunkd.
-package final class Outbox: Sendable {
+final class Outbox: Sendable {
     private struct Frame {
         let bytes: [UInt8]
         /// A descriptor that is sent with the frame.
@@ -51,7 +51,7 @@ package final class Outbox: Sendable {
     private let state = Monitor(State())
 
     /// Starts the sending thread.
-    package func start() throws(SystemError) {
+    func start() throws(SystemError) {
         try Thread.start("outbox") { [self] in drain() }
     }
 
@@ -70,8 +70,6 @@ package final class Outbox: Sendable {
             state = State(connection: state.connection)
         }
     }
-
-    func caller(_ number: UInt32, on connection: UInt64) -> Caller { Caller(connection: connection, number: number) }
 
     /// Queues the misses of readers that wait already, for a chunkd that has just connected. They have no limit here:
     /// with one, no chunkd could connect.
@@ -127,8 +125,7 @@ package final class Outbox: Sendable {
         while true {
             let batch: (socket: PacketSocket, connection: UInt64, items: [Item])? = state.wait { state in
                 guard let socket = state.socket, !state.items.isEmpty else { return nil }
-                defer { state.items = [] }
-                return (socket, state.connection, state.items)
+                return (socket, state.connection, exchange(&state.items, with: []))
             }
             guard let batch else { continue }
             do throws(SystemError) {

@@ -10,6 +10,7 @@ final class Session: Sendable {
     let arena: File
     /// Its number in the outbox.
     private let connection: UInt64
+    private let outbox: Outbox
     private let slotSize: Int
     private let slotCount: Int
 
@@ -28,6 +29,7 @@ final class Session: Sendable {
         self.arena = arena
         self.slotSize = Int(slotSize)
         self.slotCount = Int(slotCount)
+        self.outbox = outbox
         connection = outbox.attach(socket)
     }
 
@@ -38,9 +40,9 @@ final class Session: Sendable {
     }
 
     /// Sends through the outbox unless another session has taken over.
-    func reply(_ event: GateProtocol.Event, _ outbox: Outbox) { outbox.send(event, number: caller(0, outbox)) }
+    func reply(_ event: GateProtocol.Event) { outbox.send(event, number: caller(0)) }
 
-    func caller(_ number: UInt32, _ outbox: Outbox) -> Caller { outbox.caller(number, on: connection) }
+    func caller(_ number: UInt32) -> Caller { Caller(connection: connection, number: number) }
 }
 
 /// The seals that a shared memory file must have.
@@ -48,21 +50,15 @@ private let shrinkAndGrowSeals: Int32 = 2 | 4
 
 /// Listens for chunkd and carries out its requests. There is one session at a time: a second chunkd gets an error and
 /// is disconnected.
-final class AgentServer: Sendable {
-    private let listener: PacketSocket
-    private let allowed: Set<UInt32>
-    private let gate: GateCore
+struct AgentServer: Sendable {
+    let listener: PacketSocket
+    /// The users that may connect.
+    let allowed: Set<UInt32>
+    let gate: GateCore
     private let current = Monitor<PacketSocket?>(nil)
 
     /// A client that takes longer than this to read a frame, or to send its first one, is stuck.
     private static let timeoutSeconds = 10
-
-    /// Users in `allowed` may connect.
-    init(listener: PacketSocket, allowed: Set<UInt32>, gate: GateCore) {
-        self.listener = listener
-        self.allowed = allowed
-        self.gate = gate
-    }
 
     func start() throws(SystemError) { try listener.acceptAll(on: "accept", of: "chunkd", log: gate.log, admit) }
 
@@ -80,9 +76,7 @@ final class AgentServer: Sendable {
         }
         guard free else {
             gate.log.log(.warning, "second chunkd refused", ["pid": "\(peer.pid)"])
-            return try socket.send(
-                GateProtocol.encode(
-                    .refused(EBUSY, "another chunkd is connected"), number: 0))
+            return try socket.send(GateProtocol.encode(.refused(EBUSY, "another chunkd is connected"), number: 0))
         }
         do throws(SystemError) {
             try Thread.start("session") { [self] in serve(socket) }.detach()
@@ -109,11 +103,11 @@ final class AgentServer: Sendable {
                     (request, number) = try GateProtocol.decodeRequest(message.bytes)
                 } catch {
                     guard case .unknownKind(let kind, let number) = error, let session else { throw error }
-                    refuseUnknown(kind, session.caller(number, gate.outbox))
+                    refuseUnknown(kind, session.caller(number))
                     continue
                 }
                 if let session {
-                    guard handle(request, session.caller(number, gate.outbox), message.descriptors, session) else {
+                    guard handle(request, session.caller(number), message.descriptors, session) else {
                         throw SystemError(EPROTO, "gate protocol", "more fills in flight than slots, or a second hello")
                     }
                 } else {
@@ -151,7 +145,7 @@ final class AgentServer: Sendable {
         else { throw SystemError(EPROTO, "gate protocol", "expected hello with a sealed arena") }
         gate.deadlines.agentArrived()
         let gap = gate.images.taints.count() > 0
-        gate.outbox.send(.helloReply(integrityGap: gap, epoch: gate.epoch), number: session.caller(number, gate.outbox))
+        gate.outbox.send(.helloReply(integrityGap: gap, epoch: gate.epoch), number: session.caller(number))
         for shard in gate.engine.shards { gate.outbox.misses(shard.outstanding) }
         return session
     }
@@ -166,31 +160,16 @@ final class AgentServer: Sendable {
         case .fill(let at, let slot, let length, let repair):
             return gate.fills.add(.fill(session, at, slot: slot, length: length, repair: repair))
         case .copy(let to, let from): return gate.fills.add(.copy(session, to: to, from: from))
-        case .fail(let at, let errno):
-            gate.blobs[at]?.shard.failed(at, errno: Int32(truncatingIfNeeded: errno))
-            return true
-        case .residency(let handle), .blobFile(let handle):
-            guard let open = gate.blobs[handle] else {
-                outbox.send(.refused(ENOENT, "no blob \(handle)"), number: number)
-                return true
-            }
-            if case .residency = request {
-                outbox.sendResidency(of: open, to: number)
-            } else {
-                outbox.send(.done(), number: number, file: open.blob.reader)
-            }
-            return true
-        case .stat:
-            outbox.send(.counters(gate.statistics()), number: number)
-            return true
-        case .listBlocked:
-            outbox.send(.blocked(gate.blockedReaders()), number: number)
-            return true
+        case .fail(let at, let errno): gate.blobs[at]?.shard.failed(at, errno: Int32(truncatingIfNeeded: errno))
+        case .residency(let handle):
+            if let open = blob(handle, for: number) { outbox.sendResidency(of: open, to: number) }
+        case .blobFile(let handle):
+            if let open = blob(handle, for: number) { outbox.send(.done(), number: number, file: open.blob.reader) }
+        case .stat: outbox.send(.counters(gate.statistics()), number: number)
+        case .listBlocked: outbox.send(.blocked(gate.blockedReaders()), number: number)
         case .extendDeadline(let from, let to):
             let refusal: String? = gate.deadlines.extend(from: Int(from), to: Int(to))
-            guard number.number != 0 else { return true }
-            outbox.send(refusal.map { .refused(EINVAL, $0) } ?? .done(), number: number)
-            return true
+            if number.number != 0 { outbox.send(refusal.map { .refused(EINVAL, $0) } ?? .done(), number: number) }
         case .hello: return false
         case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile:
@@ -202,22 +181,24 @@ final class AgentServer: Sendable {
                 }
             }
             if !isQueued { refuseForNow(number) }
-            return true
         case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
-            return true
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }
-            return true
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .openLayers, .openChain:
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.
-            outbox.send(
-                .refused(EPERM, "only chunksnap may request snapshots of containers"),
-                number: number)
-            return true
+            outbox.send(.refused(EPERM, "only chunksnap may request snapshots of containers"), number: number)
         }
+        return true
+    }
+
+    /// The blob with a handle. The request is refused if there is none.
+    private func blob(_ handle: UInt32, for caller: Caller) -> OpenBlob? {
+        let open: OpenBlob? = gate.blobs[handle]
+        if open == nil { gate.outbox.send(.refused(ENOENT, "no blob \(handle)"), number: caller) }
+        return open
     }
 
     private func refuseForNow(_ caller: Caller) {

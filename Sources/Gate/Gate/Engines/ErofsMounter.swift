@@ -36,9 +36,8 @@ struct ErofsMounter {
         do throws(SystemError) {
             let number = try Thread.aside { () throws(SystemError) -> Int in
                 let first = try device(on: try File(path: path, flags: O_RDONLY | O_NOFOLLOW), isDirect: false)
-                var loops: [LoopDevice] = []
-                for path in paths {
-                    loops.append(try device(on: try File(path: path, flags: O_RDONLY), isDirect: true))
+                let loops: [LoopDevice] = try paths.map { path throws(SystemError) in
+                    try device(on: try File(path: path, flags: O_RDONLY), isDirect: true)
                 }
                 try Mount.erofs(image: first.path, devices: loops.map(\.path), at: target)
                 return first.number

@@ -23,8 +23,8 @@ final class ImageMounts: Sendable {
     }
 
     private func users() throws(StoreError) -> ImageUsers {
-        do throws(SystemError) { return try ImageUsers.find(images: store.directory.root + "/images") } catch {
-            throw StoreError(error, "find the users of images")
+        try attempt("find the users of images") { () throws(SystemError) in
+            try ImageUsers.find(images: store.directory.root + "/images")
         }
     }
 

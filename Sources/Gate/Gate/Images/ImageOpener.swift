@@ -48,11 +48,8 @@ struct ImageOpener {
         }
         try blobs.requireRoom(for: files[2...], besides: try store.directory.imageDigests().count)
         _ = try store.images.add(
-            digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names
-        ) {
-            map, sizes throws(StoreError) in
-            try Self.validate(map, sizes)
-        }
+            digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names,
+            validate: Self.validate)
     }
 
     /// Checks a bootstrap completely before the kernel sees it, since the kernel trusts what it mounts.
@@ -73,17 +70,15 @@ struct ImageOpener {
             }
         }
         let manifest = try Self.document(files[0], expecting: digest, "manifest")
-        let config: Digest
-        let archives: [Digest]
-        do throws(ImageDocument.Invalid) {
-            config = try ImageDocument.config(ofManifest: manifest)
-        } catch { throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL) }
+        func parsed<Value>(_ parse: () throws -> Value) throws(StoreError) -> Value {
+            do { return try parse() } catch {
+                throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL)
+            }
+        }
+        let config: Digest = try parsed { try ImageDocument.config(ofManifest: manifest) }
         let bytes = try Self.document(files[1], expecting: config, "config")
-        do throws(ImageDocument.Invalid) {
-            archives = try ImageDocument.diffIDs(ofConfig: bytes)
-        } catch { throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL) }
-        var layers: [OrdinaryParts.Layer] = []
-        for archive in archives { layers.append(try store.layers.layer(archive)) }
+        let archives: [Digest] = try parsed { try ImageDocument.diffIDs(ofConfig: bytes) }
+        let layers: [OrdinaryParts.Layer] = try archives.map(store.layers.layer)
         guard OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
             throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
         }
@@ -105,9 +100,8 @@ struct ImageOpener {
     }
 
     private static func document(_ file: File, expecting digest: Digest, _ what: String) throws(StoreError) -> [UInt8] {
-        let bytes: [UInt8]
-        do throws(SystemError) { bytes = try file.contents(limit: Limits.maxManifestSize) } catch {
-            throw StoreError(error, "read the \(what)")
+        let bytes: [UInt8] = try attempt("read the \(what)") { () throws(SystemError) in
+            try file.contents(limit: Limits.maxManifestSize)
         }
         try requireDigest(SHA256.hash(bytes), digest, of: "a \(what)")
         return bytes
@@ -128,7 +122,7 @@ struct ImageOpener {
             try store.trust.refuseFalseLayers(among: [blob])
             devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
         }
-        do throws(ErofsError) {
+        do {
             // overlayfs stores inode numbers of its lower volume in upper directories. Earlier releases numbered the
             // inodes differently, so this must be another volume than theirs.
             var id = Array(SHA256.hash(Array("chunkd volume 2\0".utf8) + uuid.rawBytes).rawBytes.prefix(16))
@@ -136,11 +130,7 @@ struct ImageOpener {
             id[6] = id[6] & 0x0F | 0x80
             id[8] = id[8] & 0x3F | 0x80
             let image = try BootstrapWriter.write(tree.fileTree(), devices: devices, uuid: id)
-            let sizes = devices.map(\.size)
-            let result: Result<Void, ErofsError> = image.withUnsafeBytes { raw in
-                Result { () throws(ErofsError) in _ = try BootstrapValidator.validate(raw, devices: sizes) }
-            }
-            try result.get()
+            try image.withUnsafeBytes { _ = try BootstrapValidator.validate($0, devices: devices.map(\.size)) }
             return image
         } catch { throw StoreError(.invalidBootstrap, "image \(uuid): \(error)", errno: EINVAL) }
     }

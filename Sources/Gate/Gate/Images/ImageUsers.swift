@@ -7,7 +7,7 @@ import LinuxSystem
 /// lost, old or wrong.
 ///
 /// A namespace without a process has no table to read. `LiveImages.isAlive` notices its mounts too, but cannot name them.
-package struct ImageUsers {
+struct ImageUsers {
     private struct User {
         /// Text for an error message.
         var text: String
@@ -45,7 +45,7 @@ package struct ImageUsers {
     private var others: (directories: Set<String>, superblocks: Set<String>) = ([], [])
 
     /// Looks through the mount tables of all processes. `images` is the directory that the gate mounts images beneath.
-    package static func find(images: String) throws(SystemError) -> ImageUsers {
+    static func find(images: String) throws(SystemError) -> ImageUsers {
         var found = ImageUsers(images: images)
         let table = try readProcFile("/proc/self/mountinfo")
         found.findOwn(table)
@@ -69,10 +69,10 @@ package struct ImageUsers {
     private init(images: String) { self.images = images }
 
     /// The use of the image; nil when no mount beside the gate's own shows it.
-    package subscript(image: Digest) -> String? { users[image.hex]?.text }
+    subscript(image: Digest) -> String? { users[image.hex]?.text }
 
     /// The use of the image, if that mount is still there. This reads one table instead of all.
-    package func confirmed(_ image: Digest) -> String? {
+    func confirmed(_ image: Digest) -> String? {
         guard let user = users[image.hex],
             let table = try? readProcFile("/proc/\(user.pid.map(String.init) ?? "self")/mountinfo"),
             MountEntry.parse(table).contains(user.mount)

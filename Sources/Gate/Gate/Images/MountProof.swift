@@ -13,10 +13,7 @@ final class ProofCounter: Sendable {
     func count(during body: () -> Void) -> Int {
         events.withLock { $0 = 0 }
         body()
-        return events.withLock { events in
-            defer { events = nil }
-            return events ?? 0
-        }
+        return events.withLock { $0.take() ?? 0 }
     }
 
     /// Notes an event of this process; false when none is expected.
@@ -57,7 +54,9 @@ enum MountProof {
                 absentByte(of: image.blobs[device - 1], in: range)
             }
         } catch { throw StoreError(.invalidBootstrap, "\(error)", errno: EINVAL) }
-        let root = try open(image.mountPath)
+        let root: File = try attempt("open \(image.mountPath)") { () throws(SystemError) in
+            try Directory.open(image.mountPath)
+        }
         for device in partial.sorted() {
             let open = blobs[device - 1]
             // If the search found no file, there may be none with absent data, or the search was cut short. So the
@@ -80,16 +79,10 @@ enum MountProof {
         }
     }
 
-    private static func open(_ path: String) throws(StoreError) -> File {
-        do throws(SystemError) { return try Directory.open(path) } catch { throw StoreError(error, "open \(path)") }
-    }
-
     /// The first byte of `range` that lies in an absent chunk.
     private static func absentByte(of blob: Blob, in range: Range<UInt64>) -> UInt64? {
-        for chunk in blob.boundaries.chunks(covering: range) where !blob.resident.contains(chunk) {
-            return max(range.lowerBound, blob.boundaries.range(of: chunk).lowerBound)
-        }
-        return nil
+        blob.boundaries.chunks(covering: range).first { !blob.resident.contains($0) }
+            .map { max(range.lowerBound, blob.boundaries.range(of: $0).lowerBound) }
     }
 
     /// Reads one byte, without read-ahead. What the read returns does not matter: it is denied.

@@ -4,18 +4,18 @@ import LinuxSystem
 import Synchronization
 
 /// The epoch: it counts the starts of the gate without kept descriptors, in `<state>/gate/epoch`.
-package enum Epoch {
+enum Epoch {
     private static func path(_ root: String) -> String { root + "/epoch" }
 
     /// The last epoch; 0 when there is none to read.
-    package static func current(root: String) -> UInt64 {
+    static func current(root: String) -> UInt64 {
         let bytes = (try? File(path: path(root), flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64)) ?? []
         return UInt64(String(decoding: bytes, as: UTF8.self).prefix { $0.isNumber }) ?? 0
     }
 
     /// Writes the next epoch, after a start without kept descriptors. If it cannot be written it still counts for this
     /// process.
-    package static func write(_ number: UInt64, root: String) throws(SystemError) {
+    static func write(_ number: UInt64, root: String) throws(SystemError) {
         try Directory.replaceFile(path(root), Array("\(number)\n".utf8))
     }
 }
@@ -23,7 +23,7 @@ package enum Epoch {
 /// The tainted images. They were in use and partly fetched while no process held their groups, so readers got zeros
 /// with success (docs/internals/kernel.md, law 3). An image stays tainted as long as its file system lives, since mapped pages
 /// stay.
-package final class Taints: Sendable {
+final class Taints: Sendable {
     private let store: Store
     private let counters: GateCounters
     private let log: GateLog
@@ -52,10 +52,10 @@ package final class Taints: Sendable {
         }
     }
 
-    package func contains(_ image: Digest) -> Bool { images.withLock { $0.contains(image) } }
+    func contains(_ image: Digest) -> Bool { images.withLock { $0.contains(image) } }
 
     /// Forgets images whose file systems are gone; returns how many are left.
-    package func count() -> Int {
+    func count() -> Int {
         let gone = images.withLock { $0 }.filter { !store.live.isAlive($0) }
         for image in gone { unlink(Self.marker(store, image)) }
         return images.withLock { images in

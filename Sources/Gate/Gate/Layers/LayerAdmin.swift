@@ -27,7 +27,7 @@ final class LayerAdmin: Sendable {
     private let log: GateLog
     private let lane = JobThread("layers", capacity: 256)
     private let proofs: LayerProofs
-    private let drafts: Drafts
+    private let drafts: Drafts = Drafts()
     private let authoritiesFound = Atomic(0)
 
     /// Layers that are being written. Only the lane's thread uses them.
@@ -45,7 +45,6 @@ final class LayerAdmin: Sendable {
         self.outbox = outbox
         self.log = log
         proofs = LayerProofs(images: images, syncer: syncer, counters: counters, log: log)
-        drafts = Drafts()
     }
 
     func start() throws(SystemError) {

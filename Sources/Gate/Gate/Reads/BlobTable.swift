@@ -4,7 +4,7 @@ import LinuxSystem
 import Synchronization
 
 /// The blobs that the gate serves, by handle and by key. Thread-safe.
-package final class BlobTable: Sendable {
+final class BlobTable: Sendable {
     private struct State {
         var byHandle: [OpenBlob?] = []
         var byKey: [ResidencyMap.Key: OpenBlob] = [:]

@@ -4,7 +4,7 @@ import LinuxSystem
 import Synchronization
 
 /// Threads that verify and write chunks: hash, compare with the index, write, mark resident, answer.
-package final class FillPool: Sendable {
+final class FillPool: Sendable {
     /// A chunk to make resident.
     enum Job: Sendable {
         /// Bytes in a slot of the session's arena.
@@ -18,16 +18,14 @@ package final class FillPool: Sendable {
     private let jobs = Monitor<[Job]>([])
     private let blobs: BlobTable
     private let counters: GateCounters
-    private let outbox: Outbox
     private let syncer: Syncer
     private let log: GateLog
     /// Time of the last log line that says that the disk is full.
     private let saidFull = Mutex<Monotonic?>(nil)
 
-    init(blobs: BlobTable, counters: GateCounters, outbox: Outbox, syncer: Syncer, log: GateLog) {
+    init(blobs: BlobTable, counters: GateCounters, syncer: Syncer, log: GateLog) {
         self.blobs = blobs
         self.counters = counters
-        self.outbox = outbox
         self.syncer = syncer
         self.log = log
     }
@@ -55,11 +53,10 @@ package final class FillPool: Sendable {
             switch job {
             case .fill(let session, let at, let slot, let length, let repair):
                 let (status, errno) = fill(session, at, slot, Int(length), repair: repair, buffer)
-                session.reply(.filled(at: at, slot: slot, status: status, errno: UInt32(errno)), outbox)
+                session.reply(.filled(at: at, slot: slot, status: status, errno: UInt32(errno)))
             case .copy(let session, let to, let from):
                 let (status, errno) = copy(to, from, buffer)
-                session.reply(
-                    .filled(at: to, slot: GateProtocol.noSlot, status: status, errno: UInt32(errno)), outbox)
+                session.reply(.filled(at: to, slot: GateProtocol.noSlot, status: status, errno: UInt32(errno)))
             }
         }
     }
@@ -100,8 +97,8 @@ package final class FillPool: Sendable {
     private func copy(
         _ to: GateProtocol.ChunkAddress, _ from: GateProtocol.ChunkAddress, _ buffer: UnsafeMutableRawBufferPointer
     ) -> (GateProtocol.FillStatus, Int32) {
-        guard let target = blobs[to], let source = blobs[from] else { return (.unknown, 0) }
-        guard source.blob.resident.contains(Int(from.chunk)) else { return (.unknown, 0) }
+        guard let target = blobs[to], let source = blobs[from], source.blob.resident.contains(Int(from.chunk))
+        else { return (.unknown, 0) }
         if target.blob.resident.contains(Int(to.chunk)) {
             target.shard.resolved(to, of: target)
             return (.resident, 0)
@@ -148,7 +145,7 @@ package final class FillPool: Sendable {
 }
 
 /// Makes chunks durable in batches, on a thread that no reader waits for, and lets complete blobs graduate.
-package final class Syncer: Sendable {
+final class Syncer: Sendable {
     private struct State {
         var dirtySince: Monotonic?
         var urgent = false

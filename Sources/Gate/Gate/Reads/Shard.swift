@@ -5,10 +5,10 @@ import PreContent
 import Synchronization
 
 /// A blob that the gate serves, with the number by which chunkd knows it.
-package final class OpenBlob: Sendable {
-    package let handle: UInt32
-    package let blob: Blob
-    package let shard: Shard
+final class OpenBlob: Sendable {
+    let handle: UInt32
+    let blob: Blob
+    let shard: Shard
     /// Counts the events that the proof of a mount raises on this blob.
     let proof = ProofCounter()
     let mark: BlobMark
@@ -28,8 +28,8 @@ package final class OpenBlob: Sendable {
 ///
 /// It answers hits inline and parks misses. It never writes data, hashes, logs or talks to a socket, so a stuck fetch or
 /// disk cannot delay a hit.
-package final class Shard: Sendable {
-    package let number: Int
+final class Shard: Sendable {
+    let number: Int
     private let counters: GateCounters
     private let outbox: Outbox
     private let blobs = Mutex<[FileIdentity: OpenBlob]>([:])
@@ -48,7 +48,7 @@ package final class Shard: Sendable {
     /// Length of the longest request that EROFS makes, in bytes. Linux reads ahead twice the window after
     /// POSIX_FADV_SEQUENTIAL, and two huge pages after MADV_HUGEPAGE, whatever the window is. It rounds both up to
     /// whole large folios, so the result is doubled. With 4 KiB pages and a window of 512 KiB it is 8 MiB.
-    package static func longestRead(readAhead: Int, pageSize: Int) -> Int {
+    static func longestRead(readAhead: Int, pageSize: Int) -> Int {
         let hugePage = pageSize / 8 * pageSize
         return 2 * max(2 * readAhead, 2 * hugePage)
     }

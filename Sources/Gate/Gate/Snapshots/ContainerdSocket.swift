@@ -6,9 +6,9 @@ import LinuxSystem
 /// containerd mounts, as root, what it is told on this socket, and chunkd may make sockets in the same directory. So
 /// root makes this one before chunkd can. The keeper holds it: it stays while chunksnap or this process is replaced,
 /// and calls wait in its queue. This process never accepts on it. Connections are refused until chunksnap listens.
-package enum ContainerdSocket {
+enum ContainerdSocket {
     /// Returns the kept socket if it still lies at `path`, else a new one.
-    package static func find(
+    static func find(
         _ path: String, in runDirectory: String, kept: File?, keeper: KeeperClient
     ) throws(SystemError) -> File {
         if let file = kept, StreamListener.isFound(file, at: path), isRoots(path) { return file }
@@ -25,7 +25,7 @@ package enum ContainerdSocket {
 
     /// Replaces the file at `path` by a new socket. Meanwhile only root may write to the directory: the sticky bit
     /// keeps chunkd from removing root's files, but not from making a file at `path` first.
-    package static func make<Socket>(
+    static func make<Socket>(
         _ path: String, in runDirectory: String, _ bind: (String) throws(SystemError) -> Socket
     ) throws(SystemError) -> Socket {
         let parent = path.lastIndex(of: "/").map { String(path[..<$0]) } ?? ""

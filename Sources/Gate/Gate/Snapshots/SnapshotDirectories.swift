@@ -3,13 +3,13 @@ import Glibc
 import LinuxSystem
 
 /// Takes the answer to one request of chunksnap. Called once, by any thread.
-package typealias SnapshotAnswer = @Sendable (GateProtocol.Event) -> Void
+typealias SnapshotAnswer = @Sendable (GateProtocol.Event) -> Void
 
 /// The directories of container snapshots: `<root>/snapshots/<id>/{fs,work}`. They belong to root, and containers write
 /// into them through overlay file systems. chunksnap is not root, so chunkgate makes and removes them for it.
 ///
 /// One thread makes, removes and lists them, one measures them, and one deletes removed ones.
-package final class SnapshotDirectories: Sendable {
+final class SnapshotDirectories: Sendable {
     private let path: String
     private let trash: SnapshotTrash
     private let store: Store
@@ -42,19 +42,19 @@ package final class SnapshotDirectories: Sendable {
 
     private static let unfinished = ".new-"
 
-    package func start() throws(SystemError) {
+    func start() throws(SystemError) {
         try quick.start()
         try slow.start()
         try trash.start()
     }
 
     /// Number of removed trees that are not deleted yet.
-    package var waitingForDeletion: Int { trash.count }
+    var waitingForDeletion: Int { trash.count }
 
     // MARK: Requests
 
     /// Queues a request about snapshots; false when too many wait.
-    package func take(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) -> Bool {
+    func take(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) -> Bool {
         guard case .snapshotUsage(let id) = request else { return quick.add { [self] in carryOut(request, answer) } }
         if !slow.add({ [self] in measure(id, answer) }) {
             refuse(

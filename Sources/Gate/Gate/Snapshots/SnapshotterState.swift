@@ -2,13 +2,13 @@ import Glibc
 import LinuxSystem
 
 /// `<state>/snapshotter`, the directory of chunksnap's ledger: docs/internals/formats/snapshots.md, "The ledger".
-package enum SnapshotterState {
+enum SnapshotterState {
     /// The files of the ledger. The write-ahead log comes first: the newest changes are only there.
     private static let files = ["snapshots.sqlite-wal", "snapshots.sqlite-shm", "snapshots.sqlite"]
 
     /// Makes the directory for chunksnap's user. At the first start of a gate that knows chunksnap, it moves the ledger
     /// there that chunkd kept until then. After that, chunkd is not believed about the files that containers run on.
-    package static func prepare(state: String, user: AgentUser?, agent: AgentUser?) throws(SystemError) {
+    static func prepare(state: String, user: AgentUser?, agent: AgentUser?) throws(SystemError) {
         let (path, done) = (state + "/snapshotter", state + "/gate/ledger-moved")
         if !Directory.exists(path) { try Directory.create(path, mode: 0o700) }
         if !Directory.exists(done) {

@@ -9,34 +9,34 @@ import Synchronization
 /// Thread-safe. Writers use descriptors that were opened before the file was marked, so they raise no events
 /// (docs/internals/kernel.md, law 6). The set in memory decides which chunks are resident. The map on disk follows, always after
 /// the data.
-package final class Blob: Sendable {
-    package let key: ResidencyMap.Key
-    package let boundaries: ChunkBoundaries
+final class Blob: Sendable {
+    let key: ResidencyMap.Key
+    let boundaries: ChunkBoundaries
     /// The backing file, opened before it was ever marked.
-    package let data: File
+    let data: File
     /// The backing file, opened for reading only before it was marked: reading through it raises no events. chunkd gets
     /// it to serve peers from.
-    package let reader: File
+    let reader: File
     /// Device and inode of the backing file, by which its events are recognised.
-    package let inode: FileIdentity
+    let inode: FileIdentity
     /// Path of the backing file, for the mount's device option.
-    package let path: String
+    let path: String
     /// Chunks whose verified bytes are in the backing file.
-    package let resident: ResidentSet
+    let resident: ResidentSet
     /// Raw bytes of the resident chunks. Counted anew each time, in O(chunks) unless the blob is complete.
-    package var residentBytes: UInt64 {
+    var residentBytes: UInt64 {
         if resident.count == boundaries.count { return boundaries.rawSize }
         return (0..<boundaries.count).reduce(0) { sum, number in
             resident.contains(number) ? sum + UInt64(boundaries.range(of: number).count) : sum
         }
     }
     /// Chunks that a reader has asked for since this process opened the blob.
-    package let touched: ResidentSet
+    let touched: ResidentSet
     /// The condition in which the map was found. Any but `.good` is counted.
-    package let mapCondition: ResidencyMap.Condition
+    let mapCondition: ResidencyMap.Condition
     /// Number of chunks that are in the map on disk but not in the file. They are absent now, but an earlier mount may
     /// have read zeros.
-    package let missingChunks: Int
+    let missingChunks: Int
 
     private let index: File
     private let map: File
@@ -73,7 +73,7 @@ package final class Blob: Sendable {
 
     /// Opens a blob directory with `data`, `map` and `index.caibx`. `kept` has the predecessor's descriptors of `data`,
     /// if there are any: the file may be marked by now.
-    package init(
+    init(
         directory: File, path: String, key: ResidencyMap.Key, kept: (data: File?, reader: File?),
         isVouched: Bool = false
     ) throws(StoreError) {
@@ -147,7 +147,7 @@ package final class Blob: Sendable {
     }
 
     /// Reads, hashes and decodes a chunk index file.
-    package static func decodeIndex(_ file: File, expecting digest: Digest) throws(StoreError) -> ChunkIndex {
+    static func decodeIndex(_ file: File, expecting digest: Digest) throws(StoreError) -> ChunkIndex {
         let bytes = try attempt("read chunk index \(digest)") { () throws(SystemError) in
             try file.contents(limit: Limits.maxChunkIndexSize)
         }
@@ -158,17 +158,17 @@ package final class Blob: Sendable {
     }
 
     /// Whether the file at `path`, which a mount opens, is the one that this process writes and checks.
-    package var isInPlace: Bool { (try? FileIdentity(path: path)) == inode }
+    var isInPlace: Bool { (try? FileIdentity(path: path)) == inode }
 
     /// The backing file covers whole EROFS blocks.
-    package static func backingSize(_ rawSize: UInt64) -> UInt64 {
+    static func backingSize(_ rawSize: UInt64) -> UInt64 {
         let block = UInt64(Limits.blockSize)
         return (rawSize + block - 1) / block * block
     }
 
     /// The index entry of chunk `number`. Its digest is read from the index file, which was verified at load: 32 bytes
     /// per chunk in memory would be most of the gate's memory.
-    package func entry(_ number: Int) throws(StoreError) -> ChunkIndex.Entry {
+    func entry(_ number: Int) throws(StoreError) -> ChunkIndex.Entry {
         let offset = Self.indexEntriesStart + UInt64(number * Self.indexEntrySize) + 8
         let raw = try attempt("read chunk index \(key.index)") { () throws(SystemError) in
             try index.bytes(at: offset, count: Digest.byteCount)
@@ -180,7 +180,7 @@ package final class Blob: Sendable {
     }
 
     /// Writes a verified chunk and makes it resident in memory. `sync` makes it durable.
-    package func write(_ chunk: borrowing VerifiedChunk, at number: Int) throws(StoreError) {
+    func write(_ chunk: borrowing VerifiedChunk, at number: Int) throws(StoreError) {
         let failures = try beginWrite()
         try DiskFloor.check(data, path, for: chunk.bytes.count)
         do throws(SystemError) {
@@ -257,7 +257,7 @@ package final class Blob: Sendable {
 
     /// Shares or copies a chunk's extents from another blob and verifies what arrived, then makes it resident.
     /// `buffer` has room for the chunk.
-    package func copy(
+    func copy(
         _ number: Int, from source: Blob, chunk: Int, buffer: UnsafeMutableRawBufferPointer
     ) throws(StoreError) {
         let from = source.boundaries.range(of: chunk)
@@ -300,16 +300,16 @@ package final class Blob: Sendable {
     }
 
     /// Whether the map on disk says that every chunk is there, and the layer of an ordinary image is proven.
-    package var isGraduated: Bool { durable.withLock { $0.graduated } && !isVouched }
-    package var isComplete: Bool { resident.count == boundaries.count }
-    package var isVouched: Bool { vouched.load(ordering: .acquiring) }
+    var isGraduated: Bool { durable.withLock { $0.graduated } && !isVouched }
+    var isComplete: Bool { resident.count == boundaries.count }
+    var isVouched: Bool { vouched.load(ordering: .acquiring) }
     /// Notes that the layer is known only by an indexer's word.
-    package func noteVouched() { vouched.store(true, ordering: .releasing) }
+    func noteVouched() { vouched.store(true, ordering: .releasing) }
     /// Notes that the layer is what its indexer had said.
-    package func noteProven() { vouched.store(false, ordering: .releasing) }
+    func noteProven() { vouched.store(false, ordering: .releasing) }
 
     /// The result of a sync.
-    package enum SyncResult: Equatable, Sendable {
+    enum SyncResult: Equatable, Sendable {
         case clean, synced
         /// The blob was synced and is now complete on disk: its mark may go.
         case graduated
@@ -318,7 +318,7 @@ package final class Blob: Sendable {
     /// Makes the resident chunks durable: data first, then the map (docs/internals/kernel.md, law 20). After an error every chunk
     /// since the last good sync is absent again: the kernel reports a lost write once, and later says that all is well
     /// (law 19).
-    package func sync() throws(StoreError) -> SyncResult {
+    func sync() throws(StoreError) -> SyncResult {
         try syncing.withLock { _ throws(StoreError) in try syncAlone() }
     }
 
@@ -361,7 +361,7 @@ package final class Blob: Sendable {
 
     /// Makes chunks absent whose bytes on disk are damaged. The bytes stay: a reader that was let through may be about
     /// to read them, and only verified ones may take their place. The map on disk follows with the next `sync`.
-    package func discard(_ chunks: [Int]) {
+    func discard(_ chunks: [Int]) {
         durable.withLock { state in
             var bits = state.map.bits
             for chunk in chunks where resident.remove(chunk) {
@@ -374,7 +374,7 @@ package final class Blob: Sendable {
     }
 
     /// Hashes a resident chunk on disk; false when its digest is not the one in the index. `buffer` has room for it.
-    package func verify(_ number: Int, buffer: UnsafeMutableRawBufferPointer) throws(StoreError) -> Bool {
+    func verify(_ number: Int, buffer: UnsafeMutableRawBufferPointer) throws(StoreError) -> Bool {
         let entry = try entry(number)
         let room = UnsafeMutableRawBufferPointer(rebasing: buffer[..<entry.size])
         // The kernel's copy is dropped first, so that the disk is checked, and afterwards too, since few of these

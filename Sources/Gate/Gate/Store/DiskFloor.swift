@@ -5,11 +5,11 @@ import LinuxSystem
 ///
 /// chunkgate is root and could take the last block, even the blocks reserved for root. chunkd's databases, containerd
 /// and the containers share the file system and cannot: they would fail while images go on growing.
-package enum DiskFloor {
+enum DiskFloor {
     /// The free bytes that chunkgate leaves: 2 % of the file system, but at least 64 MiB and at most 1 GiB, since
     /// databases and logs need no more. It is never more than a sixteenth of the file system, so that small ones can be
     /// used at all.
-    package static func bytes(of space: FileSystemSpace) -> UInt64 {
+    static func bytes(of space: FileSystemSpace) -> UInt64 {
         min(max(space.total / 50, 64 << 20), 1 << 30, space.total / 16)
     }
 

@@ -14,8 +14,7 @@ struct ImageStore {
             try records.bootstrapFile(digest).size()
         }
         let digests = try records.manifestDigests(of: digest)
-        var opened: [Blob] = []
-        for key in digests.blobs { opened.append(try blobs.blob(key)) }
+        let opened: [Blob] = try digests.blobs.map(blobs.blob)
         return StoredImage(
             digest: digest, digests: digests, directory: path, bootstrapSize: bootstrapSize, blobs: opened,
             isOrdinary: try records.ordinaryParts(of: digest) != nil)

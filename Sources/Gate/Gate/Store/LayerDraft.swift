@@ -10,9 +10,9 @@ import Zstandard
 ///
 /// chunkgate divides and hashes the archive itself, so it trusts no other process about the content. Nothing is visible
 /// before `finish`. One user at a time.
-package final class LayerDraft {
+final class LayerDraft {
     /// The digest that the archive must have.
-    package let layer: Digest
+    let layer: Digest
     private let path: String
     private let data: File
     private let headers: File
@@ -48,7 +48,7 @@ package final class LayerDraft {
     deinit { try? Directory.removeFlat(path) }
 
     /// Takes the next bytes of the archive. The caller's memory must not change meanwhile.
-    package func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
+    func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
         try DiskFloor.check(data, path, for: bytes.count)
         archive.update(bytes)
         size += UInt64(bytes.count)

@@ -20,10 +20,7 @@ struct LayerFiles {
 
     func sum() throws(SystemError) -> [UInt8] {
         var sum = SHA256()
-        for name in ["index", "headers.zst"] {
-            let bytes = try contents(name)
-            bytes.withUnsafeBytes { sum.update($0) }
-        }
+        for name in ["index", "headers.zst"] { try contents(name).withUnsafeBytes { sum.update($0) } }
         return Array(sum.finalize().hex.utf8)
     }
 
@@ -81,7 +78,7 @@ struct LayerFiles {
     func matches(_ blob: Blob) throws(StoreError) -> Bool {
         var parser = TarParser()
         var archive = SHA256()
-        var reader = DeviceReader(blob)
+        let reader = DeviceReader(blob)
         do {
             try eachHeader { piece in
                 var rest = piece[...]
@@ -112,28 +109,22 @@ struct LayerFiles {
 }
 
 /// Reads a device in order, and looks at the bytes between files.
-private struct DeviceReader {
+private final class DeviceReader {
     private let file: File
-    private let buffer: UnsafeMutableRawBufferPointer
+    private let buffer: UnsafeMutableRawBufferPointer = .allocate(byteCount: 1 << 20, alignment: 4096)
     private var end: UInt64 = 0
     private let size: UInt64
     /// Whether all files lie within the device, with only zeros between them.
     private(set) var fits = true
-    private let owner: Owner
-
-    private final class Owner {
-        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 1 << 20, alignment: 4096)
-        deinit { buffer.deallocate() }
-    }
 
     init(_ blob: Blob) {
         file = blob.reader
         size = blob.boundaries.rawSize
-        owner = Owner()
-        buffer = owner.buffer
     }
 
-    private mutating func read(_ count: UInt64, _ take: (UnsafeRawBufferPointer) -> Void) throws(SystemError) {
+    deinit { buffer.deallocate() }
+
+    private func read(_ count: UInt64, _ take: (UnsafeRawBufferPointer) -> Void) throws(SystemError) {
         var left = count
         while left > 0 {
             let room = UnsafeMutableRawBufferPointer(rebasing: buffer.prefix(Int(clamping: left)))
@@ -146,13 +137,13 @@ private struct DeviceReader {
         }
     }
 
-    mutating func skip(to offset: UInt64) throws(SystemError) {
+    func skip(to offset: UInt64) throws(SystemError) {
         var isZero = true
         try read(offset - min(offset, end)) { bytes in isZero = isZero && bytes.allSatisfy { $0 == 0 } }
         fits = fits && isZero
     }
 
-    mutating func hash(_ section: DataSection, into archive: inout SHA256) throws(SystemError) {
+    func hash(_ section: DataSection, into archive: inout SHA256) throws(SystemError) {
         fits = fits && section.device + section.count <= size
         guard fits else { return }
         try skip(to: section.device)

@@ -1,6 +1,5 @@
 import ChunkModel
 import Glibc
-import ImageFormat
 import Integrity
 import LinuxSystem
 
@@ -22,21 +21,20 @@ struct LayerStore {
     func finish(_ draft: LayerDraft) throws(StoreError) -> Blob? {
         let index = try draft.finish()
         let temporary = directory.layer(draft.layer).staged.path
-        var key: ResidencyMap.Key?
+        var blob: Blob?
         if index.count > 0 {
             let sizes = ContentChunker.Parameters.standard
             let file = index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max))
-            key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(file))
+            let key: ResidencyMap.Key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(file))
             try attempt("add layer \(draft.layer)") { () throws(SystemError) in
                 try StoreFiles.writeNew(temporary + "/index.caibx", file)
             }
+            blob = try blobs.addComplete(key, index, from: temporary)
         }
-        var blob: Blob?
-        if let key { blob = try blobs.addComplete(key, index, from: temporary) }
         try attempt("add layer \(draft.layer)") { () throws(SystemError) in
             // These are left when the layer has no data, or another image has brought its blob.
             for name in ["data", "index.caibx"] { unlink("\(temporary)/\(name)") }
-            try StoreFiles.writeNew(temporary + "/index", Array((key?.index.hex ?? "").utf8))
+            try StoreFiles.writeNew(temporary + "/index", Array((blob?.key.index.hex ?? "").utf8))
             try placeLayer(draft.layer)
         }
         return blob

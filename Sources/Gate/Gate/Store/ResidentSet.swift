@@ -1,16 +1,16 @@
 import Synchronization
 
 /// A set of chunk numbers that many threads read and write without a lock.
-package final class ResidentSet: @unchecked Sendable {
+final class ResidentSet: @unchecked Sendable {
     // @unchecked: every word is an Atomic; the pointer never changes.
     private let words: UnsafeMutablePointer<Atomic<UInt64>>
     private let wordCount: Int
     private let members: Atomic<Int>
     /// Every chunk number is below this.
-    package let capacity: Int
+    let capacity: Int
 
     /// A set from a bit map (bit n%8 of byte n/8).
-    package init(capacity: Int, bits: [UInt8] = []) {
+    init(capacity: Int, bits: [UInt8] = []) {
         self.capacity = capacity
         wordCount = (capacity + 63) / 64
         words = .allocate(capacity: max(1, wordCount))
@@ -25,23 +25,20 @@ package final class ResidentSet: @unchecked Sendable {
     }
 
     /// Number of members.
-    package var count: Int { members.load(ordering: .acquiring) }
+    var count: Int { members.load(ordering: .acquiring) }
 
-    package func contains(_ chunk: Int) -> Bool {
+    func contains(_ chunk: Int) -> Bool {
         precondition(chunk >= 0 && chunk < capacity, "chunk \(chunk) of \(capacity)")
         return words[chunk >> 6].load(ordering: .acquiring) >> UInt64(chunk & 63) & 1 == 1
     }
 
     /// Whether every chunk of a range is a member; true for an empty range.
-    package func containsAll(_ range: Range<Int>) -> Bool {
-        for chunk in range where !contains(chunk) { return false }
-        return true
-    }
+    func containsAll(_ range: Range<Int>) -> Bool { range.allSatisfy { contains($0) } }
 
     /// Adds a chunk; true when it was not a member. A thread that sees the member also sees all writes made before it
     /// was added.
     @discardableResult
-    package func insert(_ chunk: Int) -> Bool {
+    func insert(_ chunk: Int) -> Bool {
         precondition(chunk >= 0 && chunk < capacity, "chunk \(chunk) of \(capacity)")
         let bit: UInt64 = 1 << UInt64(chunk & 63)
         let old = words[chunk >> 6].bitwiseOr(bit, ordering: .acquiringAndReleasing).oldValue
@@ -52,7 +49,7 @@ package final class ResidentSet: @unchecked Sendable {
 
     /// Removes a chunk; true when it was a member.
     @discardableResult
-    package func remove(_ chunk: Int) -> Bool {
+    func remove(_ chunk: Int) -> Bool {
         precondition(chunk >= 0 && chunk < capacity, "chunk \(chunk) of \(capacity)")
         let bit: UInt64 = 1 << UInt64(chunk & 63)
         let old = words[chunk >> 6].bitwiseAnd(~bit, ordering: .acquiringAndReleasing).oldValue
@@ -62,7 +59,7 @@ package final class ResidentSet: @unchecked Sendable {
     }
 
     /// Replaces all members (after a failed sync; with no mutation under way).
-    package func replace(bits: [UInt8]) {
+    func replace(bits: [UInt8]) {
         var count = 0
         for number in 0..<wordCount {
             var word: UInt64 = 0
@@ -76,7 +73,7 @@ package final class ResidentSet: @unchecked Sendable {
     }
 
     /// The members as a bit map.
-    package func bits() -> [UInt8] {
+    func bits() -> [UInt8] {
         var out = [UInt8](repeating: 0, count: (capacity + 7) / 8)
         for number in 0..<wordCount {
             let word = words[number].load(ordering: .acquiring)

@@ -3,39 +3,39 @@ import Glibc
 import LinuxSystem
 
 /// The reason why the store refuses an image or a chunk.
-package struct StoreError: Error, CustomStringConvertible, Sendable {
+struct StoreError: Error, CustomStringConvertible, Sendable {
     /// A closed set, for metric labels and errnos on the wire.
-    package enum Code: String, Sendable {
+    enum Code: String, Sendable {
         case system, digestMismatch, manifestMismatch, invalidIndex, invalidBootstrap, invalidLayer,
             unsupportedFileSystem
         case newerFormat, notFound, busy, limit, untrusted, unguarded, diskFull
     }
 
-    package let code: Code
+    let code: Code
     /// The message: what failed, where, and what was expected and found.
-    package let message: String
+    let message: String
     /// The errno behind `system`, or a fitting one for the wire.
-    package let errno: Int32
+    let errno: Int32
 
-    package init(_ code: Code, _ message: String, errno: Int32) {
+    init(_ code: Code, _ message: String, errno: Int32) {
         self.code = code
         self.message = message
         self.errno = errno
     }
 
     /// A failed system call, with what was being done.
-    package init(_ error: SystemError, _ doing: String) {
+    init(_ error: SystemError, _ doing: String) {
         self.init(.system, "\(doing): \(error)", errno: error.errno)
     }
 
     /// Whether files are damaged or gone, so that right ones may replace them. Files that the disk only fails to read
     /// just now may be in order.
-    package var isDamage: Bool {
+    var isDamage: Bool {
         // A symbolic link in a file's place is ELOOP.
         [.digestMismatch, .manifestMismatch, .invalidIndex].contains(code) || [ENOENT, ELOOP].contains(errno)
     }
 
-    package var description: String { message }
+    var description: String { message }
 }
 
 /// Runs system calls. A failure names what was being done.

@@ -6,7 +6,7 @@ import PreContent
 ///
 /// As long as it lives the fanotify groups live, so no reader is let through unanswered (docs/internals/kernel.md, laws 3 and 4).
 /// So it ends only when a worker has said that no mount needs them. docs/internals/architecture.md, "Supervisor".
-package struct Keeper: ~Copyable {
+struct Keeper: ~Copyable {
     private var kept: KeptFiles
     private var starter: WorkerStarter
     private var denial: KeeperDenial
@@ -19,7 +19,7 @@ package struct Keeper: ~Copyable {
     private let signals: Signals
     private var log: KeeperLog
 
-    package init(
+    init(
         stateDirectory: String, kept: KeptFiles, starter: WorkerStarter, denyAfterMilliseconds: Int,
         signals: consuming Signals, log: GateLog
     ) {
@@ -34,7 +34,7 @@ package struct Keeper: ~Copyable {
     }
 
     /// Runs workers until one releases this process; returns its exit status.
-    package mutating func run() -> Int32 {
+    mutating func run() -> Int32 {
         while true {
             if worker == nil && starter.milliseconds == 0 {
                 start()
@@ -196,7 +196,7 @@ package struct Keeper: ~Copyable {
                 return nil
             case "A":
                 worker?.hasGroups = true
-                for (name, file) in kept.all { reply("F" + name, file, on: socket) }
+                for (name, file) in kept.files { reply("F" + name, file, on: socket) }
                 reply("E", nil, on: socket)
                 return nil
             case "!": worker?.failure = SystemError(Int32(message.bytes.last ?? 0), "run the program")

@@ -2,20 +2,20 @@
 ///
 /// The two may be of different releases. A message that one side does not know is passed over, so neither may rely on
 /// an answer that an older release does not give.
-package enum KeeperProtocol {
+enum KeeperProtocol {
     /// Descriptor at which the worker finds its end of the pair.
-    package static let workerDescriptor: Int32 = 3
+    static let workerDescriptor: Int32 = 3
     /// Set in the worker's environment, to the version of these messages. Version 1 answers nothing but `G` and `A`.
-    package static let variable = "CHUNKGATE_CHILD"
-    package static let version = 2
+    static let variable = "CHUNKGATE_CHILD"
+    static let version = 2
     /// Exit status of a worker that ended because it was asked to be replaced.
-    package static let replaceStatus: Int32 = 75
+    static let replaceStatus: Int32 = 75
 
     /// Longest name of a descriptor, in bytes.
     static let maxName = 128
     /// Limit of kept descriptors: groups, journal, listeners, and two per blob on the node, so some 8,000 blobs. The
     /// service manager returns their names in one variable, which execve(2) limits to 128 KiB: 7 bytes per name.
-    package static let maxKept = 16_384
+    static let maxKept = 16_384
 
     /// The worker's first message: it will say when it is ready.
     static let hello = "Hello"
@@ -30,41 +30,41 @@ package enum KeeperProtocol {
 }
 
 /// Names of descriptors the keeper holds. Blobs have theirs from `BlobStore`.
-package enum KeptName {
-    package static let journal = "journal"
+enum KeptName {
+    static let journal = "journal"
     /// Held from the first start without groups until recovery is over. A worker that finds it begins recovery anew.
-    package static let recovering = "recovering"
+    static let recovering = "recovering"
     static let listener = "listener"
     /// Device and inode of the listener's socket file.
     static let listenerPlace = "listener.place"
     /// The socket that containerd calls.
-    package static let containerd = "containerd"
+    static let containerd = "containerd"
     /// The socket on which chunkd of earlier releases served containerd itself.
-    package static let agentListener = "agent-listener"
+    static let agentListener = "agent-listener"
     /// Reservations of chunkd's ports.
     static let ports = (0..<4).map { "port.\($0)" }
     /// The lock on the state directory. It must go with the last process that has it, so the service manager never gets
     /// it.
-    package static let lock = "lock"
+    static let lock = "lock"
 
     /// The descriptor of /dev/fuse through which reads of device files come.
-    package static let requests = "fuse"
+    static let requests = "fuse"
     /// The root of the file system that has the device files.
-    package static let requestsRoot = "fuse.root"
+    static let requestsRoot = "fuse.root"
 
     /// Names that are needed only while a worker starts.
-    package static let ofStart = Set(
+    static let ofStart = Set(
         [journal, recovering, listener, listenerPlace, lock, requests, requestsRoot] + ports)
 
-    package static func group(_ number: Int) -> String { "group.\(number)" }
+    static func group(_ number: Int) -> String { "group.\(number)" }
 
     /// The descriptor of /dev/fuse through which requests for the tree of a mounted image come, where there is no EROFS.
-    package static func tree(_ number: Int) -> String { treePrefix + "\(number)" }
+    static func tree(_ number: Int) -> String { treePrefix + "\(number)" }
     /// The bootstrap of that image.
-    package static func treeBootstrap(_ number: Int) -> String { tree(number) + ".b" }
-    package static func isTree(_ name: String) -> Bool { name.hasPrefix(treePrefix) }
+    static func treeBootstrap(_ number: Int) -> String { tree(number) + ".b" }
+    static func isTree(_ name: String) -> Bool { name.hasPrefix(treePrefix) }
     /// The number in a name that `tree` has made.
-    package static func number(ofTree name: String) -> Int? {
+    static func number(ofTree name: String) -> Int? {
         isTree(name) ? Int(name.dropFirst(treePrefix.count)) : nil
     }
     private static let treePrefix = "tree."

@@ -1,20 +1,18 @@
 import LinuxSystem
 
 /// The named descriptors that a keeper holds. The service manager has copies of those that may outlive it.
-package struct KeptFiles {
-    private var files: [String: File]
+struct KeptFiles {
+    private(set) var files: [String: File]
     private var manager: ServiceManager?
 
     /// Begins with the descriptors that the service manager kept of an earlier keeper, if there is a service manager.
-    package init(_ manager: ServiceManager?, lock: File?) {
+    init(_ manager: ServiceManager?, lock: File?) {
         self.manager = manager
         files = self.manager?.takeHandedOver() ?? [:]
         if let lock { files[KeptName.lock] = lock }
     }
 
     subscript(_ name: String) -> File? { files[name] }
-
-    var all: [String: File] { files }
 
     /// The descriptors through which reads come: fanotify groups, or the one of /dev/fuse. While there is one, mounts
     /// may depend on it.

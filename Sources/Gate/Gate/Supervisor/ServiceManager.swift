@@ -6,7 +6,7 @@ import LinuxSystem
 ///
 /// Names are short there (`s0`, `s1`, …), because all come back in one variable of limited size. A table in a memory
 /// file, which is stored there too, has the full names: docs/internals/formats/keeper.md.
-package struct ServiceManager {
+struct ServiceManager {
     /// The descriptors of an earlier keeper, by full name. They are taken once.
     private var handedOver: [String: File] = [:]
 
@@ -32,7 +32,7 @@ package struct ServiceManager {
     private static let tableName = "table"
 
     /// Connects to the service manager; nil if there is none that takes descriptors.
-    package init?(environment: [String: String]) throws(SystemError) {
+    init?(environment: [String: String]) throws(SystemError) {
         guard let address = environment["NOTIFY_SOCKET"], address.hasPrefix("/") else { return nil }
         self.address = address
         let files = Self.inherited(environment)
@@ -55,7 +55,7 @@ package struct ServiceManager {
     private static func label(_ slot: Int) -> String { "s\(slot)" }
 
     /// Whether this process was given the descriptors of an earlier keeper.
-    package static func hasHandedOver(_ environment: [String: String]) -> Bool { count(environment) > 0 }
+    static func hasHandedOver(_ environment: [String: String]) -> Bool { count(environment) > 0 }
 
     private static func count(_ environment: [String: String]) -> Int32 {
         guard environment["LISTEN_PID"] == "\(getpid())" else { return 0 }
@@ -73,10 +73,7 @@ package struct ServiceManager {
         return files
     }
 
-    mutating func takeHandedOver() -> [String: File] {
-        defer { handedOver = [:] }
-        return handedOver
-    }
+    mutating func takeHandedOver() -> [String: File] { exchange(&handedOver, with: [:]) }
 
     // MARK: Changes
 

@@ -70,7 +70,7 @@ struct StartedWorker {
 
 /// Starts workers. The program on disk may be gone or replaced by one that does not work. When it fails to come up a
 /// few times, the keeper's own program is started instead, which is known to work.
-package struct WorkerStarter {
+struct WorkerStarter {
     private let disk: StartableProgram
     /// The program this process runs; it can be started although its file is gone.
     private let own: StartableProgram
@@ -88,7 +88,7 @@ package struct WorkerStarter {
     /// A worker that does not read an answer within this time is stuck.
     private static let sendTimeoutSeconds = 10
 
-    package init(environment: [String: String]) throws(SystemError) {
+    init(environment: [String: String]) throws(SystemError) {
         let arguments = ["chunkgate"]
         own = try StartableProgram(
             File(path: "/proc/self/exe", flags: O_RDONLY), arguments: arguments, environment: environment)

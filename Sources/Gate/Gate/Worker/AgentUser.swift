@@ -6,18 +6,18 @@ import LinuxSystem
 ///
 /// /etc/passwd is read here and not by getpwnam(3): that loads whatever libraries nsswitch.conf names into the process
 /// that is to be trusted, and this program is linked statically so that it can run on any distribution.
-package struct AgentUser: Equatable {
+struct AgentUser: Equatable {
     /// Its number; never 0.
-    package let uid: UInt32
+    let uid: UInt32
     /// Its group, which may make sockets in the run directory.
-    package let gid: UInt32
+    let gid: UInt32
 
     private static let passwd = "/etc/passwd"
     /// Room for some thousand users. A larger file is refused, not read.
     private static let maxPasswdBytes = 1 << 20
 
     /// The user that `text` names. Nil for an empty text: then only root may connect.
-    package static func find(_ text: String) throws(SystemError) -> AgentUser? {
+    static func find(_ text: String) throws(SystemError) -> AgentUser? {
         if text.isEmpty { return nil }
         var found = parse(text)
         if found == nil { found = lookUp(text, in: try contents(passwd)) }
@@ -35,14 +35,14 @@ package struct AgentUser: Equatable {
     }
 
     /// Reads `UID:GID`; nil for any other text.
-    package static func parse(_ text: String) -> AgentUser? {
+    static func parse(_ text: String) -> AgentUser? {
         let parts = text.split(separator: ":", omittingEmptySubsequences: false)
         guard parts.count == 2, let uid = UInt32(parts[0]), let gid = UInt32(parts[1]) else { return nil }
         return AgentUser(uid: uid, gid: gid)
     }
 
     /// Finds a name in passwd(5), with lines of the form `name:password:uid:gid:…`.
-    package static func lookUp(_ name: String, in file: [UInt8]) -> AgentUser? {
+    static func lookUp(_ name: String, in file: [UInt8]) -> AgentUser? {
         for line in file.split(separator: UInt8(ascii: "\n")) {
             let fields = line.split(separator: UInt8(ascii: ":"), maxSplits: 4, omittingEmptySubsequences: false)
             guard fields.count >= 4, fields[0].elementsEqual(name.utf8) else { continue }

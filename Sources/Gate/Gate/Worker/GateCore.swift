@@ -24,7 +24,7 @@ final class GateCore: Sendable {
     let store: Store
     let epoch: UInt64
     let deadlines: DeadlineWatch
-    private let syncer: Syncer
+    let syncer: Syncer
 
     private static let fillThreads = 2
     /// Milliseconds before each removal of leftovers: ten minutes. An image that a power cut tore comes again
@@ -51,7 +51,7 @@ final class GateCore: Sendable {
             kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: engine.shards, log: log)
         blobs = BlobTable(engine: engine, images: store.images, counters: counters)
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
-        fills = FillPool(blobs: blobs, counters: counters, outbox: outbox, syncer: syncer, log: log)
+        fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, log: log)
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         layers = LayerAdmin(
@@ -87,14 +87,9 @@ final class GateCore: Sendable {
     /// Counters and gauges for `stat`.
     func statistics() -> [GateProtocol.Counter: UInt64] {
         var out = counters.all
-        var blocked = 0
-        var oldest: Monotonic?
-        for shard in engine.shards {
-            let (count, since) = shard.blocked
-            blocked += count
-            if let since, oldest.map({ since < $0 }) ?? true { oldest = since }
-        }
-        out[.blockedReaders] = UInt64(blocked)
+        let blocked: [(count: Int, oldest: Monotonic?)] = engine.shards.map(\.blocked)
+        let oldest: Monotonic? = blocked.compactMap(\.oldest).min()
+        out[.blockedReaders] = UInt64(blocked.reduce(0) { $0 + $1.count })
         out[.oldestBlockedMilliseconds] = UInt64(oldest.map { Monotonic.now.milliseconds(since: $0) } ?? 0)
         out[.taintedImages] = UInt64(images.taints.count())
         out[.deviceFiles] = engine.way.rawValue
@@ -133,9 +128,6 @@ final class GateCore: Sendable {
         let end = Monotonic.now.adding(milliseconds: Self.stopMilliseconds)
         while !engine.loops.reduce(true, { $1.stop() && $0 }), Monotonic.now < end { usleep(200) }
     }
-
-    /// Makes all written chunks durable.
-    func sync() { syncer.syncAll() }
 
     /// Unmounts everything. Returns the reason if this process must not stop; then nothing has changed.
     func prepareToStop() -> String? {

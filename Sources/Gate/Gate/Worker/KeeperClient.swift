@@ -3,7 +3,7 @@ import LinuxSystem
 import Synchronization
 
 /// The worker's side of the keeper. Thread-safe.
-package final class KeeperClient: Sendable {
+final class KeeperClient: Sendable {
     private let socket: PacketSocket
     /// Whether the keeper answers every message; those of earlier releases do not.
     private let answersAll: Bool
@@ -11,26 +11,26 @@ package final class KeeperClient: Sendable {
     private let turn = Mutex(())
 
     /// `socket` is the descriptor that the keeper put at `KeeperProtocol.workerDescriptor`.
-    package init(socket: PacketSocket, version: Int) throws(SystemError) {
+    init(socket: PacketSocket, version: Int) throws(SystemError) {
         self.socket = socket
         answersAll = version >= 2
         try tell(KeeperProtocol.hello)
     }
 
     /// Gives the keeper a descriptor, in place of any with that name. When this returns, the keeper holds it.
-    package func store(_ name: String, _ file: File) throws(SystemError) {
+    func store(_ name: String, _ file: File) throws(SystemError) {
         precondition(name.utf8.count <= KeeperProtocol.maxName, "descriptor name \(name)")
         try tell("S" + name, file)
     }
 
     /// Makes the keeper close a descriptor.
-    package func drop(_ name: String) throws(SystemError) { try tell("D" + name) }
+    func drop(_ name: String) throws(SystemError) { try tell("D" + name) }
 
     /// Tells the keeper that this process is ready. When this returns, the keeper denies no event any more.
-    package func sayReady() throws(SystemError) { try tell(KeeperProtocol.ready) }
+    func sayReady() throws(SystemError) { try tell(KeeperProtocol.ready) }
 
     /// Tells the keeper that it may end after this process.
-    package func sayRelease() throws(SystemError) { try tell(KeeperProtocol.release) }
+    func sayRelease() throws(SystemError) { try tell(KeeperProtocol.release) }
 
     private func tell(_ text: String, _ file: File? = nil) throws(SystemError) {
         try turn.withLock { _ throws(SystemError) in
@@ -52,7 +52,7 @@ package final class KeeperClient: Sendable {
     }
 
     /// The descriptor that the keeper holds under a name.
-    package func get(_ name: String) throws(SystemError) -> File? {
+    func get(_ name: String) throws(SystemError) -> File? {
         try turn.withLock { _ throws(SystemError) in
             try socket.send(Array(("G" + name).utf8))
             return try receive().descriptors.first
@@ -60,7 +60,7 @@ package final class KeeperClient: Sendable {
     }
 
     /// All descriptors that the keeper holds, by name.
-    package func all() throws(SystemError) -> [String: File] {
+    func all() throws(SystemError) -> [String: File] {
         try turn.withLock { _ throws(SystemError) in
             try socket.send(Array("A".utf8))
             var out: [String: File] = [:]

@@ -2,17 +2,17 @@ import Glibc
 import LinuxSystem
 
 /// The directories beside the store, and the socket for chunkd. At a takeover, no failure here may stop the start.
-package struct RunDirectories {
+struct RunDirectories {
     let options: GateOptions
     let log: GateLog
     let isTakeover: Bool
 
-    package var socketPath: String { options.runDirectory + "/gate.sock" }
+    var socketPath: String { options.runDirectory + "/gate.sock" }
     private var agentDirectory: String { options.stateDirectory + "/agent" }
 
     /// Makes the directories: the run directory is sticky and the agent's group may write, so chunkd can make its own
     /// socket there and cannot replace the gate's. Returns chunkd's user.
-    package func prepare() throws(SystemError) -> AgentUser? {
+    func prepare() throws(SystemError) -> AgentUser? {
         do throws(SystemError) {
             try Directory.create(options.stateDirectory, mode: 0o755)
             let agent = try AgentUser.find(options.agentUser)
@@ -58,7 +58,7 @@ package struct RunDirectories {
     // MARK: Socket
 
     /// The socket of an earlier worker if its path still leads to it, otherwise a new one.
-    package func listen(agent: AgentUser?, kept: [String: File], keeper: KeeperClient) throws(SystemError)
+    func listen(agent: AgentUser?, kept: [String: File], keeper: KeeperClient) throws(SystemError)
         -> PacketSocket
     {
         if let file = kept[KeptName.listener], let place = kept[KeptName.listenerPlace], isThere(place) {

@@ -79,7 +79,7 @@ enum Worker {
                     core.log.log(.info, "replacing this process; blocked reads stay blocked")
                     // The successor knows only the durable chunks, and the others would be fetched again. Each sync is
                     // shorter than the last one, since fewer chunks come meanwhile.
-                    for _ in 0..<finalSyncs { core.sync() }
+                    for _ in 0..<finalSyncs { core.syncer.syncAll() }
                     core.log.flush()
                     core.stopReading()
                     return KeeperProtocol.replaceStatus

@@ -16,12 +16,6 @@ package struct BulkJob {
         var rank: FetchRank { self == .replay ? .replay : .background }
     }
 
-    /// Chunks of one blob; nil means all of them.
-    struct Portion {
-        let blob: BlobID
-        let chunks: Range<Int>?
-    }
-
     /// The result of a job, so far or at its end.
     package struct Outcome: Sendable {
         /// Chunks that were absent and are resident now, through this job or another.
@@ -39,7 +33,8 @@ package struct BulkJob {
 
     let id: UInt64
     let kind: Kind
-    let portions: [Portion]
+    /// Chunks of one blob each; nil means all of them.
+    let portions: [(blob: BlobID, chunks: Range<Int>?)]
     /// The job does nothing before this time.
     var notBefore: Duration
     /// Next chunk to look at: the `offset`-th of a portion.

@@ -26,8 +26,7 @@ struct BulkJobs {
 
     mutating func start(_ request: FetchPipeline.BulkRequest, _ book: inout BlobBook, now: Duration) {
         let job = BulkJob(
-            id: request.id, kind: request.kind,
-            portions: request.portions.map { BulkJob.Portion(blob: book.id(of: $0.blob), chunks: $0.chunks) },
+            id: request.id, kind: request.kind, portions: request.portions.map { (book.id(of: $0.blob), $0.chunks) },
             notBefore: now + request.delay, progress: request.progress, completion: request.completion)
         jobs.append(job)
         // The chunks of a trace start no read-ahead. The trace itself names the chunks that follow.

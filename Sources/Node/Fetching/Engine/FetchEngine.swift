@@ -371,8 +371,7 @@ package final class FetchEngine {
         sources.add(description, isMounted: isMounted, to: &book[id])
         tellOrigins(of: id)
         book[id].isRefused = false
-        let waiting = book[id].waiting
-        book[id].waiting = []
+        let waiting: [Int] = exchange(&book[id].waiting, with: [])
         guard let handle = book[id].handle else { return }
         for chunk in waiting { noteMiss(handle, chunk) }
     }
@@ -381,8 +380,7 @@ package final class FetchEngine {
         let id = book.id(of: key)
         guard book[id].description == nil else { return }
         book[id].isRefused = true
-        let waiting = book[id].waiting
-        book[id].waiting = []
+        let waiting: [Int] = exchange(&book[id].waiting, with: [])
         for chunk in waiting { fail(ChunkKey(id, chunk), .unknownBlob) }
     }
 

@@ -138,11 +138,7 @@ package final class FetchPipeline: Sendable {
 
     /// All queued messages, as soon as there are any; none at the deadline. It blocks.
     func take(until deadline: Monotonic?) -> [Input] {
-        inbox.wait(until: deadline) { inbox in
-            guard !inbox.inputs.isEmpty else { return nil }
-            defer { inbox.inputs = [] }
-            return inbox.inputs
-        } ?? []
+        inbox.wait(until: deadline) { $0.inputs.isEmpty ? nil : exchange(&$0.inputs, with: []) } ?? []
     }
 
     /// Waits until the download limits allow these bytes of a layer.

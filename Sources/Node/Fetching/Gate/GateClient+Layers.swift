@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import ControlAPI
 import Glibc
@@ -8,7 +7,7 @@ import LinuxSystem
 extension GateClient {
     /// Begins to write a layer, named by the digest of its archive. False when the gate has it.
     package func beginLayer(_ archive: Digest) async throws(AgentError) -> Bool {
-        do throws(AgentError) { try await call(.beginLayer(archive), timeout: Self.slowCall) } catch {
+        do throws(AgentError) { try await call(.beginLayer(archive)) } catch {
             guard error.errno == EEXIST else { throw error }
             return false
         }
@@ -18,24 +17,23 @@ extension GateClient {
     /// Gives the gate the next bytes of a layer's archive. They are the first `count` bytes of a file, which may be
     /// changed again afterwards.
     package func appendLayer(_ archive: Digest, _ file: File, count: Int) async throws(AgentError) {
-        try await call(
-            .appendLayer(archive, count: UInt32(count)), descriptors: [file], timeout: Self.slowCall)
+        try await call(.appendLayer(archive, count: UInt32(count)), descriptors: [file])
     }
 
     /// Has the gate forget a layer that is not complete, and what has come of it.
     package func giveUpLayer(_ archive: Digest) async {
         // A gate that is away has forgotten it.
-        _ = try? await call(.appendLayer(archive, count: 0), timeout: Self.slowCall)
+        _ = try? await call(.appendLayer(archive, count: 0))
     }
 
     package func endLayer(_ archive: Digest) async throws(AgentError) {
-        try await call(.endLayer(archive), timeout: Self.slowCall)
+        try await call(.endLayer(archive))
     }
 
     /// The chunk index of a layer's file data; nil for a layer without data. Fails with ENOENT when the gate does not
     /// have the layer.
     package func layerIndex(_ archive: Digest) async throws(AgentError) -> File? {
-        try await call(.layerIndex(archive), timeout: Self.slowCall).files.first
+        try await call(.layerIndex(archive)).files.first
     }
 
     /// The headers of a layer, compressed with zstd.
@@ -45,9 +43,7 @@ extension GateClient {
 
     /// Offers a layer on the word of an indexer. False when the gate does not trust it.
     package func offerLayer(_ archive: Digest, _ files: [File]) async throws(AgentError) -> Bool {
-        do throws(AgentError) {
-            try await call(.offerLayer(archive), descriptors: files, timeout: Self.slowCall)
-        } catch {
+        do throws(AgentError) { try await call(.offerLayer(archive), descriptors: files) } catch {
             if error.errno == EACCES { return false }
             guard error.errno == EEXIST else { throw error }
         }
@@ -59,7 +55,7 @@ extension GateClient {
         let list = try Array(kept.map { $0.hex + "\n" }.joined().utf8).withUnsafeBytes {
             try File.sealed(name: "layers", $0)
         }
-        let events = try await call(.removeLayers, descriptors: [list], timeout: Self.slowCall).events
+        let events = try await call(.removeLayers, descriptors: [list]).events
         guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
         return value
     }

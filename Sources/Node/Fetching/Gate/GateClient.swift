@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import ChunkResolution
 import Concurrency
@@ -56,11 +55,11 @@ package final class GateClient: Sendable {
     /// Ends the connection and the thread.
     package func stop() {
         isStopped.update { $0 = true }
-        connection.withLock { $0 }?.close()
+        current?.close()
     }
 
     /// Ends the present connection and makes a new one, since its agreements are no longer trusted.
-    package func reconnect() { connection.withLock { $0 }?.close() }
+    package func reconnect() { current?.close() }
 
     /// The present connection; nil while there is none.
     package var current: GateConnection? { connection.withLock { $0 } }
@@ -169,7 +168,7 @@ package final class GateClient: Sendable {
     /// Sends a request over the current connection, or over the one on which its handles are valid.
     @discardableResult
     func call(
-        _ request: GateProtocol.Request, descriptors: [File] = [], timeout: Duration,
+        _ request: GateProtocol.Request, descriptors: [File] = [], timeout: Duration = slowCall,
         over connection: GateConnection? = nil
     ) async throws(AgentError) -> GateConnection.Reply {
         guard let connection = connection ?? current else { throw GateConnection.away }
@@ -214,14 +213,14 @@ package final class GateClient: Sendable {
 
     func open(_ request: GateProtocol.Request, _ descriptors: [File]) async throws(AgentError) -> Opened {
         guard let connection = current else { throw GateConnection.away }
-        let events = try await call(request, descriptors: descriptors, timeout: Self.slowCall, over: connection).events
+        let events = try await call(request, descriptors: descriptors, over: connection).events
         guard case .image(let info) = events.last else { throw Self.unexpected(events) }
         return Opened(info: info, connection: connection)
     }
 
     /// Unmounts an image. Fails with EBUSY while it is in use.
     package func closeImage(_ manifest: Digest) async throws(AgentError) {
-        try await call(.closeImage(manifest: manifest), timeout: Self.slowCall)
+        try await call(.closeImage(manifest: manifest))
     }
 
     /// The resident chunks of a blob: bit n%8 of byte n/8. `blob` is a handle of this connection.
@@ -252,7 +251,7 @@ package final class GateClient: Sendable {
 
     /// All images on the gate's disk.
     package func list() async throws(AgentError) -> [GateProtocol.ImageInfo] {
-        let events = try await call(.list, timeout: Self.slowCall).events
+        let events = try await call(.list).events
         guard case .end = events.last else { throw Self.unexpected(events) }
         return events.compactMap { if case .image(let info) = $0 { info } else { nil } }
     }
@@ -267,9 +266,7 @@ package final class GateClient: Sendable {
     package func verify(
         _ blob: UInt32, first: Int, count: Int
     ) async throws(AgentError) -> (checked: Int, absent: Int, bad: [Int]) {
-        let events = try await call(
-            .verify(blob: blob, first: UInt32(first), count: UInt32(count)), timeout: Self.slowCall
-        ).events
+        let events = try await call(.verify(blob: blob, first: UInt32(first), count: UInt32(count))).events
         guard case .verified(_, let checked, let absent, let bad) = events.last else { throw Self.unexpected(events) }
         return (Int(checked), Int(absent), bad.map(Int.init))
     }
@@ -294,7 +291,7 @@ package final class GateClient: Sendable {
 
     /// Removes an unmounted image. Returns the number of bytes freed.
     package func removeImage(_ manifest: Digest) async throws(AgentError) -> UInt64 {
-        let events = try await call(.removeImage(manifest: manifest), timeout: Self.slowCall).events
+        let events = try await call(.removeImage(manifest: manifest)).events
         guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
         return value
     }

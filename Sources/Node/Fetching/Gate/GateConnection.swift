@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import Concurrency
 import ControlAPI
@@ -166,8 +165,7 @@ package final class GateConnection: Sendable {
 
     private func decode(_ bytes: [UInt8]) throws(SystemError) -> (GateProtocol.Event, UInt32) {
         do throws(GateProtocol.Malformed) {
-            let decoded = try GateProtocol.decodeEvent(bytes)
-            return (decoded.event, decoded.number)
+            return try GateProtocol.decodeEvent(bytes)
         } catch { throw SystemError(EPROTO, "recvmsg", "frame of \(bytes.count) bytes: \(error)") }
     }
 
@@ -200,8 +198,7 @@ package final class GateConnection: Sendable {
         socket.shutdown()
         let calls = pending.withLock { pending in
             pending.isClosed = true
-            defer { pending.calls = [:] }
-            return Array(pending.calls.values)
+            return exchange(&pending.calls, with: [:]).values
         }
         for call in calls { call.continuation.resume(returning: .failure(Self.away)) }
     }

@@ -2,7 +2,6 @@ import ChunkModel
 import ChunkResolution
 import Glibc
 import HTTPTransfer
-import LinuxSystem
 import Synchronization
 
 /// Takes the bytes of one range as they come, and sends each chunk to the gate the moment it is complete.
@@ -111,8 +110,7 @@ final class RangeFetch: Sendable {
         state.delivered += 1
         state.filled = 0
         state.slot = nil
-        guard let decoders = parts.decoders, let frame = state.frame else { return fill(chunk, slot, size) }
-        state.frame = nil
+        guard let decoders = parts.decoders, let frame = state.frame.take() else { return fill(chunk, slot, size) }
         state.decoding += 1
         let output = UnsafeMutableRawBufferPointer(rebasing: parts.arena.slot(slot).prefix(size))
         decoders.decode(frame, into: output) { isGood in
@@ -137,8 +135,7 @@ final class RangeFetch: Sendable {
     private func noteDecoded() {
         let done = state.withLock { state -> (() -> Void)? in
             state.decoding -= 1
-            guard state.decoding == 0, let onDone = state.onDone else { return nil }
-            state.onDone = nil
+            guard state.decoding == 0, let onDone = state.onDone.take() else { return nil }
             let (delivered, bytes) = (state.delivered, state.bytes)
             return { onDone(delivered, bytes) }
         }
@@ -151,8 +148,7 @@ final class RangeFetch: Sendable {
         parts.slots.forget(range: plan.id)
         let (now, slot) = state.withLock { state -> ((Int, UInt64)?, UInt32?) in
             state.frame = nil
-            let slot = state.slot
-            state.slot = nil
+            let slot: UInt32? = state.slot.take()
             if state.decoding == 0 { return ((state.delivered, state.bytes), slot) }
             state.onDone = onDone
             return (nil, slot)

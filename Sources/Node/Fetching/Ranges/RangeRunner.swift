@@ -1,5 +1,4 @@
 import AgentTelemetry
-import Catalogue
 import ChunkModel
 import ChunkResolution
 import LinuxSystem

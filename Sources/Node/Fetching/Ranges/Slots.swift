@@ -63,11 +63,8 @@ final class Slots: Sendable {
     }
 
     func setDemandPending(_ isPending: Bool) {
-        let isNews = state.withLock { state in
-            defer { state.isDemandPending = isPending }
-            return state.isDemandPending && !isPending
-        }
-        if isNews { changing { _ in } }
+        let wasPending: Bool = state.withLock { exchange(&$0.isDemandPending, with: isPending) }
+        if wasPending && !isPending { changing { _ in } }
     }
 
     /// Lets a range ask again because its rank has changed, although no slot was freed.
@@ -78,11 +75,7 @@ final class Slots: Sendable {
     /// Changes the pool, and lets all waiting ranges ask again since there may be room. They are a dozen at most.
     @discardableResult
     private func changing<Result: Sendable>(_ body: (inout State) -> Result) -> Result {
-        let (result, waiting) = state.withLock { state in
-            let result = body(&state)
-            defer { state.waiting = [:] }
-            return (result, state.waiting)
-        }
+        let (result, waiting) = state.withLock { state in (body(&state), exchange(&state.waiting, with: [:])) }
         for resume in waiting.values { resume() }
         return result
     }

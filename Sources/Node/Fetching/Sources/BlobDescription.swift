@@ -1,7 +1,6 @@
 import ChunkModel
 import ChunkResolution
 import OCISpec
-import RegistryClient
 
 /// A repository that names an image.
 package struct ImageOrigin: Sendable, Equatable {

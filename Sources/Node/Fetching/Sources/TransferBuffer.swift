@@ -56,11 +56,7 @@ package final class TransferBuffer: Sendable {
         while !Task.isCancelled {
             let generation = changed.generation
             let (bytes, isPaused, isOver) = state.withLock { state in
-                defer {
-                    state.bytes = []
-                    state.isPaused = false
-                }
-                return (state.bytes, state.isPaused, state.isOver)
+                (exchange(&state.bytes, with: []), exchange(&state.isPaused, with: false), state.isOver)
             }
             if isPaused { resume() }
             if !bytes.isEmpty { return bytes }

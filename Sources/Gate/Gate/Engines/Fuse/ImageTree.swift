@@ -6,31 +6,29 @@ import PreContent
 
 /// The tree of one mounted image as a file system in user space, for kernels without EROFS. Names and metadata come
 /// from the bootstrap, which stays in memory. A read of data waits until the gate lets it go on. Thread-safe.
-package final class ImageTree: ReaderAnswers {
+final class ImageTree: ReaderAnswers {
     /// A blob's file, which has its bytes where a read was allowed.
-    package struct Blob: Sendable {
-        package let inode: UInt64
-        package let data: File
-
-        package init(inode: UInt64, data: File) { (self.inode, self.data) = (inode, data) }
+    struct Blob: Sendable {
+        let inode: UInt64
+        let data: File
     }
 
-    package let image: Digest
-    package let channel: FuseChannel
+    let image: Digest
+    let channel: FuseChannel
     private let tree: BootstrapTree
     /// In the order of the device table.
     private let blobs: [Blob]
 
-    package init(_ image: Digest, _ tree: BootstrapTree, blobs: [Blob], channel: FuseChannel) {
+    init(_ image: Digest, _ tree: BootstrapTree, blobs: [Blob], channel: FuseChannel) {
         (self.image, self.tree, self.blobs, self.channel) = (image, tree, blobs, channel)
     }
 
     /// The type that the mount table shows for these file systems.
-    package static let type = "chunkd"
+    static let type = "chunkd"
 
     /// Makes the file system, and returns its requests and its mount, which has no place yet. `source` stands in the
     /// mount table.
-    package static func make(source: String) throws(SystemError) -> (requests: File, mount: File) {
+    static func make(source: String) throws(SystemError) -> (requests: File, mount: File) {
         try FuseChannel.mount(source: source, [("subtype", type)], flags: ["ro", "default_permissions"])
     }
 
@@ -38,7 +36,7 @@ package final class ImageTree: ReaderAnswers {
 
     /// Waits for a request. Returns it if it is a read that needs blobs, and answers all others. ENODEV: the last mount
     /// and the last open file are gone.
-    package func next(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> FuseRead? {
+    func next(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> FuseRead? {
         guard let request = try channel.next(into: buffer), request.wantsAnswer else { return nil }
         // Every request is in the journal until it is answered, since the process may end meanwhile.
         let range = request.code == .read ? request.range : nil
@@ -68,7 +66,7 @@ package final class ImageTree: ReaderAnswers {
         }
     }
 
-    package func answer(_ number: Int32, _ verdict: ReadVerdict) {
+    func answer(_ number: Int32, _ verdict: ReadVerdict) {
         // Readers get EIO, as from EROFS. "No space left" would make them look at their own files.
         channel.end(number, verdict == .allow ? .allow : .deny(.io)) { read, buffer in
             let node = TreeAnswer.inode(read.inode, tree)
@@ -108,7 +106,7 @@ package final class ImageTree: ReaderAnswers {
 
     /// Takes over the requests that an earlier process has taken and not answered. Those that the kernel sends again are
     /// not among the result.
-    package func takeOver(_ leftovers: JournalLeftovers, asksAgain: Bool = true) -> [FuseRead] {
+    func takeOver(_ leftovers: JournalLeftovers, asksAgain: Bool = true) -> [FuseRead] {
         var reads: [FuseRead] = []
         for request in channel.takeOver(leftovers, asksAgain: asksAgain) {
             if request.range.isEmpty {
