@@ -9,6 +9,7 @@ import Testing
 
 @testable import Agent
 @testable import ControlAPI
+@testable import Images
 
 @Suite("Pulls that chunkd cannot serve", .timeLimit(.minutes(2)))
 struct PullFallbackTests {
@@ -62,6 +63,25 @@ struct PullFallbackTests {
             for result in [ContainerImageResult.mounted, .ordinary, .undecided, .postponed] {
                 #expect(agent.metrics.containerImages[result.rawValue].value == 1, "\(result)")
             }
+        }
+    }
+
+    @Test("the download of a native image outlives a cancelled request")
+    func cancelledRequest() async throws {
+        let workshop = try Workshop()
+        let native = try await TestImage.push(
+            [1, 2, 3], to: "\(workshop.host)/test/native:1", compressed: true, host: workshop.host)
+        try await workshop.run { agent in
+            let images = agent.images
+            let request = ContainerPullRequest(manifestDigest: native.manifest, reference: native.reference)
+            // The lock delays the download until the request has been cancelled.
+            await images.locks.exclusively(native.manifest) { @Sendable in
+                let pull = Task { try await agent.service.pullForContainers(request) { _ in } }
+                #expect(
+                    await Wait.eventually(.seconds(20)) { await !images.opener.hydrator.askedForContainers.isEmpty })
+                pull.cancel()
+            }
+            #expect(await Wait.eventually(.seconds(20)) { await images.table.isMounted(native.manifest) })
         }
     }
 

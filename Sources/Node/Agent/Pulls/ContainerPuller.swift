@@ -114,7 +114,12 @@ final class ContainerPuller: Sendable {
                 try await images.containers.openForContainers(manifest, name: name, facts)
             }
         }
-        guard let wait, !facts.isNative else {
+        if facts.isNative {
+            // Each name has its own flight, since it has to be recorded.
+            try await downloads.run("\(name) \(manifest.digest)", work)
+            return true
+        }
+        guard let wait else {
             try await work()
             return true
         }
