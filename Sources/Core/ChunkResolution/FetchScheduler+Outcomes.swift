@@ -35,7 +35,7 @@ extension FetchScheduler {
             if let origin = range.source.origin {
                 if failure.isRefusal { states[key]?.refused.append(origin) }
                 // The first source has had its time: the next repository may be asked now.
-                timers.add(.registryTurn(key, serial: state.serial), at: now)
+                arm(.registryTurn, key, at: now)
             }
         }
         // The chunk may have come another way meanwhile, or be on its way in another range.
@@ -68,7 +68,7 @@ extension FetchScheduler {
             delay = max(delay, min(retryAfter, state.rank == .demand ? time / 4 : limits.deadline))
         }
         states[key]?.phase = .waiting
-        timers.add(.retry(key, serial: state.serial), at: now + delay)
+        arm(.retry, key, at: now + delay)
     }
 
     mutating func nextSource(_ key: ChunkKey, _ reason: FailureReason) {
@@ -237,9 +237,7 @@ extension FetchScheduler {
 
     mutating func noteRoom(_ made: Bool, _ now: Duration) {
         fullUntil = made ? .zero : now + limits.registryTurn
-        let waiting = waitingForRoom
-        waitingForRoom = []
-        for key in waiting where states[key]?.phase == .makingRoom {
+        for key in exchange(&waitingForRoom, with: []) where states[key]?.phase == .makingRoom {
             if made { enqueue(key, atFront: true) } else { give(up: key, .noSpace) }
         }
     }
@@ -278,46 +276,41 @@ extension FetchScheduler {
 
     // MARK: - Time
 
+    mutating func arm(_ alarm: Alarm, _ key: ChunkKey, at time: Duration) {
+        if let serial: UInt64 = states[key]?.serial { timers.add(.alarm(alarm, key, serial: serial), at: time) }
+    }
+
     mutating func runTimers(_ now: Duration) {
         while let timer = timers.popDue(now) {
             switch timer {
-            case .retry(let key, let serial):
-                guard let state = states[key], state.serial == serial, state.phase == .waiting else { continue }
-                if state.knowsPeers {
-                    states[key]?.peerTries = 0
-                    states[key]?.peersUntil = now + limits.peerTime / 2
-                }
-                // Peers may have the chunk by now, whatever the reason why the registry failed.
-                locateAgain(key)
-            case .relocate(let key, let serial):
-                guard let state = states[key], state.serial == serial, state.phase == .pausing else { continue }
-                locateAgain(key)
-            case .hedge(let key, let serial, let range):
-                guard states[key]?.serial == serial else { continue }
-                hedge(key, range, now)
-            case .peersOver(let key, let serial):
-                guard states[key]?.serial == serial else { continue }
-                endPeersTime(key, now)
-            case .registryTurn(let key, let serial):
-                guard states[key]?.serial == serial else { continue }
-                endRegistryTurn(key, now)
-            case .lastResort(let key, let serial, let range):
-                guard states[key]?.serial == serial else { continue }
-                askLastResort(key, beside: range, now)
-            case .lead(let key, let serial):
-                guard states[key]?.serial == serial else { continue }
-                endFollowing(key, now)
-            case .slow(let key, let serial):
-                guard let state = states[key], state.serial == serial, state.rank == .demand, !state.isSlow else {
-                    continue
-                }
-                states[key]?.isSlow = true
-                slowReaders += 1
             case .release(let key): noteGood(key)
-            case .deadline(let key, let serial):
-                guard let state = states[key], state.serial == serial, state.rank == .demand else { continue }
-                expire(key, state)
+            case .alarm(let alarm, let key, let serial):
+                if let state = states[key], state.serial == serial { ring(alarm, key, state, now) }
             }
+        }
+    }
+
+    private mutating func ring(_ alarm: Alarm, _ key: ChunkKey, _ state: State, _ now: Duration) {
+        switch alarm {
+        case .retry:
+            guard state.phase == .waiting else { return }
+            if state.knowsPeers {
+                states[key]?.peerTries = 0
+                states[key]?.peersUntil = now + limits.peerTime / 2
+            }
+            // Peers may have the chunk by now, whatever the reason why the registry failed.
+            locateAgain(key)
+        case .relocate: if state.phase == .pausing { locateAgain(key) }
+        case .hedge(let range): hedge(key, range, now)
+        case .peersOver: endPeersTime(key, now)
+        case .registryTurn: endRegistryTurn(key, now)
+        case .lastResort(let range): askLastResort(key, beside: range, now)
+        case .lead: endFollowing(key, now)
+        case .slow:
+            guard state.rank == .demand, !state.isSlow else { return }
+            states[key]?.isSlow = true
+            slowReaders += 1
+        case .deadline: if state.rank == .demand { expire(key, state) }
         }
     }
 
@@ -342,9 +335,8 @@ extension FetchScheduler {
     /// Ends the running ranges and forgets all chunks.
     mutating func dropEverything() {
         for id in ranges.keys.sorted() { cancel(id) }
-        for key in states.keys.sorted() {
-            guard let rank = states[key]?.rank else { continue }
-            out.append(.settled(key, rank, resident: false, source: nil))
+        for (key, state) in states.sorted(by: { $0.key < $1.key }) {
+            out.append(.settled(key, state.rank, resident: false, source: nil))
         }
         states.removeAll()
         for rank in queues.indices { queues[rank].removeAll() }

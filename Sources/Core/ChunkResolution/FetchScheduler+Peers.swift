@@ -10,7 +10,7 @@ extension FetchScheduler {
         let isDemand = state.rank == .demand
         states[key]?.peerTries = 0
         states[key]?.peersUntil = now + (isDemand ? limits.peerTime : limits.deadline)
-        if isDemand { timers.add(.peersOver(key, serial: state.serial), at: now + limits.peerTime) }
+        if isDemand { arm(.peersOver, key, at: now + limits.peerTime) }
     }
 
     /// Restarts the peers' time when a peer is asked, the first few times. Time spent waiting for a limit of our own
@@ -45,14 +45,14 @@ extension FetchScheduler {
             if state.hedge?.source.origin == nil {
                 // Either two peers are being asked, and one of them will end soon. Or a limit of our own holds the
                 // chunk up, and will open.
-                timers.add(.peersOver(key, serial: state.serial), at: now + .seconds(1))
+                arm(.peersOver, key, at: now + .seconds(1))
             }
         case .queued:
             guard state.sources.first?.peer != nil else { return }
             if rates.hasTotal, hasRoom(for: .demand, .peer) {
                 // A limit of our own holds the chunk up. It would do so at the registry as well.
                 states[key]?.peersUntil = now + .seconds(1)
-                timers.add(.peersOver(key, serial: state.serial), at: now + .seconds(1))
+                arm(.peersOver, key, at: now + .seconds(1))
                 return
             }
             states[key]?.sources.removeAll { $0.peer != nil }
@@ -73,9 +73,8 @@ extension FetchScheduler {
 
     /// Asks for the sources of the chunk again after a delay, because peers that could give it are busy.
     mutating func pause(_ key: ChunkKey, _ delay: Duration, _ now: Duration) {
-        guard let state = states[key] else { return }
         states[key]?.phase = .pausing
-        timers.add(.relocate(key, serial: state.serial), at: now + max(delay, .milliseconds(1)))
+        arm(.relocate, key, at: now + max(delay, .milliseconds(1)))
     }
 
     /// Ends the turn of the present source, a peer that did not give the chunk. The second source goes on alone, or
@@ -118,7 +117,7 @@ extension FetchScheduler {
         else { return }
         let earned = layout.index[key.chunk].size * limits.hedgePercent / 100
         hedgeTokens = min(limits.peerRangeBytes, hedgeTokens + earned)
-        timers.add(.hedge(key, serial: state.serial, range: id), at: now + after)
+        arm(.hedge(range: id), key, at: now + after)
     }
 
     /// Asks a second source, because the first has taken longer than nearly all of its requests do.
@@ -139,7 +138,7 @@ extension FetchScheduler {
         guard let state = states[key], state.rank == .demand, case .fetching(let id) = state.phase,
             ranges[id]?.source.origin != nil, state.sources.contains(where: { $0.peer != nil })
         else { return }
-        timers.add(.lastResort(key, serial: state.serial, range: id), at: now + limits.registryTurn / 2)
+        arm(.lastResort(range: id), key, at: now + limits.registryTurn / 2)
     }
 
     /// Asks such a peer, because the registry is slow or silent, or has told this node to wait.

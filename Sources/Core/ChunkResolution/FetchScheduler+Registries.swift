@@ -54,7 +54,7 @@ extension FetchScheduler {
     /// registry.
     mutating func armRegistryTurn(_ key: ChunkKey, _ now: Duration) {
         guard let state = states[key], state.rank == .demand, origins.count(of: key.blob) > 1 else { return }
-        timers.add(.registryTurn(key, serial: state.serial), at: now + limits.registryTurn)
+        arm(.registryTurn, key, at: now + limits.registryTurn)
     }
 
     /// Ends the turn of a repository. At most two are asked at once: the one that was asked first makes way.
@@ -69,7 +69,7 @@ extension FetchScheduler {
         var end = newest.source.origin == nil ? now : max(newest.begun, newest.advanced) + limits.registryTurn
         // A repository that failed is asked again, once per turn.
         if let next, state.asked.contains(next) { end = max(end, state.lastSecond + limits.registryTurn) }
-        if now < end { return timers.add(.registryTurn(key, serial: state.serial), at: end) }
+        if now < end { return arm(.registryTurn, key, at: end) }
         states[key]?.hasNews = false
         // Peers may have the chunk by now. Bytes that the registry still sends count as well.
         guard let next else { return locateAgain(key) }
@@ -78,7 +78,7 @@ extension FetchScheduler {
             states[key]?.silent.append(newest.source)
         }
         guard hasRoom(for: .demand, SourceLane(next)), heldUntil(.demand, SourceLane(next), now) == nil else {
-            return timers.add(.registryTurn(key, serial: state.serial), at: now + limits.slowAfter)
+            return arm(.registryTurn, key, at: now + limits.slowAfter)
         }
         if goOnWithSecond(key) { cancelIfUnwanted(id) }
         guard let state = states[key] else { return }
@@ -101,7 +101,7 @@ extension FetchScheduler {
     mutating func noteNews(of key: ChunkKey, _ id: UInt64, _ now: Duration) {
         guard let state = states[key], state.rank == .demand, let range = ranges[id] else { return }
         states[key]?.hasNews = true
-        timers.add(.registryTurn(key, serial: state.serial), at: max(now, range.begun + limits.registryTurn))
+        arm(.registryTurn, key, at: max(now, range.begun + limits.registryTurn))
     }
 
     // MARK: - Places

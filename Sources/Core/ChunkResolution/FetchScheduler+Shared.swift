@@ -71,7 +71,7 @@ extension FetchScheduler {
         guard let state = states[key], state.rank == .demand, let flight = flight(of: key), mayLead(key, flight) else {
             return
         }
-        timers.add(.lead(key, serial: state.serial), at: now + limits.slowAfter)
+        arm(.lead, key, at: now + limits.slowAfter)
     }
 
     /// False when the same blob is already asked for a chunk with these bytes: asking it twice brings nothing.
@@ -87,7 +87,7 @@ extension FetchScheduler {
             mayLead(key, flight)
         else { return }
         if let last = flight.lastLead, now < last + limits.slowAfter {
-            return timers.add(.lead(key, serial: state.serial), at: last + limits.slowAfter)
+            return arm(.lead, key, at: last + limits.slowAfter)
         }
         lead(key, now)
     }

@@ -25,9 +25,7 @@ extension FetchScheduler {
             promote(key, state, to: rank, now)
             return
         }
-        let hasRoom =
-            rank == .relayed
-            ? pendingRelayed < limits.otherChunks : pendingSpeculative < limits.otherChunks
+        let hasRoom: Bool = (rank == .relayed ? pendingRelayed : pendingSpeculative) < limits.otherChunks
         guard let layout = layouts[key.blob], layout.index.count > key.chunk, hasRoom else {
             out.append(.settled(key, rank, resident: false, source: nil))
             return
@@ -38,7 +36,8 @@ extension FetchScheduler {
     private mutating func add(
         _ key: ChunkKey, _ rank: FetchRank, repair: Bool, _ layout: BlobLayout, _ now: Duration
     ) {
-        states[key] = State(rank: rank, repair: repair, serial: takeSerial())
+        nextSerial += 1
+        states[key] = State(rank: rank, repair: repair, serial: nextSerial)
         counts[rank.rawValue] += 1
         if rank == .demand { startDeadline(key, now) }
         if !repair, follow(key, now) { return }
@@ -93,9 +92,8 @@ extension FetchScheduler {
     }
 
     private mutating func startDeadline(_ key: ChunkKey, _ now: Duration) {
-        guard let serial = states[key]?.serial else { return }
-        timers.add(.deadline(key, serial: serial), at: now + limits.readerDeadline)
-        timers.add(.slow(key, serial: serial), at: now + limits.slowAfter)
+        arm(.deadline, key, at: now + limits.readerDeadline)
+        arm(.slow, key, at: now + limits.slowAfter)
     }
 
     mutating func noteLocated(_ located: LocatedChunk, _ now: Duration) {
@@ -125,16 +123,10 @@ extension FetchScheduler {
 
     // MARK: - Helpers
 
-    mutating func takeSerial() -> UInt64 {
-        nextSerial += 1
-        return nextSerial
-    }
-
     /// Puts a chunk into the queue of its rank.
     mutating func enqueue(_ key: ChunkKey, atFront: Bool) {
-        guard var state = states[key] else { return }
-        state.phase = .queued
-        states[key] = state
+        guard let state = states[key] else { return }
+        states[key]?.phase = .queued
         let (rank, lane) = (state.rank.rawValue, SourceLane(state.sources.first))
         queues[rank][lane, default: []].insert((key, state.serial), at: atFront ? 0 : queues[rank][lane]?.count ?? 0)
     }

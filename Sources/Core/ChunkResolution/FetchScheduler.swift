@@ -143,17 +143,16 @@ package struct FetchScheduler {
     }
 
     enum Timer {
-        case retry(ChunkKey, serial: UInt64)
-        case deadline(ChunkKey, serial: UInt64)
-        case relocate(ChunkKey, serial: UInt64)
-        case hedge(ChunkKey, serial: UInt64, range: UInt64)
-        case peersOver(ChunkKey, serial: UInt64)
-        case registryTurn(ChunkKey, serial: UInt64)
-        case lastResort(ChunkKey, serial: UInt64, range: UInt64)
-        case lead(ChunkKey, serial: UInt64)
-        case slow(ChunkKey, serial: UInt64)
+        /// Concerns one turn of a chunk, and lapses with it.
+        case alarm(Alarm, ChunkKey, serial: UInt64)
         /// Takes a chunk that a peer has given out of its quarantines.
         case release(ChunkKey)
+    }
+
+    enum Alarm {
+        case retry, deadline, relocate, peersOver, registryTurn, lead, slow
+        case hedge(range: UInt64)
+        case lastResort(range: UInt64)
     }
 
     struct Range {

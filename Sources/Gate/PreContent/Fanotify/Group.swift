@@ -56,7 +56,6 @@ package final class Group: Sendable {
         package var descriptor: Int32
         /// The reading process (0 from another pid namespace).
         package var pid: Int32
-        package var mask: UInt64
         /// The bytes to be read; nil when the kernel sent no range, which means the whole file.
         package var range: Range<UInt64>?
     }
@@ -88,7 +87,7 @@ package final class Group: Sendable {
             guard length >= headerSize, at + length <= buffer.count else { break }
             body(
                 Event(
-                    descriptor: header.fd, pid: header.pid, mask: header.mask,
+                    descriptor: header.fd, pid: header.pid,
                     range: range(in: buffer, from: at + Int(header.metadata_len), to: at + length)))
             at += length
         }

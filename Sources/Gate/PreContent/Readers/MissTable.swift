@@ -177,12 +177,6 @@ package struct MissTable {
 
     /// The number of waiting readers, and the time when the first of them was parked.
     package var blocked: (count: Int, oldest: Monotonic?) {
-        var oldest: Monotonic?
-        for waiters in waiting.values {
-            for waiter in waiters where !waiter.settled {
-                if oldest.map({ waiter.since < $0 }) ?? true { oldest = waiter.since }
-            }
-        }
-        return (readers.values.reduce(0, +), oldest)
+        (readers.values.reduce(0, +), waiting.values.joined().filter { !$0.settled }.map(\.since).min())
     }
 }
