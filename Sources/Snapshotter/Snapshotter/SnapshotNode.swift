@@ -31,9 +31,13 @@ struct SnapshotNode: SnapshotHost {
         throw SnapshotError(code, "chunkgate: \(message)")
     }
 
-    private static func unexpected(_ answer: GateProtocol.Event) -> SnapshotError {
-        SnapshotError(.unavailable, "chunkgate sent an unexpected response")
+    /// Asks about an image. Nil when it is not on the node.
+    @discardableResult
+    private func askIfPresent(_ question: GateProtocol.Request) async throws(SnapshotError) -> GateProtocol.Event? {
+        do { return try await ask(question, within: Self.slowCall) } catch  where error.code == .notFound { return nil }
     }
+
+    private static let unexpected: SnapshotError = SnapshotError(.unavailable, "chunkgate sent an unexpected response")
 
     // MARK: - Directories
 
@@ -44,7 +48,7 @@ struct SnapshotNode: SnapshotHost {
     ) async throws(SnapshotError) -> MadeDirectory {
         let answer = try await gate.ask(
             .makeSnapshot(id: id, like: like, namespace: namespace), within: Self.quickCall)
-        guard case .reply(let errno, let value, let message) = answer else { throw Self.unexpected(answer) }
+        guard case .reply(let errno, let value, let message) = answer else { throw Self.unexpected }
         // ENOENT means that the model (`like`) is gone. This is not `notFound`, since containerd did not ask for the
         // model by name.
         guard errno == 0 || errno == UInt32(EEXIST) else {
@@ -57,7 +61,7 @@ struct SnapshotNode: SnapshotHost {
 
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage {
         let answer = try await ask(.snapshotUsage(id: id), within: Self.slowCall)
-        guard case .snapshotUsage(_, let bytes, let inodes) = answer else { throw Self.unexpected(answer) }
+        guard case .snapshotUsage(_, let bytes, let inodes) = answer else { throw Self.unexpected }
         return .init(bytes: bytes, inodes: inodes)
     }
 
@@ -65,7 +69,7 @@ struct SnapshotNode: SnapshotHost {
         var all: [UInt64] = []
         while true {
             let answer = try await ask(.listSnapshots(after: all.last ?? 0), within: Self.slowCall)
-            guard case .snapshots(let ids) = answer else { throw Self.unexpected(answer) }
+            guard case .snapshots(let ids) = answer else { throw Self.unexpected }
             all += ids
             guard ids.count == GateProtocol.maxListedSnapshots else { return all }
         }
@@ -74,7 +78,7 @@ struct SnapshotNode: SnapshotHost {
     // MARK: - Images
 
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
-        var image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
+        let image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
         do throws(SnapshotError) { return .mounted(try await takeHere(layer)) } catch {
             // The image is not here, or it is damaged. chunkd repairs a damaged one, since it fetches all parts again.
             logger.debug(
@@ -82,11 +86,10 @@ struct SnapshotNode: SnapshotHost {
         }
         switch await fetch(image, layer.layer) {
         case .mounted:
-            do throws(SnapshotError) { image = try await takeHere(layer) } catch {
+            do throws(SnapshotError) { return .mounted(try await takeHere(layer)) } catch {
                 guard error.code == .notFound else { throw error }
                 return .undecided(reason: "chunkd reports that it is mounted, but chunkgate has no such image")
             }
-            return .mounted(image)
         case .ordinary: return .left
         case .unavailable(let reason): throw SnapshotError(.unavailable, "image \(layer.manifest): \(reason)")
         case .undecided(let reason): return .undecided(reason: reason)
@@ -104,7 +107,7 @@ struct SnapshotNode: SnapshotHost {
         } catch { missing = error }
         guard missing.code == .notFound, let chain = layer.chain else { throw missing }
         let answer = try await ask(.openLayers(manifest: layer.manifest, chain: chain), within: Self.slowCall)
-        guard case .reply(_, let layersAbove, _) = answer else { throw Self.unexpected(answer) }
+        guard case .reply(_, let layersAbove, _) = answer else { throw Self.unexpected }
         gate.hold(layer.manifest, chain: layersAbove == 0 ? chain : nil, isOrdinary: true)
         image.chain = chain
         return image
@@ -154,7 +157,7 @@ struct SnapshotNode: SnapshotHost {
         _ answer: GateProtocol.Event, _ expected: Digest?
     ) throws(SnapshotError) -> MountedImage {
         guard case .image(let info) = answer, info.manifest == expected ?? info.manifest, info.mounted else {
-            throw Self.unexpected(answer)
+            throw Self.unexpected
         }
         return place(of: info.manifest)
     }
@@ -174,12 +177,8 @@ struct SnapshotNode: SnapshotHost {
             if let chain = image.chain { .openChain(chain, mount: false) } else {
                 .openImage(manifest: image.manifest, mount: false, blobCount: 0)
             }
-        let answer: GateProtocol.Event
-        do throws(SnapshotError) { answer = try await ask(question, within: Self.slowCall) } catch {
-            guard error.code == .notFound else { throw error }
-            return .init()
-        }
-        guard case .image(let info) = answer else { throw Self.unexpected(answer) }
+        guard let answer: GateProtocol.Event = try await askIfPresent(question) else { return .init() }
+        guard case .image(let info) = answer else { throw Self.unexpected }
         return .init(
             bytes: info.bootstrapSize + info.blobs.reduce(0) { $0 + $1.residentBytes },
             inodes: UInt64(info.blobs.count + 1))
@@ -191,22 +190,14 @@ struct SnapshotNode: SnapshotHost {
             return try await close(image.manifest)
         }
         // This process may not have used the image yet. It is released like the others.
-        let answer: GateProtocol.Event
-        do throws(SnapshotError) {
-            answer = try await ask(.openChain(chain, mount: false), within: Self.slowCall)
-        } catch {
-            guard error.code == .notFound else { throw error }
-            return
-        }
+        let answer: GateProtocol.Event? = try await askIfPresent(.openChain(chain, mount: false))
         if case .image(let info) = answer, gate.held[info.manifest] == nil {
             gate.hold(info.manifest, chain: chain, isOrdinary: true)
         }
     }
 
     private func close(_ image: Digest) async throws(SnapshotError) {
-        do throws(SnapshotError) { try await ask(.closeImage(manifest: image), within: Self.slowCall) } catch {
-            guard error.code == .notFound else { throw error }
-        }
+        try await askIfPresent(.closeImage(manifest: image))
     }
 
     /// How long an image is kept after containerd was told of it, which then adds a snapshot or mounts the image; and while

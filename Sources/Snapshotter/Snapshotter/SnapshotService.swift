@@ -1,5 +1,5 @@
 internal import ChunkModel
-package import Logging
+internal import Logging
 internal import Synchronization
 
 /// containerd's snapshots over chunkd's images: docs/internals/formats/snapshots.md.
@@ -12,28 +12,17 @@ package struct SnapshotService: Sendable {
     let host: any SnapshotHost
     let logger: Logger
     /// Whether containerd leaves out submounts when it maps the owners of lower directories.
-    let idMapsSkipSubmounts: Bool
+    var idMapsSkipSubmounts: Bool = false
     let counters: SnapshotCounters = SnapshotCounters()
     private let pause = Pause()
-    private let now: @Sendable () -> Int64
+    /// Nanoseconds since 1970.
+    let now: @Sendable () -> Int64
 
     /// Limit of bytes per key or name. containerd's have about 100.
     static let maxName = 1024
     /// Limits of bytes per label, key and value together (containerd's own limit), and of labels per snapshot.
     static let maxLabel = 4096
     static let maxLabels = 256
-
-    /// - Parameter now: nanoseconds since 1970.
-    package init(
-        ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger, idMapsSkipSubmounts: Bool = false,
-        now: @escaping @Sendable () -> Int64
-    ) {
-        self.idMapsSkipSubmounts = idMapsSkipSubmounts
-        self.ledger = ledger
-        self.host = host
-        self.logger = logger
-        self.now = now
-    }
 
     // MARK: - Preparing
 

@@ -53,19 +53,11 @@ final class CallHandler: ChannelInboundHandler {
             let error = RPCError(.resourceExhausted, "a request is longer than \(Self.maxRequest) bytes")
             return Self.write(.failure(error), to: channel)
         }
-        let call = Call(answer: answer, path: path, request: request, channel: channel)
-        Task(executorPreference: executor) {
-            await Caller.$departure.withValue(channel.closeFuture) { await call.carryOut() }
+        Task(executorPreference: executor) { [answer, path, request] in
+            await Caller.$departure.withValue(channel.closeFuture) {
+                CallHandler.write(await answer(path, request), to: channel)
+            }
         }
-    }
-
-    private struct Call: Sendable {
-        let answer: Answer
-        let path: String
-        let request: ByteBuffer
-        let channel: any Channel
-
-        func carryOut() async { CallHandler.write(await answer(path, request), to: channel) }
     }
 
     private static func write(_ result: Result<ByteBuffer, RPCError>, to channel: any Channel) {

@@ -77,11 +77,7 @@ private struct FilterScanner {
 
     private mutating func field() throws(FilterError) -> String {
         if next == "\"" { return try quoted() }
-        var out = ""
-        while let sign = next, sign.isASCII, sign.isLetter || sign.isNumber || sign == "_" {
-            out.append(sign)
-            place += 1
-        }
+        let out: String = take { $0.isASCII && ($0.isLetter || $0.isNumber || $0 == "_") }
         guard !out.isEmpty else { throw unexpected("a name") }
         return out
     }
@@ -98,13 +94,13 @@ private struct FilterScanner {
     }
 
     private mutating func value() throws(FilterError) -> String {
-        if next == "\"" { return try quoted() }
-        var out = ""
-        while let sign = next, sign != ",", !sign.isWhitespace {
-            out.append(sign)
-            place += 1
-        }
-        return out
+        next == "\"" ? try quoted() : take { $0 != "," && !$0.isWhitespace }
+    }
+
+    private mutating func take(while isPart: (Character) -> Bool) -> String {
+        let part: ArraySlice<Character> = text[place...].prefix(while: isPart)
+        place = part.endIndex
+        return String(part)
     }
 
     /// Reads a text in quotes as Go's `%q` writes it. Of its escapes `\"`, `\\`, `\n` and `\t` occur in names.

@@ -21,25 +21,14 @@ package struct SnapshotRecord: Equatable, Sendable {
         /// above. Nil for an image that chunkd built, which all of its layers show as a whole.
         package var chain: Digest?
 
-        package init(manifest: Digest, reference: String, chain: Digest? = nil) {
-            self.manifest = manifest
-            self.reference = reference
-            self.chain = chain
-        }
-
         /// The digest of what the snapshot shows. Snapshots with the same one show the same files.
         package var content: Digest { chain ?? manifest }
     }
 
     /// Bytes on disk and inodes.
     package struct Usage: Equatable, Sendable {
-        package var bytes: UInt64
-        package var inodes: UInt64
-
-        package init(bytes: UInt64 = 0, inodes: UInt64 = 0) {
-            self.bytes = bytes
-            self.inodes = inodes
-        }
+        package var bytes: UInt64 = 0
+        package var inodes: UInt64 = 0
     }
 
     /// The number, which names its directory and is never used again.
