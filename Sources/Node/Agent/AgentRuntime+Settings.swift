@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkResolution
 import Cluster
 import ControlAPI

@@ -1,6 +1,5 @@
 import AgentTelemetry
 import ChunkModel
-import ChunkResolution
 import Concurrency
 import ControlAPI
 import Fetching

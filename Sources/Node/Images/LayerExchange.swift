@@ -10,7 +10,6 @@ import Logging
 import OCISpec
 import RegistryClient
 import Synchronization
-import Telemetry
 
 /// The images whose layers this node pulls whole, and those that it pulled a while ago, for its peers:
 /// docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.

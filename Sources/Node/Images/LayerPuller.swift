@@ -11,7 +11,6 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
-import Telemetry
 
 /// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
 /// files and checked there.

@@ -1,4 +1,3 @@
-import ChunkModel
 import Concurrency
 import LinuxSystem
 import OCISpec

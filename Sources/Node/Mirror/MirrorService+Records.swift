@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import Cluster
 import Concurrency

@@ -2,7 +2,6 @@ import Catalogue
 import Concurrency
 import ControlAPI
 import HTTPTransfer
-import Images
 import OCISpec
 import RegistryClient
 

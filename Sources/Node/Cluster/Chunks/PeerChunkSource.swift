@@ -9,7 +9,6 @@ import HTTPTransfer
 import Logging
 import PeerNetwork
 import Synchronization
-import Telemetry
 
 /// Asks peers for chunks, and reports the outcomes to `PeerSelector`. Thread-safe.
 package final class PeerChunkSource: PeerFetcher {

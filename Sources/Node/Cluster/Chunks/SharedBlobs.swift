@@ -1,8 +1,6 @@
 import Catalogue
 import ChunkModel
-import ChunkResolution
 import Gossip
-import Integrity
 import Synchronization
 
 /// Keeps the `BlobTable`, and passes its changes on to the content index and to waiting peers. Thread-safe.

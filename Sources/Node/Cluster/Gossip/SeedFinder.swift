@@ -6,7 +6,6 @@ import LinuxSystem
 import Logging
 import PeerNetwork
 import Settings
-import Synchronization
 import Telemetry
 
 /// Looks up the addresses of other nodes: the seeds of the settings and of the seeds file. This has a thread of its

@@ -2,7 +2,6 @@ import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
-import Gossip
 import Integrity
 import LinuxSystem
 import Logging

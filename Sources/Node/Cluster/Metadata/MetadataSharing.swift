@@ -6,10 +6,8 @@ import HTTPTransfer
 import Integrity
 import LinuxSystem
 import Logging
-import OCISpec
 import PeerNetwork
 import Synchronization
-import Telemetry
 
 /// An image's config, lazy index and access trace, from peers and for them, so that a node needs only the manifest from
 /// the registry: docs/internals/formats/lazy.md, "Metadata among peers". Callers verify what they get.

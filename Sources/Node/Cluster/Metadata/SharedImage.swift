@@ -2,7 +2,6 @@ import Catalogue
 import ChunkModel
 import Integrity
 import LinuxSystem
-import OCISpec
 import PeerNetwork
 
 /// One image as peers know it: its names on the wire, and the files that a mount needs before the first chunk. A value.

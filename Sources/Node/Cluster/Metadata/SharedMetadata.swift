@@ -2,7 +2,6 @@ import ChunkModel
 import Gossip
 import Integrity
 import LinuxSystem
-import PeerNetwork
 
 /// The documents of an image's metadata that a node announces, by their numbers on the wire. Higher numbers are the
 /// parts that the index document names.

@@ -3,12 +3,9 @@ import ChunkModel
 import ChunkResolution
 import ControlAPI
 import Fetching
-import HTTPTransfer
 import ImageFormat
 import LazyIndex
-import LinuxSystem
 import OCISpec
-import RegistryClient
 
 /// One blob with everything that is needed to fetch its chunks.
 struct BlobParts: Sendable {

@@ -48,11 +48,7 @@ package struct ContentStore: Sendable {
         let temporary = "\(path).\(Monotonic.now.nanoseconds).new"
         do throws(SystemError) {
             let file = try File(path: temporary, flags: O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW)
-            var failure: SystemError?
-            bytes.withUnsafeBytes { buffer in
-                do throws(SystemError) { try file.writeAll(buffer, at: 0) } catch { failure = error }
-            }
-            if let failure { throw failure }
+            try file.writeAll(bytes, at: 0)
             try Directory.rename(temporary, to: path)
         } catch {
             unlink(temporary)

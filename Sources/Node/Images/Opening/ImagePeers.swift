@@ -1,5 +1,4 @@
 import Cluster
-import Fetching
 import Integrity
 import OCISpec
 import RegistryClient

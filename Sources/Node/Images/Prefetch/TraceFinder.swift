@@ -1,6 +1,5 @@
 import ChunkModel
 import Cluster
-import Fetching
 import HTTPTransfer
 import OCISpec
 import RegistryClient
