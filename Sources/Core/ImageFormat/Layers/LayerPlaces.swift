@@ -137,10 +137,20 @@ package struct LayerPlaces: Equatable, Sendable {
         package struct Point: Sendable {
             let archive: UInt64
             let stored: UInt64
-            var bits: UInt8 = 0
-            var headerBits: Int = 0
+            let bits: UInt8
+            let headerBits: Int
             /// Compressed with zstd.
-            var window: [UInt8] = []
+            let window: [UInt8]
+
+            package init(
+                archive: UInt64, stored: UInt64, bits: UInt8 = 0, headerBits: Int = 0, window: [UInt8] = []
+            ) {
+                self.archive = archive
+                self.stored = stored
+                self.bits = bits
+                self.headerBits = headerBits
+                self.window = window
+            }
         }
 
         private(set) var points = [Point(archive: 0, stored: 0)]
