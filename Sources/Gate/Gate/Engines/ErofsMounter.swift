@@ -39,6 +39,8 @@ struct ErofsMounter {
                 let loops: [LoopDevice] = try paths.map { path throws(SystemError) in
                     try device(on: try File(path: path, flags: O_RDONLY), isDirect: true)
                 }
+                // A device is detached when it is closed, and the optimizer releases an array after its last use.
+                defer { withExtendedLifetime(loops) {} }
                 try Mount.erofs(image: first.path, devices: loops.map(\.path), at: target)
                 return first.number
             }
