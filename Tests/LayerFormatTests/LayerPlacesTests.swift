@@ -1,5 +1,6 @@
-import ImageFormat
 import Testing
+
+@testable import ImageFormat
 
 @Suite("Places of a compressed layer")
 struct LayerPlacesTests {
