@@ -136,7 +136,6 @@ runs() {
     local state
     state=$(sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -c1)
     # The first thread may have ended before the others, which still have files open.
-    # shellcheck disable=SC2012  # the names are thread ids
     [[ -n $state ]] && [[ $state != Z || $(ls "/proc/$1/task" 2>/dev/null | wc -l) -gt 1 ]]
 }
 
