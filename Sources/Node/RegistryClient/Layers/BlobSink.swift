@@ -28,7 +28,10 @@ package final class BlobBuffer: BlobSink {
     package var isRewritable: Bool { true }
 
     package func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) {
-        storage.withLock { $0.replaceSubrange(Int(offset)..., with: bytes) }
+        storage.withLock { storage in
+            if offset == 0 { storage.removeAll(keepingCapacity: true) }
+            storage.append(contentsOf: bytes)
+        }
     }
 }
 
