@@ -2,6 +2,7 @@ import ChunkModel
 import ControlAPI
 import FoundationEssentials
 import Glibc
+import Images
 import Integrity
 import LinuxSystem
 import Settings
@@ -319,6 +320,8 @@ import Testing
             for image in [old, recent, used] {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
                 await expect(workshop.gate, image, 0..<2)
+                // Reads are dated by the next maintenance, which would otherwise give several images the same time.
+                await agent.images.maintain()
             }
             for image in [old, recent] {
                 #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
