@@ -150,8 +150,7 @@ let package = Package(
             "Fetching",
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
-                "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
-                logging,
+                "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Cluster",
@@ -192,8 +191,8 @@ let package = Package(
         ours(
             "Snapshotter",
             [
-                "Catalogue", "ChunkModel", "LinuxSystem", "Telemetry", argumentParser, hpack, http1, http2, logging,
-                nioCore, nioPosix, protobuf,
+                "Catalogue", "ChunkModel", "LinuxSystem", "Telemetry", argumentParser, grdb, hpack, http1, http2,
+                logging, nioCore, nioPosix, protobuf,
             ], exclude: ["Protos"]),
 
         // Tools.
@@ -314,7 +313,7 @@ let package = Package(
             "SnapshotterTests",
             [
                 "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity", "LinuxSystem", "Snapshotter",
-                "TestSupport", "chunksnap", logging, nioCore, protobuf,
+                "TestSupport", "chunksnap", grdb, logging, nioCore, protobuf,
             ]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),
         tests("TestSupportTests", ["LinuxSystem", "TestSupport"]),
