@@ -73,6 +73,7 @@ import Testing
 
     @Test func aSlowRequestTimesOut() async {
         let error = await #expect(throws: PeerError.self) {
+            // Stands for a peer that never answers.
             try await withPeerTimeout(.milliseconds(10), view.own) { try await Task.sleep(for: .seconds(60)) }
         }
         #expect(error?.code == .timeout)

@@ -22,6 +22,7 @@ import Testing
         await #expect(throws: Failure.self) {
             try await (0..<3).concurrentMap { number in
                 if number == 1 { throw Failure() }
+                // Ends only by cancellation.
                 try await Task.sleep(for: .seconds(3600))
             }
         }
@@ -30,6 +31,7 @@ import Testing
     @Test func aTimeoutCancelsTheOperation() async throws {
         #expect(try await withTimeout(.seconds(3600)) { 1 } == 1)
         await #expect(throws: Failure.self) {
+            // Ends only by cancellation.
             try await withTimeout(.milliseconds(1), throwing: Failure()) { try await Task.sleep(for: .seconds(3600)) }
         }
     }

@@ -56,6 +56,7 @@ struct AgentClientTests {
                 requests.update { $0.append(String(decoding: buffer[..<max(0, count)], as: UTF8.self)) }
                 // A bar is a pause.
                 for (index, part) in answer.split(separator: "|").map(String.init).enumerated() {
+                    // The parts must arrive in separate reads.
                     if index > 0 { usleep(250_000) }
                     _ = write(file.descriptor, part, part.utf8.count)
                 }
@@ -63,6 +64,7 @@ struct AgentClientTests {
                 case .close: break
                 case .wait: _ = read(file.descriptor, &buffer, buffer.count)
                 case .repeating(let more, let pause):
+                    // Paces the progress lines.
                     while write(file.descriptor, more, more.utf8.count) > 0 { usleep(pause * 1000) }
                 }
             }
@@ -129,6 +131,7 @@ struct AgentClientTests {
     @Test("the request is closed when the caller has gone")
     func abandoned() async throws {
         let task = Task { [self] in try await pull([Self.head + Self.progress], then: .wait) }
+        // Polls until the request has arrived.
         while requests.withLock({ $0.isEmpty }) { try await Task.sleep(for: .milliseconds(10)) }
         task.cancel()
         #expect(try await task.value.unavailable?.contains("was cancelled") == true)

@@ -57,6 +57,7 @@ final class ScriptedHost: SnapshotHost {
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         if let failure = state.withLock({ $0.takeFailure }) { throw failure }
         if state.withLock({ $0.isSlow }) {
+            // A slow pull, which the caller's departure ends early.
             let hasLeft = await Caller.waits { (try? await Task.sleep(for: .seconds(10))) == nil }
             state.withLock { $0.hasSeenLeaving = hasLeft }
         }
