@@ -1,4 +1,5 @@
 import ChunkModel
+import Glibc
 import LinuxSystem
 import OCISpec
 import RegistryClient
@@ -71,6 +72,17 @@ import Testing
             try await fetcher.fetch(absent, of: repository, peers: Log(), into: Stream())
         }
         #expect(error?.code == .notFound)
+    }
+
+    @Test func aLocalFileErrorLeavesPeersToTryForAPieceButNotForALayer() async throws {
+        let (fetcher, full) = (LayerFetcher(client), try File(path: "/dev/full", flags: O_WRONLY))
+        let peers = Log(peerDelivers: "last")
+        #expect(
+            try await fetcher.fetch(image.descriptor, piece: 0..<9, of: repository, peers: peers, into: full) != nil)
+        let error = await #expect(throws: RegistryError.self) {
+            try await fetcher.fetch(image.descriptor, of: repository, peers: peers, into: full)
+        }
+        #expect(error?.code == .localFile)
     }
 
     @Test(arguments: [true, false])

@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import HTTPTransfer
 import OCISpec
 
@@ -52,13 +53,20 @@ package struct LayerFetcher: Sendable {
         let start: ContinuousClock.Instant = .now
         do {
             if let piece {
-                try await read(piece, of: layer, repository, bypassingCaches, into: sink)
+                let message: String =
+                    "\(repository.registry) did not deliver \(size) bytes of a layer within \(pieceTimeout)"
+                try await withTimeout(pieceTimeout, throwing: RegistryError(.unreachable, message)) {
+                    try await registry.read(
+                        layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches,
+                        into: sink)
+                }
             } else {
                 try await registry.read(layer, of: repository, bypassingCaches: bypassingCaches, into: sink)
             }
         } catch let error as RegistryError {
-            // A peer cannot take back wrong bytes that the sink has passed on, nor repair the disk.
-            guard ![.digestMismatch, .localFile].contains(error.code),
+            // A peer cannot take back wrong bytes that the sink has passed on, nor repair a layer's file. For a piece,
+            // the file that failed is the client's own temporary copy, which a peer does not need.
+            guard error.code != .digestMismatch, error.code != .localFile || piece != nil,
                 let peer = try await ask(peers, for: size, within: Self.lastResortTimeout, isLastResort: true)
             else { throw error }
             return peer
@@ -83,25 +91,5 @@ package struct LayerFetcher: Sendable {
         guard let peer = try await peers?.fetch(within: timeout, isLastResort: isLastResort) else { return nil }
         meter?.record(size, registry: nil, elapsed: .now - start)
         return peer
-    }
-
-    private func read(
-        _ piece: Range<UInt64>, of layer: Descriptor, _ repository: Reference, _ bypassingCaches: Bool,
-        into sink: some BlobSink
-    ) async throws {
-        try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask {
-                try await registry.read(
-                    layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches, into: sink)
-            }
-            group.addTask {
-                do { try await Task.sleep(for: pieceTimeout) } catch { throw RegistryError.cancellation }
-                throw RegistryError(
-                    .unreachable,
-                    "\(repository.registry) did not deliver \(piece.count) bytes of a layer within \(pieceTimeout)")
-            }
-            defer { group.cancelAll() }
-            try await group.next()
-        }
     }
 }
