@@ -150,10 +150,12 @@ final class ContainerPuller: Sendable {
             }
         }
         return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.manifestPatience) {
-            try await images.containers.manifest(digest, by: reference) { [manifests] in
+            let document: RawManifest = try await images.containers.document(digest, by: reference)
+            if document.isOrdinary {
                 manifests.noteOrdinary(digest)
                 if isLeftIfOrdinary { throw LeftToContainerd(plan) }
             }
+            return try await images.containers.manifest(document, by: reference)
         }
     }
 

@@ -48,14 +48,17 @@ package final class ContainerImages {
     }
 
     /// The manifest with this digest, from this node or from the repository that the reference names.
-    /// - Parameter ifOrdinary: called before anything more of an ordinary image is fetched. It throws to prevent that.
-    package func manifest(
-        _ digest: Digest, by reference: Reference, ifOrdinary: @Sendable () throws -> Void
-    ) async throws -> ImageManifest {
-        let manifest: ImageManifest = try await puller.loader.manifest(
-            digest, [ImageOrigin(reference: reference, provenAt: 0)], ifOrdinary: ifOrdinary)
-        opener.hydrator.noteAskedForContainers(digest)
-        return manifest
+    package func document(_ digest: Digest, by reference: Reference) async throws -> RawManifest {
+        let origins: [ImageOrigin] = [ImageOrigin(reference: reference, provenAt: 0)]
+        if let stored = await puller.loader.stored(digest, origins) { return stored }
+        return try await puller.loader.download(digest, from: reference)
+    }
+
+    /// Loads the rest of the image's description, once it is decided that chunkd takes the image.
+    package func manifest(_ document: RawManifest, by reference: Reference) async throws -> ImageManifest {
+        let manifest: ImageManifest = try await puller.loader.load(document)
+        opener.hydrator.noteAskedForContainers(document.digest)
+        return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }
 
     /// Mounts an OCI image, or throws `LeftToContainerd`.

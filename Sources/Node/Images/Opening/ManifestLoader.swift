@@ -7,6 +7,20 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 
+/// A manifest whose config has not been loaded yet.
+package struct RawManifest: Sendable {
+    let digest: Digest
+    let bytes: [UInt8]
+    var origins: [ImageOrigin]
+    /// The digest that the registry returned for the reference: this one, or an index's. Nil if it was read from disk.
+    var named: Digest?
+
+    package var isOrdinary: Bool { ordinary != nil }
+    fileprivate var ordinary: Manifest? {
+        (try? OCIJSON.decode(Manifest.self, from: bytes)).flatMap { ImageManifest.isOrdinary($0) ? $0 : nil }
+    }
+}
+
 /// Gets manifests and configs from the content store, else from peers (configs only), else from the registry.
 struct ManifestLoader: Sendable {
     let parts: ImageDependencies
@@ -14,49 +28,49 @@ struct ManifestLoader: Sendable {
     let exchange: MetadataExchange?
 
     /// The manifest with this digest, from disk or from the first repository that gives it.
-    /// - Parameter ifOrdinary: called before anything more of an ordinary image is fetched. It throws to prevent that.
-    func manifest(
-        _ digest: Digest, _ origins: [ImageOrigin], ifOrdinary: @Sendable () throws -> Void = {}
-    ) async throws -> ImageManifest {
-        let content = parts.content
-        if let bytes = await parts.disk.run({ content.verified(.manifest, digest, limit: Limits.maxManifestSize) }) {
-            return try await checked(digest, bytes, origins, ifOrdinary: ifOrdinary)
-        }
-        return try await origins.asking { reference in
-            try await fetchManifest(
-                try Reference(registry: reference.registry, repository: reference.repository, digest: digest),
-                ifOrdinary: ifOrdinary)
-        }.adding(origins)
+    func manifest(_ digest: Digest, _ origins: [ImageOrigin]) async throws -> ImageManifest {
+        if let document = await stored(digest, origins) { return try await load(document) }
+        return try await origins.asking { try await load(download(digest, from: $0)) }.adding(origins)
     }
 
     /// The manifest that a reference stands for now. An index leads to this platform's image. The manifest always comes
     /// from the registry, because getting it there proves the right to pull the image.
-    func fetchManifest(_ reference: Reference, ifOrdinary: @Sendable () throws -> Void = {}) async throws
-        -> ImageManifest
-    {
-        let named: FetchedManifest = try await parts.registry.manifest(reference)
-        let found = try await parts.registry.imageManifest(in: named, of: reference, platform: .current)
-        let manifest = try await checked(
-            found.descriptor.digest, found.bytes, [ImageOrigin(reference: reference, provenAt: WallClock.seconds)],
-            ifOrdinary: ifOrdinary)
-        let content = parts.content
-        try await parts.disk.run { [index = named.descriptor.digest] () throws(SystemError) in
-            try content.write(.manifest, manifest.digest, manifest.bytes)
-            if index != manifest.digest { try content.addParent(index, of: manifest.digest) }
-        }
-        return manifest
+    func fetchManifest(_ reference: Reference) async throws -> ImageManifest { try await load(download(reference)) }
+
+    func stored(_ digest: Digest, _ origins: [ImageOrigin]) async -> RawManifest? {
+        await parts.disk.run { [content = parts.content] in
+            content.verified(.manifest, digest, limit: Limits.maxManifestSize)
+        }.map { RawManifest(digest: digest, bytes: $0, origins: origins) }
     }
 
-    /// Checks a manifest. For an ordinary image, this fetches its config, and asks the gate which layers it has.
-    private func checked(
-        _ digest: Digest, _ bytes: [UInt8], _ origins: [ImageOrigin], ifOrdinary: @Sendable () throws -> Void
-    ) async throws -> ImageManifest {
-        guard let document = try? OCIJSON.decode(Manifest.self, from: bytes), ImageManifest.isOrdinary(document) else {
-            return try ImageManifest(digest: digest, bytes: bytes, origins: origins)
+    func download(_ digest: Digest, from reference: Reference) async throws -> RawManifest {
+        try await download(Reference(registry: reference.registry, repository: reference.repository, digest: digest))
+    }
+
+    private func download(_ reference: Reference) async throws -> RawManifest {
+        let named: FetchedManifest = try await parts.registry.manifest(reference)
+        let found = try await parts.registry.imageManifest(in: named, of: reference, platform: .current)
+        return RawManifest(
+            digest: found.descriptor.digest, bytes: found.bytes,
+            origins: [ImageOrigin(reference: reference, provenAt: WallClock.seconds)], named: named.descriptor.digest)
+    }
+
+    /// Checks a manifest and stores it. For an OCI image, this fetches its config, and asks the gate which layers it has.
+    func load(_ document: RawManifest) async throws -> ImageManifest {
+        let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
+        let manifest: ImageManifest
+        if let part = document.ordinary?.config {
+            let config = try await config(part, of: digest, manifest: bytes, origins)
+            manifest = await located(try ImageManifest(digest: digest, bytes: bytes, origins: origins, config: config))
+        } else {
+            manifest = try ImageManifest(digest: digest, bytes: bytes, origins: origins)
         }
-        try ifOrdinary()
-        let config = try await config(document.config, of: digest, manifest: bytes, origins)
-        return await located(try ImageManifest(digest: digest, bytes: bytes, origins: origins, config: config))
+        guard let named = document.named else { return manifest }
+        try await parts.disk.run { [content = parts.content] () throws(SystemError) in
+            try content.write(.manifest, digest, bytes)
+            if named != digest { try content.addParent(named, of: digest) }
+        }
+        return manifest
     }
 
     private func config(
