@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import ChunkResolution
 import HTTPTransfer
 import Integrity
@@ -10,16 +11,7 @@ import PeerNetwork
 func withPeerTimeout<Value: Sendable>(
     _ time: Duration, _ peer: NodeName, _ body: @escaping @Sendable () async throws -> Value
 ) async throws -> Value {
-    try await withThrowingTaskGroup(of: Value.self) { group in
-        group.addTask(operation: body)
-        group.addTask {
-            try await Task.sleep(for: time)
-            throw PeerError(.timeout, "\(peer): the response did not arrive in time")
-        }
-        defer { group.cancelAll() }
-        guard let value = try await group.next() else { throw CancellationError() }
-        return value
-    }
+    try await withTimeout(time, throwing: PeerError(.timeout, "\(peer): the response did not arrive in time"), body)
 }
 
 /// The download of a part, a whole blob or a piece into a file, from `offset` on.
