@@ -32,7 +32,8 @@ package struct LayerSource: ChunkSource {
 
     private static func unreadable(_ error: any Error, usesPlaces: Bool? = nil) -> RangeEnd {
         RangeEnd(
-            "layer", failure: .transient(retryAfter: nil), word: "layer_unreadable", isError: true, message: "\(error)",
+            "layer", failure: .transient(retryAfter: nil), word: "layer_unreadable",
+            isError: !(error is CancellationError), message: "\(error)",
             usesPlaces: usesPlaces)
     }
 
