@@ -234,7 +234,9 @@ package final class ClusterNode: Sendable {
     private func checkIdentity() async {
         await parts.disk.run { [store] in store.tick() }
         server.withLock { $0 }?.tick()
-        noteAddresses()
+        // The server gets the addresses of members, so that strangers cannot keep members out.
+        let addresses = view.state.withLock { $0.membership.addresses }
+        server.withLock { $0 }?.setMembers(Set(addresses.compactMap { PeerAddress($0)?.host }))
     }
 
     static func uploadLimits(_ settings: AgentSettings.Cluster) -> UploadLimits {
@@ -263,18 +265,9 @@ package final class ClusterNode: Sendable {
     /// Closes up to `count` idle connections of peers. Returns the number of closed ones.
     package func shed(_ count: Int) -> Int { server.withLock { $0 }?.shed(count) ?? 0 }
 
-    /// Gives the server the addresses of members, so that strangers cannot keep members out.
-    private func noteAddresses() {
-        let addresses = view.state.withLock { $0.membership.addresses }
-        server.withLock { $0 }?.setMembers(Set(addresses.compactMap { PeerAddress($0)?.host }))
-    }
-
     private func endServing() async {
         port.close()
-        let server = self.server.withLock { server in
-            defer { server = nil }
-            return server
-        }
+        let server: PeerServer? = self.server.withLock { $0.take() }
         await server?.drain(grace: .seconds(2))
     }
 

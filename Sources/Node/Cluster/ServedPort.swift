@@ -14,8 +14,6 @@ package final class ServedPort: Sendable {
     private struct State {
         var task: Task<Void, Never>?
         var isClosed = false
-        /// Whether it was logged that the port cannot be opened.
-        var isTold = false
         var reservation: File?
     }
 
@@ -27,6 +25,8 @@ package final class ServedPort: Sendable {
     private let metrics: AgentMetrics
     private let logger: Logger
     private let state = Mutex(State())
+    /// Whether it was logged that the port cannot be opened.
+    private let isTold: Atomic<Bool> = Atomic(false)
 
     package init(_ name: Name, _ address: AgentSettings.ListenAddress, _ metrics: AgentMetrics, _ logger: Logger) {
         self.name = name
@@ -83,19 +83,12 @@ package final class ServedPort: Sendable {
             }
             metrics.serving.listening[name.rawValue].set(1)
             reserve(channel)
-            let wasAway = state.withLock { state in
-                defer { state.isTold = false }
-                return state.isTold
-            }
+            let wasAway: Bool = isTold.exchange(false, ordering: .relaxed)
             if wasAway { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
             return channel
         } catch {
             metrics.serving.listenErrors[name.rawValue].increment()
-            let isTold = state.withLock { state in
-                defer { state.isTold = true }
-                return state.isTold
-            }
-            if !isTold { tell(error) }
+            if !isTold.exchange(true, ordering: .relaxed) { tell(error) }
             return nil
         }
     }

@@ -1,3 +1,4 @@
+import Integrity
 import OCISpec
 
 /// Decides per repository which images are shared with peers.
@@ -31,5 +32,22 @@ package struct SharingPolicy: Sendable, Equatable {
         if closed.contains(where: { $0.matches(repository) }) { return .none }
         if keyed.contains(where: { $0.matches(repository) }) { return .manifest }
         return open.contains { $0.matches(repository) } ? .publicImage : .byCredentials
+    }
+
+    package struct SharingKey: Sendable {
+        /// The key for the image's names among peers; nil for a public image.
+        package let key: ManifestKey?
+    }
+
+    /// Nil when the image is not shared with peers. `isPublic` is only asked for a repository that is in no list.
+    package func sharing(
+        of repository: String, manifest: [UInt8], isPublic: @Sendable () async -> Bool
+    ) async -> SharingKey? {
+        switch policy(of: repository) {
+        case .none: nil
+        case .publicImage: SharingKey(key: nil)
+        case .manifest: SharingKey(key: ManifestKey(manifest: manifest))
+        case .byCredentials: SharingKey(key: await isPublic() ? nil : ManifestKey(manifest: manifest))
+        }
     }
 }

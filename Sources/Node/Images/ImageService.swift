@@ -35,6 +35,15 @@ package struct ImageDependencies: Sendable {
         (self.registry, self.gate, self.pipeline, self.catalogue) = (registry, gate, pipeline, catalogue)
         (self.content, self.disk, self.metrics, self.logger, self.cluster) = (content, disk, metrics, logger, cluster)
     }
+
+    /// A verified file of the content store; nil when it is missing or damaged.
+    func stored(_ kind: ContentStore.Kind, _ digest: Digest, limit: Int) async -> [UInt8]? {
+        await disk.run { [content] in content.verified(kind, digest, limit: limit) }
+    }
+
+    func store(_ kind: ContentStore.Kind, _ digest: Digest, _ bytes: [UInt8]) async throws {
+        try await disk.run { [content] in try content.write(kind, digest, bytes) }
+    }
 }
 
 /// Creates the image types, each from those before it, and runs their periodic work.

@@ -10,7 +10,6 @@ import LazyIndex
 import LinuxSystem
 import OCISpec
 import RegistryClient
-import Synchronization
 
 /// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
 /// files and checked there.
@@ -220,19 +219,5 @@ package struct LayerPuller: Sendable {
         let digest = layer.descriptor.digest
         if let bytes = try await shared?.bytes(of: digest, at: range.lowerBound, from: reference) { return bytes }
         return try await fetcher.piece(range, of: layer.descriptor, in: reference, bypassingCaches: isPastCaches)
-    }
-}
-
-/// A sum that several tasks add to.
-final class Counted: Sendable {
-    private let sum = Mutex<UInt64>(0)
-
-    func reset() { sum.withLock { $0 = 0 } }
-
-    func add(_ count: UInt64) -> UInt64 {
-        sum.withLock { sum in
-            sum += count
-            return sum
-        }
     }
 }

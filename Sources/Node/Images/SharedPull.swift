@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import LinuxSystem
@@ -21,6 +22,12 @@ final class SharedPull: Sendable {
         case here(NodeName?)
         /// It is in the file, and the layer is not what its digest says. This peer gave the piece.
         case doubtful(NodeName)
+
+        var isHere: Bool { if case .here = self { true } else { false } }
+        /// The peer that gave a piece that is here.
+        var peer: NodeName? { if case .here(let peer) = self { peer } else { nil } }
+        /// Its state once its layer is in doubt.
+        var doubted: Piece { peer.map { .doubtful($0) } ?? .missing }
     }
 
     private typealias Flight = SingleFlight<Int, Void>.Flight
@@ -45,7 +52,7 @@ final class SharedPull: Sendable {
         var users = 0
         var lastUse = ContinuousClock.now
 
-        func isHere(_ number: Int) -> Bool { if case .here = pieces[number] { !isBroken } else { false } }
+        func isHere(_ number: Int) -> Bool { pieces[number].isHere && !isBroken }
     }
 
     /// Number of late pieces after which peers are not asked any more.
@@ -76,10 +83,8 @@ final class SharedPull: Sendable {
     var unwritten: UInt64 {
         state.withLock { state in
             guard !state.isBroken else { return 0 }
-            return zip(pieces.all, state.pieces).reduce(0) { sum, piece in
-                if case .here = piece.1 { return sum }
-                return state.wanted.contains(piece.0.layer) ? sum + UInt64(piece.0.range.count) : sum
-            }
+            return zip(pieces.all, state.pieces).filter { !$1.isHere && state.wanted.contains($0.layer) }
+                .reduce(0) { $0 + UInt64($1.0.range.count) }
         }
     }
 
@@ -129,27 +134,17 @@ final class SharedPull: Sendable {
 
     /// Whether peers gave a part of a layer.
     func isFromPeers(_ layer: Digest) -> Bool {
-        state.withLock { state in
-            zip(pieces.all, state.pieces).contains { if case .here(_?) = $1 { $0.layer == layer } else { false } }
-        }
+        state.withLock { state in zip(pieces.all, state.pieces).contains { $0.layer == layer && $1.peer != nil } }
     }
 
     /// Notes that a layer is not what its digest says. True when peers gave a part, which comes from the registry next.
     /// Otherwise all of it is fetched again, past the caches on the way.
     func doubt(_ layer: Digest) -> Bool {
         let (gone, isOfPeers) = state.withLock { state in
-            let here = pieces.all.indices.filter { number in
-                if pieces.all[number].layer == layer, case .here = state.pieces[number] { true } else { false }
-            }
-            let given = here.filter { if case .here(_?) = state.pieces[$0] { true } else { false } }
+            let here = pieces.all.indices.filter { pieces.all[$0].layer == layer && state.pieces[$0].isHere }
+            let given = here.filter { state.pieces[$0].peer != nil }
             let gone = given.isEmpty ? here : given
-            for number in gone {
-                if case .here(let peer?) = state.pieces[number] {
-                    state.pieces[number] = .doubtful(peer)
-                } else {
-                    state.pieces[number] = .missing
-                }
-            }
+            for number in gone { state.pieces[number] = state.pieces[number].doubted }
             state.doubts[layer] = max(state.doubts[layer] ?? 0, given.isEmpty ? 2 : 1)
             // They differ from a registry that was wrong too.
             if given.isEmpty { state.suspects[layer] = nil }
@@ -215,12 +210,8 @@ final class SharedPull: Sendable {
     private func fetch(_ number: Int, from reference: Reference) -> (flight: Flight, isNew: Bool) {
         flights.begin(number) { [self] in
             let (piece, doubts) = state.withLock { ($0.pieces[number], $0.doubts[pieces.all[number].layer] ?? 0) }
-            var suspect: NodeName?
-            switch piece {
-            case .here: return
-            case .missing: break
-            case .doubtful(let peer): suspect = peer
-            }
+            if piece.isHere { return }
+            let suspect: NodeName? = if case .doubtful(let peer) = piece { peer } else { nil }
             do {
                 let peer = try await bring(number, from: reference, suspect, isPastCaches: doubts > 1)
                 end(number, .here(peer), doubts)
@@ -249,10 +240,10 @@ final class SharedPull: Sendable {
         let isHere = state.withLock { state in
             state.downloading.remove(number)
             state.pieces[number] = result
-            guard case .here(let peer) = result else { return false }
+            guard result.isHere else { return false }
             // The layer may have turned out to be wrong meanwhile.
             if state.doubts[pieces.all[number].layer] ?? 0 == doubts { return true }
-            state.pieces[number] = peer.map { .doubtful($0) } ?? .missing
+            state.pieces[number] = result.doubted
             return false
         }
         if isHere { parts.cluster.wholes.note(piece: number, of: image.id, isHere: true) }
@@ -292,10 +283,12 @@ final class SharedPull: Sendable {
                 return state.doubts[piece.layer] == nil && state.late < maxLate
             }
             let start: ContinuousClock.Instant = .now
-            let peers: ClusterLayerPeers = ClusterLayerPeers(pull.parts.cluster.wholes, image: pull.image.id, number: number) {
-                _ in (pull.file, piece.offset)
+            if isAsked {
+                let peer: NodeName? = try await pull.parts.cluster.wholes.fetchWhole(
+                    pull.image.id, number, into: pull.file, at: piece.offset, within: timeout,
+                    isLastResort ? .last : .first)
+                if let peer { return peer }
             }
-            if isAsked, let peer = try await peers.fetch(within: timeout, isLastResort: isLastResort) { return peer }
             pull.state.withLock { state in
                 if .now - start >= timeout { state.late += 1 }
                 if !isLastResort { state.downloading.insert(number) }

@@ -48,11 +48,7 @@ struct ClusterIndexStore: Sendable {
     mutating func add(
         _ parts: LayerParts, _ secret: LayerSecret, of archive: Digest, as name: Digest, signer: IndexMaker.Signer
     ) throws {
-        let unsigned: LayerVoucher = LayerVoucher(
-            archive: archive, headers: SHA256.hash(parts.headers), index: parts.chunks.map { SHA256.hash($0) })
-        guard let voucher = unsigned.signed(by: signer.certificate, key: signer.key)?.encoded() else {
-            throw LazyIndexError.cannotSign
-        }
+        let voucher: [UInt8] = try signer.sign(parts, of: archive).encoded()
         // Four parts, the record and the image's links must fit together.
         let size: UInt64 = [voucher, parts.headers, parts.chunks ?? [], parts.places ?? []]
             .reduce(6 * IndexCache.overhead + UInt64(Self.maxFileSize)) { $0 + UInt64($1.count) }

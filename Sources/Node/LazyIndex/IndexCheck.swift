@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import Integrity
 import OCISpec
 
@@ -20,18 +21,12 @@ package struct IndexCheck: Sendable {
         read: @escaping @Sendable (_ part: Descriptor, _ limit: Int) async throws -> [UInt8]
     ) async throws {
         let trusted = VoucherAuthorities(pem: authorities)
-        var found: [(archive: Digest, signer: String, isTrusted: Bool)] = []
-        try await withThrowingTaskGroup(of: (Digest, String, Bool)?.self) { group in
-            for (archive, layer) in index.layers {
-                group.addTask {
-                    guard let voucher = try await layer.voucher(for: archive, read: read),
-                        let signer = voucher.claimedSigner
-                    else { return nil }
-                    return (archive, signer, trusted.signer(of: voucher) != nil)
-                }
-            }
-            for try await layer in group { if let layer { found.append(layer) } }
-        }
+        let found: [(archive: Digest, signer: String, isTrusted: Bool)] = try await index.layers.concurrentMap {
+            (archive, layer) -> (Digest, String, Bool)? in
+            guard let voucher = try await layer.voucher(for: archive, read: read), let signer = voucher.claimedSigner
+            else { return nil }
+            return (archive, signer, trusted.signer(of: voucher) != nil)
+        }.compactMap { $0 }
         layers = Set(found.map(\.archive))
         signers = Set(found.map(\.signer)).sorted()
         isTrusted = !found.isEmpty && found.allSatisfy(\.isTrusted)

@@ -27,6 +27,11 @@ package struct IndexMaker: Sendable {
             self.certificate = der
             self.key = key
         }
+
+        func sign(_ parts: LayerParts, of archive: Digest) throws(LazyIndexError) -> LayerVoucher {
+            guard let voucher = parts.voucher(for: archive).signed(by: certificate, key: key) else { throw .cannotSign }
+            return voucher
+        }
     }
 
     package struct Made: Sendable {
@@ -183,14 +188,13 @@ package struct IndexMaker: Sendable {
         ) { _ in .continue }
         let reader: IndexPartReader = IndexPartReader(
             entry.index, wanted: entry.parts.parts, in: entry.repository, registry)
-        func bytes(_ part: Descriptor?, _ limit: Int) async throws -> [UInt8]? {
-            guard let part else { return nil }
-            return try await reader.read(part, limit: limit)
+        func bytes(_ kind: LazyIndex.Kind) async throws -> [UInt8]? {
+            guard let part = entry.parts[kind] else { return nil }
+            return try await reader.read(part, limit: kind.limit)
         }
         let parts = LayerParts(
-            headers: try await bytes(entry.parts.headers, Limits.maxBootstrapSize) ?? [],
-            chunks: try await bytes(entry.parts.chunks, Limits.maxChunkIndexSize),
-            places: try await bytes(entry.parts.places, LazyIndex.maxPlacesSize))
+            headers: try await bytes(.headers) ?? [], chunks: try await bytes(.chunks), places: try await bytes(.places)
+        )
         return await voucher(entry.parts, reader, for: parts, of: layer).map { (parts, $0) }
     }
 
@@ -201,14 +205,9 @@ package struct IndexMaker: Sendable {
         guard let stored, let reader,
             let bytes = try? await reader.read(stored.voucher, limit: LayerVoucher.maxBytes),
             let voucher = LayerVoucher(decoding: bytes), voucher.certificate == signer.certificate,
-            voucher.statement == Self.unsigned(parts, of: layer).statement, voucher.claimedSigner != nil
+            voucher.statement == parts.voucher(for: layer.archive).statement, voucher.claimedSigner != nil
         else { return nil }
         return voucher
-    }
-
-    private static func unsigned(_ parts: LayerParts, of layer: OrdinaryImage.Layer) -> LayerVoucher {
-        LayerVoucher(
-            archive: layer.archive, headers: SHA256.hash(parts.headers), index: parts.chunks.map { SHA256.hash($0) })
     }
 
     private func read(
@@ -226,10 +225,7 @@ package struct IndexMaker: Sendable {
     private func add(
         _ parts: LayerParts, _ voucher: LayerVoucher?, of layer: OrdinaryImage.Layer, to writer: inout PackWriter
     ) throws -> [PackWriter.Pack] {
-        guard let voucher = voucher ?? Self.unsigned(parts, of: layer).signed(by: signer.certificate, key: signer.key)
-        else {
-            throw LazyIndexError.cannotSign
-        }
+        let voucher: LayerVoucher = try voucher ?? signer.sign(parts, of: layer.archive)
         let all: [(LazyIndex.Kind, [UInt8]?)] = [
             (.voucher, voucher.encoded()), (.headers, parts.headers), (.chunks, parts.chunks), (.places, parts.places),
         ]

@@ -13,6 +13,11 @@ struct LayerParts: Sendable {
     var chunks: [UInt8]?
     /// The places where the compressed layer can be entered; nil when there are no chunks.
     var places: [UInt8]?
+
+    /// The unsigned voucher for these parts.
+    func voucher(for archive: Digest) -> LayerVoucher {
+        LayerVoucher(archive: archive, headers: SHA256.hash(headers), index: chunks.map { SHA256.hash($0) })
+    }
 }
 
 extension LayerParts {

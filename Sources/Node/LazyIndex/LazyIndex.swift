@@ -15,7 +15,6 @@ package struct LazyIndex: Sendable, Equatable {
     static let packType: String = "application/vnd.chunkd.lazy-index.pack.v1"
     /// The annotation of a pack with its `PackTable`.
     static let tableAnnotation: String = "dev.chunkd.lazy-index.parts"
-    private static let archiveAnnotation = ChunkdImage.layerAnnotation
     /// The annotation of an artifact, or of its entry in an image index, with the digest of the image's manifest.
     static let imageAnnotation = "dev.chunkd.lazy-index.of"
     /// The annotation of an artifact with the `signerID` of its vouchers.
@@ -102,7 +101,7 @@ package struct LazyIndex: Sendable, Equatable {
         var found: [Digest: [String: Descriptor]] = [:]
         var locations: [Digest: Location] = [:]
         for blob in blobs {
-            if let archive = blob.annotations[Self.archiveAnnotation].flatMap({ Digest(hex: $0) }) {
+            if let archive = blob.annotations[ChunkdImage.layerAnnotation].flatMap({ Digest(hex: $0) }) {
                 found[archive, default: [:]][blob.mediaType] = blob
             }
             guard blob.mediaType == Self.packType,

@@ -34,15 +34,13 @@ final class MirrorAccesses: Sendable {
     private let base: RegistryClient
     private let nodeCredentials: Bool
     /// Random bytes in each id, so that it cannot be compared with the id of a guessed password.
-    private let salt: [UInt8]
+    private let salt: [UInt8] = (0..<32).map { _ in UInt8.random(in: 0...255) }
     private let kept = Mutex<[Digest: Kept]>([:])
 
     /// `base` has the configuration of this node, with its credentials; they are used only if `nodeCredentials`.
     init(_ base: RegistryClient, nodeCredentials: Bool) {
         self.base = base
         self.nodeCredentials = nodeCredentials
-        var random = SystemRandomNumberGenerator()
-        salt = (0..<32).map { _ in UInt8.random(in: 0...255, using: &random) }
     }
 
     /// The access to a registry for a client that sends these credentials.
@@ -80,6 +78,4 @@ final class MirrorAccesses: Sendable {
 
     /// Forgets all accesses, since the configuration has changed. Each is made again when it is next needed.
     func forget() { kept.withLock { $0 = [:] } }
-
-    var count: Int { kept.withLock { $0.count } }
 }

@@ -62,12 +62,9 @@ final class MirrorDownload: BlobSink, Hashable {
     /// Waits until the registry's byte at `offset` is readable. Nil when the download has ended, or the task is
     /// cancelled.
     func partialBytes(from offset: UInt64) async -> (file: File, end: UInt64)? {
-        while true {
-            let generation: UInt64 = progress.generation
-            let (file, readable, isOver) = state.withLock { ($0.drafts.first?.file, $0.readable, $0.isOver) }
-            if let file, readable > offset { return (file, readable) }
-            if isOver || Task.isCancelled { return nil }
-            await progress.wait(after: generation)
-        }
+        await progress.wait { state.withLock { $0.readable > offset || $0.isOver } }
+        let (file, readable): (File?, UInt64) = state.withLock { ($0.drafts.first?.file, $0.readable) }
+        guard let file, readable > offset else { return nil }
+        return (file, readable)
     }
 }

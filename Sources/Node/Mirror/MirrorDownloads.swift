@@ -123,7 +123,7 @@ extension MirrorService {
             peers = ClusterLayerPeers(cluster.wholes, image: id, number: number) { isLastResort in
                 // Clients may be reading the registry's bytes in the first file.
                 if isLastResort { try await addDraft() }
-                return (download.draft.file, 0)
+                return download.draft.file
             }
         }
         let peer: NodeName? = try await LayerFetcher(access.client)

@@ -23,12 +23,7 @@ package final class MirrorEndpoint: Sendable {
     let service: MirrorService
     private let settings: AgentSettings.Mirror
     private let registry: RegistryClient
-    private let accesses: MirrorAccesses
-    private let disk: WorkQueue
-    private let cluster: ClusterNode?
-    private let metrics: AgentMetrics
-    private let mirrorMetrics: MirrorMetrics
-    private let logger: Logger
+    private var parts: MirrorService.Dependencies { service.parts }
     private let server = Mutex<HTTPServer?>(nil)
     package let servedPort: ServedPort
 
@@ -39,18 +34,14 @@ package final class MirrorEndpoint: Sendable {
         mirrorMetrics: MirrorMetrics, logger: Logger
     ) throws {
         self.settings = settings
-        self.cluster = cluster
-        self.metrics = metrics
-        self.mirrorMetrics = mirrorMetrics
-        self.logger = logger
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
         registry = RegistryClient(configuration: Self.impatient(configuration), observer: metrics.observe)
-        disk = try WorkQueue("mirror", threads: Self.diskThreads)
+        let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
         let cache = try BlobCache(directory: directory, quota: settings.quotaBytes) { [weak cluster] digest in
             mirrorMetrics.evicted.increment()
             cluster?.wholes.note(whole: digest, isHere: false)
         }
-        accesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
+        let accesses: MirrorAccesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
         service = MirrorService(
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
@@ -63,7 +54,7 @@ package final class MirrorEndpoint: Sendable {
     /// The images that the mirror has seen, and whether each is chunkd's.
     package var manifests: ManifestNotes { service.manifests }
     /// The values for `chunkctl stat`.
-    package var stat: MirrorStat { mirrorMetrics.stat(quota: settings.quotaBytes) }
+    package var stat: MirrorStat { parts.mirrorMetrics.stat(quota: settings.quotaBytes) }
 
     private static func impatient(_ configuration: RegistryConfiguration) -> RegistryConfiguration {
         var configuration = configuration
@@ -77,7 +68,7 @@ package final class MirrorEndpoint: Sendable {
     private func limitRegistries(_ configuration: RegistryConfiguration) {
         var names: Set<String> = Set(settings.registries)
         if configuration.proxy.hasCredentials, names.remove(MirrorRequest.everyRegistry) != nil {
-            logger.warning("the proxy URL has credentials, so mirror.registries ignores *: name each registry")
+            parts.logger.warning("the proxy URL has credentials, so mirror.registries ignores *: name each registry")
         }
         service.served.withLock { [names] in $0 = names }
     }
@@ -86,7 +77,7 @@ package final class MirrorEndpoint: Sendable {
     package func reconfigure(_ configuration: RegistryConfiguration) {
         limitRegistries(configuration)
         registry.reconfigure(Self.impatient(configuration))
-        accesses.forget()
+        parts.accesses.forget()
     }
 
     /// Serves until `stop`. The cluster must be running.
@@ -95,11 +86,11 @@ package final class MirrorEndpoint: Sendable {
         await servedPort.open { [self] in
             let server = try await MirrorServer.start(
                 host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, responder: service,
-                onLoss: metrics.serving.losses(at: .mirror), onShortage: onShortage)
+                onLoss: parts.metrics.serving.losses(at: .mirror), onShortage: onShortage)
             self.server.withLock { $0 = server }
             return server.channel
         }
-        logger.info(
+        parts.logger.info(
             "mirroring registries",
             metadata: [
                 "address": "\(settings.listen.host):\(port)",
@@ -111,14 +102,11 @@ package final class MirrorEndpoint: Sendable {
     var port: Int { server.withLock { $0?.port } ?? 0 }
 
     package func stop() async {
-        cluster?.wholes.wholeSupplier.withLock { $0 = nil }
+        parts.cluster?.wholes.wholeSupplier.withLock { $0 = nil }
         servedPort.close()
-        let server = server.withLock { server in
-            defer { server = nil }
-            return server
-        }
+        let server: HTTPServer? = server.withLock { $0.take() }
         await server?.stop()
         await registry.shutDown()
-        disk.stop()
+        parts.disk.stop()
     }
 }

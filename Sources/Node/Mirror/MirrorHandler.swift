@@ -55,15 +55,19 @@ final class MirrorHandler: ChannelInboundHandler {
             method: head.method.rawValue, target: head.uri,
             fields: head.headers.map { (name: $0.name, value: $0.value) })
         let (isHead, isLast) = (head.method == .HEAD, !head.isKeepAlive)
-        let exchange = MirrorExchange(
-            write: { answer in loop.execute { this.value.write(answer, isHead: isHead, isLast: isLast, number) } },
-            send: { buffer in
-                let promise = loop.makePromise(of: Void.self)
-                loop.execute { this.value.send(buffer, number, promise) }
-                try await promise.futureResult.get()
-            },
-            finish: { isWhole in loop.execute { this.value.finish(isWhole: isWhole, isLast: isLast, number) } })
-        work = exchange.begin(call, responder, isHead: isHead)
+        work = Task {
+            let answer: MirrorAnswer = await responder.respond(to: call)
+            loop.execute { this.value.write(answer, isHead: isHead, isLast: isLast, number) }
+            var isWhole: Bool = true
+            if !isHead {
+                isWhole = await answer.body.stream { buffer in
+                    let promise = loop.makePromise(of: Void.self)
+                    loop.execute { this.value.send(buffer, number, promise) }
+                    try await promise.futureResult.get()
+                }
+            }
+            loop.execute { [isWhole] in this.value.finish(isWhole: isWhole, isLast: isLast, number) }
+        }
     }
 
     // MARK: - On the event loop
@@ -104,27 +108,12 @@ final class MirrorHandler: ChannelInboundHandler {
     }
 }
 
-/// One request on its way through the responder, away from the event loop.
-private struct MirrorExchange: Sendable {
-    let write: @Sendable (MirrorAnswer) -> Void
-    let send: @Sendable (ByteBuffer) async throws -> Void
-    let finish: @Sendable (_ isWhole: Bool) -> Void
-
-    func begin(_ call: MirrorCall, _ responder: any MirrorResponder, isHead: Bool) -> Task<Void, Never> {
-        Task {
-            let answer = await responder.respond(to: call)
-            write(answer)
-            var isWhole = true
-            if !isHead { isWhole = await send(answer.body) }
-            finish(isWhole)
-        }
-    }
-
+extension MirrorAnswer.Body {
     /// Sends the body. Each piece is sent once the client has taken the one before. Returns false when the body did not
     /// come to its end.
-    private func send(_ body: MirrorAnswer.Body) async -> Bool {
+    fileprivate func stream(to send: (ByteBuffer) async throws -> Void) async -> Bool {
         // The bytes were sent with the head.
-        guard case .stream(let body, let length) = body else { return true }
+        guard case .stream(let body, let length) = self else { return true }
         var left = length
         while left > 0 {
             guard let piece = await body.next(), piece.readableBytes > 0, UInt64(piece.readableBytes) <= left else {

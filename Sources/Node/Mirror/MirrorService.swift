@@ -68,33 +68,28 @@ final class MirrorService: MirrorResponder {
     }
 
     /// The client's access to the registry. Nil when its credentials have no known form.
-    private func access(_ reference: Reference, _ call: MirrorCall) -> Caller? {
+    private func access(_ reference: Reference, _ call: MirrorCall) -> MirrorAccess? {
         guard let value = call.field("authorization") else {
-            return Caller(access: parts.accesses.access(reference.registry, showing: nil), hasShown: false)
+            return parts.accesses.access(reference.registry, showing: nil)
         }
-        guard let credential = RegistryCredential(basicAuthorization: value) else { return nil }
-        return Caller(access: parts.accesses.access(reference.registry, showing: credential), hasShown: true)
-    }
-
-    struct Caller {
-        let access: MirrorAccess
-        /// Whether the client has sent credentials.
-        let hasShown: Bool
+        return RegistryCredential(basicAuthorization: value).map {
+            parts.accesses.access(reference.registry, showing: $0)
+        }
     }
 
     // MARK: - Manifests
 
     /// Gives the manifest, always from the registry: a client that gets it there has proved its right to the rest.
-    private func manifest(_ reference: Reference, _ caller: Caller) async -> MirrorAnswer {
+    private func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
         let found: FetchedManifest
-        do throws(RegistryError) { found = try await caller.access.client.manifest(reference) } catch {
-            return refuse(.manifest, error, reference, caller)
+        do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
+            return refuse(.manifest, error, reference, access)
         }
-        book.withLock { $0.grant(caller.access, reference, now: now) }
-        await record(caller.access, found, reference)
+        book.withLock { $0.grant(access, reference, now: now) }
+        await record(access, found, reference)
         manifests.note(found)
         manifests.noteSource(reference, of: found)
-        if case .manifest(let manifest) = found.document { await note(manifest, found, reference, caller.access) }
+        if case .manifest(let manifest) = found.document { await note(manifest, found, reference, access) }
         count(.manifest, .ok)
         return MirrorAnswer(
             200,
@@ -120,10 +115,11 @@ final class MirrorService: MirrorResponder {
     ) async {
         let (digest, blobs) = (found.descriptor.digest, Self.blobs(of: manifest))
         guard !blobs.isEmpty else { return }
-        var image: WholeImage?
-        if let key = await key(found, reference, access), parts.cluster != nil {
-            image = whole(digest, blobs, key.value)
+        let sharing: SharingPolicy.SharingKey? = await parts.sharing.sharing(of: reference.name, manifest: found.bytes)
+        {
+            await Self.isPublic(reference, access)
         }
+        let image: WholeImage? = parts.cluster == nil ? nil : sharing.map { whole(digest, blobs, $0.key) }
         let forgotten = book.withLock { $0.note(digest, blobs, of: reference, id: image?.id, by: access, now: now) }
         for old in forgotten {
             if let id = old.id { parts.cluster?.wholes.leave(whole: id) }
@@ -151,46 +147,30 @@ final class MirrorService: MirrorResponder {
         return image
     }
 
-    private struct SharingKey {
-        let value: ManifestKey?
-    }
-
-    /// The key from which the image's names among peers are made. Nil when the image is not shared.
-    private func key(_ found: FetchedManifest, _ reference: Reference, _ access: MirrorAccess) async -> SharingKey? {
-        switch parts.sharing.policy(of: reference.name) {
-        case .none: return nil
-        case .publicImage: return SharingKey(value: nil)
-        case .manifest: return SharingKey(value: ManifestKey(manifest: found.bytes))
-        case .byCredentials:
-            var isPublic = access.isAnonymous
-            if access.isNode {
-                isPublic = await access.client.isAnonymous(reference)
-            } else if !isPublic, access.client.visibility != nil {
-                // Credentials may have been sent although none are needed.
-                isPublic = await access.client.isServedAnonymously(reference)
-            }
-            return SharingKey(value: isPublic ? nil : ManifestKey(manifest: found.bytes))
-        }
+    private static func isPublic(_ reference: Reference, _ access: MirrorAccess) async -> Bool {
+        if access.isNode { return await access.client.isAnonymous(reference) }
+        if access.isAnonymous { return true }
+        // Credentials may have been sent although none are needed.
+        return access.client.visibility == nil ? false : await access.client.isServedAnonymously(reference)
     }
 
     // MARK: - Blobs
 
     private func blob(
-        _ digest: Digest, _ reference: Reference, _ caller: Caller, _ call: MirrorCall, isHead: Bool
+        _ digest: Digest, _ reference: Reference, _ access: MirrorAccess, _ call: MirrorCall, isHead: Bool
     ) async -> MirrorAnswer {
-        var image: MirrorBook.Image?
-        var said: UInt64?
-        if book.withLock({ $0.isGranted(caller.access, reference, now: now) }) {
-            image = book.withLock { $0.image(of: reference, with: digest, now: now) }
+        var image: MirrorBook.Image? = book.withLock {
+            $0.isGranted(access, reference, now: now) ? $0.image(of: reference, with: digest, now: now) : nil
         }
+        var said: UInt64?
         if image == nil {
             // A client that may ask for the blob's size may have the blob.
-            do throws(RegistryError) { said = try await caller.access.client.blobSize(digest, of: reference) } catch {
-                return refuse(.blob, error, reference, caller)
+            do throws(RegistryError) { said = try await access.client.blobSize(digest, of: reference) } catch {
+                return refuse(.blob, error, reference, access)
             }
             await note(digest, in: reference)
             image = book.withLock { book in
-                book.grant(caller.access, reference, now: now)
+                book.grant(access, reference, now: now)
                 return book.image(of: reference, with: digest, now: now)
             }
         }
@@ -214,7 +194,7 @@ final class MirrorService: MirrorResponder {
             answer.headers.append(("Content-Length", String(range.count)))
         } else {
             do throws(MirrorDownloads.Refusal) {
-                let body = try await body(digest, size, range, image, reference, caller.access)
+                let body = try await body(digest, size, range, image, reference, access)
                 answer.body = .stream(body, length: UInt64(range.count))
             } catch {
                 return refuse(.blob, error.reason, status: error.status)
@@ -288,16 +268,16 @@ final class MirrorService: MirrorResponder {
     // MARK: - Refusals
 
     private func refuse(
-        _ kind: MirrorMetrics.Kind, _ error: RegistryError, _ reference: Reference, _ caller: Caller
+        _ kind: MirrorMetrics.Kind, _ error: RegistryError, _ reference: Reference, _ access: MirrorAccess
     ) -> MirrorAnswer {
         switch error.code {
         case .unauthorized:
-            book.withLock { $0.revoke(caller.access, reference) }
-            guard !caller.hasShown else { return refuse(kind, .denied) }
+            book.withLock { $0.revoke(access, reference) }
+            guard access.credential == nil else { return refuse(kind, .denied) }
             book.withLock { $0.restrict(reference, now: now) }
             return challenge(kind, reference)
         // Registries allow accounts more requests than anonymous clients.
-        case .rateLimited where !caller.hasShown: return challenge(kind, reference)
+        case .rateLimited where access.credential == nil: return challenge(kind, reference)
         case .notFound: return refuse(kind, .notFound)
         case .cancelled: return refuse(kind, MirrorDownload.Failure.stopping.rawValue, status: 502)
         default:

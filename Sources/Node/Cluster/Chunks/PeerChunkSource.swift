@@ -50,7 +50,6 @@ package final class PeerChunkSource: PeerFetcher {
     private struct Asking {
         let request: ChunkRequest
         let endpoint: PeerEndpoint
-        let blob: WireID
         let segment: UInt64
         let bytes: Int
     }
@@ -76,7 +75,8 @@ package final class PeerChunkSource: PeerFetcher {
             let time = now
             view.state.withLock {
                 $0.selector.noteEnded(
-                    name, bytes: asking.bytes, of: asking.blob, segment: asking.segment, fetch: isFetch, outcome,
+                    name, bytes: asking.bytes, of: asking.request.blob, segment: asking.segment, fetch: isFetch,
+                    outcome,
                     now: time)
             }
         }
@@ -127,8 +127,7 @@ package final class PeerChunkSource: PeerFetcher {
                     chunk: chunk, blob: swarm.id, at: plan.chunks.lowerBound,
                     count: min(plan.chunks.count, PeerProtocol.maxCount), rank: rank, wait: plan.wait, fetch: isFetch,
                     trace: asked.trace),
-                endpoint: endpoint, blob: swarm.id,
-                segment: layout.segment(of: plan.chunks.lowerBound),
+                endpoint: endpoint, segment: layout.segment(of: plan.chunks.lowerBound),
                 bytes: plan.chunks.reduce(0) { $0 + layout.index[$1].size })
         }
     }
@@ -137,19 +136,19 @@ package final class PeerChunkSource: PeerFetcher {
         _ result: ChunkFetchResult, _ asking: Asking, begun: Duration, first: Duration?, ended: Duration
     ) -> (PeerSelector.Outcome, RangeEnd) {
         let time = now
-        let name = asking.endpoint.name
+        let (name, blob): (NodeName, WireID) = (asking.endpoint.name, asking.request.blob)
         func note(_ residency: PeerResidency?) {
             guard let residency, let window = ResidencyWindow(first: residency.first, bits: residency.bits) else {
                 return
             }
-            view.state.withLock { $0.index.learn(name, asking.blob, window, now: time) }
+            view.state.withLock { $0.index.learn(name, blob, window, now: time) }
         }
         switch result {
         case .delivered(let bytes, let residency):
             note(residency)
-            view.state.withLock { state in
-                if residency == nil {
-                    state.index.learn(name, asking.blob, chunk: asking.request.at, isResident: true, now: time)
+            if residency == nil {
+                view.state.withLock {
+                    $0.index.learn(name, blob, chunk: asking.request.at, isResident: true, now: time)
                 }
             }
             return (

@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import Gossip
 import PeerNetwork
 import Synchronization
@@ -62,10 +63,7 @@ final class Trackers: MountHandler {
     /// Makes calls to trackers, all at once. Returns the ids for which a tracker has named a node.
     @discardableResult
     private func make(_ calls: [Announcements.Call], within time: Duration) async -> Set<WireID> {
-        await withTaskGroup(of: Set<WireID>.self) { group in
-            for call in calls { group.addTask { await self.make(call, within: time) } }
-            return await group.reduce(into: []) { $0.formUnion($1) }
-        }
+        Set(await calls.concurrentMap { await self.make($0, within: time) }.joined())
     }
 
     private func make(_ call: Announcements.Call, within time: Duration) async -> Set<WireID> {

@@ -25,13 +25,13 @@ struct ClusterState {
             switch directive {
             case .changed(let member):
                 if member.record.name != selector.own { noteMember(member, now) }
-                return true
             case .forgotten(let name):
                 index.remove(name)
                 selector.noteGone(name)
-            case .send, .sign, .conflict, .departed: return true
+                return false
+            case .send, .sign, .conflict, .departed: break
             }
-            return false
+            return true
         }
     }
 
@@ -78,5 +78,4 @@ struct ClusterState {
         // Peers are needed only for missing chunks.
         if record.state == .complete || record.state == .gone { index.forgetHeard(blob) }
     }
-
 }

@@ -86,14 +86,13 @@ final class ClusterView: Sendable {
 
     func updateMetrics() {
         let (counts, full, index) = state.withLock { ($0.membership.counts, $0.refusedCounts, $0.index) }
-        let (blobs, bytes) = (index.blobCount, index.byteCount)
         noteRefused(full)
         clusterMetrics.members["alive"].set(counts.alive)
         clusterMetrics.members["suspect"].set(counts.suspect)
         clusterMetrics.members["dead"].set(counts.dead)
         clusterMetrics.members["left"].set(counts.left)
-        clusterMetrics.indexBlobs.set(blobs)
-        clusterMetrics.indexBytes.set(bytes)
+        clusterMetrics.indexBlobs.set(index.blobCount)
+        clusterMetrics.indexBytes.set(index.byteCount)
     }
 
     /// Minimum time between two log lines about full tables.

@@ -3,10 +3,10 @@ import ChunkResolution
 import LinuxSystem
 import RegistryClient
 
-/// The cluster as a `LayerFetcher` sees it: the source of one blob or piece of a shared image.
+/// The cluster as a `LayerFetcher` sees it: the source of one blob of a shared image.
 package struct ClusterLayerPeers: LayerPeers {
-    /// Returns the file and offset that a peer's bytes go to. It is called once for each round of requests.
-    package typealias Destination = @Sendable (_ isLastResort: Bool) async throws -> (file: File, offset: UInt64)
+    /// Returns the file that a peer's bytes go to. It is called once for each round of requests.
+    package typealias Destination = @Sendable (_ isLastResort: Bool) async throws -> File
 
     private let wholes: WholeSharing
     private let image: WireID
@@ -18,8 +18,7 @@ package struct ClusterLayerPeers: LayerPeers {
     }
 
     package func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
-        let (file, offset): (File, UInt64) = try await destination(isLastResort)
-        return try await wholes.fetchWhole(
-            image, number, into: file, at: offset, within: timeout, isLastResort ? .last : .first)
+        let file: File = try await destination(isLastResort)
+        return try await wholes.fetchWhole(image, number, into: file, within: timeout, isLastResort ? .last : .first)
     }
 }

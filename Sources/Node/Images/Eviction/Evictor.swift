@@ -56,7 +56,7 @@ package struct Evictor {
         let candidates: [GateProtocol.ImageInfo] = collection.candidates(
             among: images, records: byDigest, held: Set(locks.held.keys), dryRun: dryRun, now: WallClock.seconds)
         for info in candidates {
-            if let wanted = goal, wanted == 0 { break }
+            if goal == 0 { break }
             guard !locks.isBusy(info.manifest) else {
                 busy.append(info.manifest)
                 continue

@@ -1,8 +1,10 @@
 import AgentTelemetry
+import Cluster
 import ControlAPI
 import Fetching
 import Logging
 import OCISpec
+import Synchronization
 import Telemetry
 
 /// Gives the gate the layers of an OCI image that it does not have.
@@ -38,13 +40,15 @@ struct ImagePuller {
             if try await parts.gate.beginLayer(layer.archive) { missing.append(layer) }
         }
         let total = missing.reduce(0) { $0 + $1.descriptor.size }
-        let done = Counted()
+        let done: Atomic<UInt64> = Atomic(0)
         progress(0, total)
         let (origins, shared) = (manifest.origins, await share(manifest, missing))
         defer { shared?.end() }
         try await space.inGate { [missing] in
-            done.reset()
-            try await puller.pull(missing, of: origins, with: shared) { progress(min(total, done.add($0)), total) }
+            done.store(0, ordering: .relaxed)
+            try await puller.pull(missing, of: origins, with: shared) {
+                progress(min(total, done.add($0, ordering: .relaxed).newValue), total)
+            }
         }
         let pulled = await loader.located(manifest)
         guard pulled.missingLayers.isEmpty else {

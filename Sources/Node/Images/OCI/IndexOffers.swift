@@ -131,12 +131,10 @@ package final class IndexOffers: Sendable {
 
     private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse reference: Reference) async throws {
         for offset in stride(from: 0, to: layer.size, by: Int(LayerPieces.size)) {
-            if let bytes = try await pieces?.storedPiece(of: layer.digest, at: offset) {
-                try await indexer.upload(bytes, of: layer.digest, at: offset)
-                continue
-            }
             let range: Range<UInt64> = offset..<min(layer.size, offset + LayerPieces.size)
-            let bytes: [UInt8] = try await puller.fetcher.piece(range, of: layer, in: reference)
+            let stored: [UInt8]? = try await pieces?.storedPiece(of: layer.digest, at: offset)
+            let bytes: [UInt8] =
+                if let stored { stored } else { try await puller.fetcher.piece(range, of: layer, in: reference) }
             try await indexer.upload(bytes, of: layer.digest, at: offset)
         }
     }

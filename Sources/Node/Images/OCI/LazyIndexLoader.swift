@@ -170,13 +170,7 @@ struct LazyIndexLoader: Sendable {
         _ parts: LazyIndex.Layer, of layer: OrdinaryImage.Layer, _ read: IndexSource.Reader
     ) async throws {
         guard let places = parts.places else { return }
-        try await keep(places: try await read(layer.archive, .places, places), of: layer)
-    }
-
-    private func keep(places: [UInt8], of layer: OrdinaryImage.Layer) async throws {
-        try await node.disk.run { [content = node.content] () throws(SystemError) in
-            try content.write(.places, layer.descriptor.digest, places)
-        }
+        try await node.store(.places, layer.descriptor.digest, try await read(layer.archive, .places, places))
     }
 
     private func offer(
@@ -195,7 +189,7 @@ struct LazyIndexLoader: Sendable {
                 try File.sealed(name: "headers", await headers), try File.sealed(name: "voucher", await voucher),
             ]
             if let chunks = try await chunks { files.append(try File.sealed(name: "index", chunks)) }
-            if let places = try await places { try await keep(places: places, of: layer) }
+            if let places = try await places { try await node.store(.places, layer.descriptor.digest, places) }
             let isTrusted = try await node.gate.offerLayer(layer.archive, files)
             layers.forget(layer.archive)
             return isTrusted ? .taken(voucher: try await voucher) : .untrusted

@@ -129,10 +129,6 @@ package struct ContentStore: Sendable {
     package struct ImageNote: Equatable, Sendable {
         package var repository: String
         package var references: [String]
-
-        package init(repository: String, references: [String]) {
-            (self.repository, self.references) = (repository, references)
-        }
     }
 
     /// Limit of bytes of an image note.

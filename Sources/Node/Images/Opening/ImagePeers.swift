@@ -16,20 +16,10 @@ struct ImagePeers: Sendable {
             isMounting: isMounting)
     }
 
-    struct SharingKey {
-        /// The key for the image's names among peers; nil for a public image.
-        let key: ManifestKey?
-    }
-
     /// Nil when the image is not shared with peers.
-    func sharing(of manifest: ImageManifest) async -> SharingKey? {
-        let isPublic: Bool
-        switch policy.policy(of: manifest.reference.name) {
-        case .none: return nil
-        case .publicImage: isPublic = true
-        case .manifest: isPublic = false
-        case .byCredentials: isPublic = await parts.registry.isAnonymous(manifest.reference)
+    func sharing(of manifest: ImageManifest) async -> SharingPolicy.SharingKey? {
+        await policy.sharing(of: manifest.reference.name, manifest: manifest.bytes) {
+            await parts.registry.isAnonymous(manifest.reference)
         }
-        return SharingKey(key: isPublic ? nil : ManifestKey(manifest: manifest.bytes))
     }
 }

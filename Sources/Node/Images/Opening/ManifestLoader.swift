@@ -38,9 +38,8 @@ struct ManifestLoader: Sendable {
     func fetchManifest(_ reference: Reference) async throws -> ImageManifest { try await load(download(reference)) }
 
     func stored(_ digest: Digest, _ origins: [ImageOrigin]) async -> RawManifest? {
-        await parts.disk.run { [content = parts.content] in
-            content.verified(.manifest, digest, limit: Limits.maxManifestSize)
-        }.map { RawManifest(digest: digest, bytes: $0, origins: origins) }
+        await parts.stored(.manifest, digest, limit: Limits.maxManifestSize)
+            .map { RawManifest(digest: digest, bytes: $0, origins: origins) }
     }
 
     func download(_ digest: Digest, from reference: Reference) async throws -> RawManifest {
@@ -76,17 +75,13 @@ struct ManifestLoader: Sendable {
     private func config(
         _ part: Descriptor, of image: Digest, manifest: [UInt8], _ origins: [ImageOrigin]
     ) async throws -> [UInt8] {
-        let content = parts.content
-        if let bytes = await parts.disk.run({ content.verified(.config, part.digest, limit: OCILimits.maxConfigSize) })
-        {
-            return bytes
-        }
+        if let bytes = await parts.stored(.config, part.digest, limit: OCILimits.maxConfigSize) { return bytes }
         if let origin = origins.first { exchange?.share(image, manifest: manifest, of: origin.reference) }
         // A peer that gets the config from this node asks for the index next.
         parts.cluster?.metadata.expect([.config, .index], of: image)
         do {
             let bytes: [UInt8] = try await download(config: part, of: image, origins)
-            try await parts.disk.run { () throws(SystemError) in try content.write(.config, part.digest, bytes) }
+            try await parts.store(.config, part.digest, bytes)
             parts.cluster?.metadata.settle(.config, of: image, isHere: true)
             return bytes
         } catch {

@@ -77,14 +77,13 @@ struct NativeImageKind: ImageKind {
         _ kind: ContentStore.Kind, _ digest: Digest, size: UInt64,
         fromRegistry: @Sendable (Reference) async throws -> [UInt8]
     ) async throws -> [UInt8] {
-        let (content, limit): (ContentStore, Int) = (parts.content, Int(size))
-        if let bytes = await parts.disk.run({ content.verified(kind, digest, limit: limit) }) {
+        if let bytes = await parts.stored(kind, digest, limit: Int(size)) {
             offer(kind, digest)
             return bytes
         }
         let bytes: [UInt8] = try await download(
-            digest, size: size, read: { try $0.contents(limit: limit) }, from: fromRegistry)
-        try await parts.disk.run { () throws(SystemError) in try content.write(kind, digest, bytes) }
+            digest, size: size, read: { try $0.contents(limit: Int(size)) }, from: fromRegistry)
+        try await parts.store(kind, digest, bytes)
         offer(kind, digest)
         return bytes
     }

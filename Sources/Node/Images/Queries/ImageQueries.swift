@@ -108,8 +108,7 @@ package struct ImageQueries {
     }
 
     private func chunkIndex(of key: BlobKey) async throws -> ChunkIndex? {
-        let content = parts.content
-        if let bytes = await parts.disk.run({ content.verified(.index, key.index, limit: Limits.maxChunkIndexSize) }) {
+        if let bytes = await parts.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
             return try ChunkIndex(caibx: bytes)
         }
         // chunkgate has those of ordinary images.

@@ -133,13 +133,10 @@ package final class ImageRecorder {
             for (key, device) in zip(manifest.keys, manifest.devices) {
                 try await parts.catalogue.addPlaces(of: key, device.index.index)
             }
-            for (number, key) in manifest.keys.enumerated() where manifest.devices.isEmpty {
-                guard
-                    let bytes = await parts.disk.run({
-                        content.verified(.index, key.index, limit: Limits.maxChunkIndexSize)
-                    })
-                else { continue }
-                try await parts.catalogue.addPlaces(of: blobs[number].key, try ChunkIndex(caibx: bytes))
+            for key in manifest.keys where manifest.devices.isEmpty {
+                if let bytes = await parts.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
+                    try await parts.catalogue.addPlaces(of: key, try ChunkIndex(caibx: bytes))
+                }
             }
         } catch {
             parts.logger.warning(
