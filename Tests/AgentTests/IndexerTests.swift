@@ -2,10 +2,10 @@ import ChunkModel
 import Integrity
 import LazyIndex
 import OCISpec
-import PeerNetwork
 import Testing
 
 @testable import Agent
+@testable import PeerNetwork
 
 @Suite("The indexer's queue")
 struct IndexerTests {
@@ -47,8 +47,10 @@ struct IndexerTests {
         let server = IndexerServer()
         let peer = try #require(NodeName("node-1"))
         func status(_ method: String, _ path: String, _ body: String) async -> Int {
-            await server.respond(to: PeerRequest(peer: peer, method: method, target: path, body: Array(body.utf8)))
-                .status
+            await server.respond(
+                to: PeerRequest(peer: peer, method: method, target: path, headers: [], body: Array(body.utf8))
+            )
+            .status
         }
         let image = try image(1)
         #expect(await status("POST", "/v1/indexes", "\(image)") == 202)

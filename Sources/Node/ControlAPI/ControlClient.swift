@@ -102,8 +102,10 @@ package final class ControlClient: Sendable {
     ) async throws(ControlError) -> Reply {
         let result = try await perform(
             method, path, body, isBrief: isBrief, sink: .collecting(limit: Self.maxReplyBytes))
-        guard result.head.status == 200 else { throw Self.error(of: result, path) }
-        return try Self.reply(result.body, path)
+        do throws(ControlError) { return try ControlJSON.decode(from: result.body, what: "response to \(path)") } catch
+        {
+            throw ControlError(.agentAway, error.message, hint: "are chunkctl and chunkd the same version?")
+        }
     }
 
     private func stream<Reply: Decodable & Sendable>(
@@ -115,8 +117,7 @@ package final class ControlClient: Sendable {
                 head.status == 200 ? .deliver(limit: .max) : .collect(limit: Self.maxReplyBytes, truncating: false)
             },
             body: { lines.take($0) })
-        let result = try await perform(.post, path, try ControlJSON.encode(Versioned(request)), sink: sink)
-        guard result.head.status == 200 else { throw Self.error(of: result, path) }
+        _ = try await perform(.post, path, try ControlJSON.encode(Versioned(request)), sink: sink)
         return try lines.outcome(path)
     }
 
@@ -137,22 +138,21 @@ package final class ControlClient: Sendable {
             do throws(TransferError) { result = try await transfer.perform(request, sink: sink) } catch {
                 throw explain(error)
             }
+            if result.head.status == 200 { return result }
             guard result.head.status == ControlError.Code.busy.httpStatus, ContinuousClock.now < end,
                 (try? await Task.sleep(for: Self.turnPause)) != nil
-            else { return result }
+            else { throw Self.error(of: result, path) }
         }
     }
 
     private func explain(_ error: TransferError) -> ControlError {
         switch error.code {
         case .connect, .connectTimeout:
-            if access(socketPath, F_OK) != 0, errno == EACCES || errno == EPERM {
+            let exists: Bool = access(socketPath, F_OK) == 0
+            if exists ? access(socketPath, W_OK) != 0 : errno == EACCES || errno == EPERM {
                 return ControlError(.agentAway, "permission denied for \(socketPath)", hint: "run chunkctl as root")
             }
-            if access(socketPath, F_OK) == 0, access(socketPath, W_OK) != 0 {
-                return ControlError(.agentAway, "permission denied for \(socketPath)", hint: "run chunkctl as root")
-            }
-            let found = access(socketPath, F_OK) == 0 ? "nothing is listening there" : "no such socket"
+            let found = exists ? "nothing is listening there" : "no such socket"
             return ControlError(
                 .agentAway, "cannot reach chunkd at \(socketPath): \(found)",
                 hint: "start chunkd, or specify its socket with --socket or controlSocket")
@@ -172,12 +172,6 @@ package final class ControlClient: Sendable {
             ?? ControlError(
                 .agentAway, "\(path): HTTP status \(result.head.status) without an explanation",
                 hint: "check that the program listening there is chunkd")
-    }
-
-    private static func reply<Reply: Decodable>(_ bytes: [UInt8], _ path: String) throws(ControlError) -> Reply {
-        do throws(ControlError) { return try ControlJSON.decode(from: bytes, what: "response to \(path)") } catch {
-            throw ControlError(.agentAway, error.message, hint: "are chunkctl and chunkd the same version?")
-        }
     }
 }
 

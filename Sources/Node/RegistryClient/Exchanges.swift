@@ -172,11 +172,7 @@ extension RegistryClient {
                     throw failure(
                         call, RegistryError(.malformedResponse, "\(chain.current.origin): redirect without Location"))
                 }
-                do throws(RegistryError) {
-                    try chain.follow(location)
-                } catch {
-                    throw failure(call, error)
-                }
+                try await asFailure(call) { () throws(RegistryError) in try chain.follow(location) }
                 if !chain.keepsCredentials {
                     // The endpoint redirects only a request that it accepts.
                     if hasAnswered, done.url.origin == call.endpoint.origin {
@@ -406,7 +402,7 @@ extension RegistryClient {
         CallFailure(error: error, origin: call.endpoint.origin, isRetriable: false)
     }
 
-    private func asFailure<T>(
+    func asFailure<T>(
         _ call: RegistryCall, _ body: () async throws(RegistryError) -> T
     ) async throws(CallFailure) -> T {
         do throws(RegistryError) {

@@ -104,10 +104,8 @@ extension RegistryClient {
         }
         // The rules for redirects apply: a Location is foreign input, and credentials stay on the registry's origin.
         var chain = open.chain
-        do throws(RegistryError) {
+        try await asFailure(open) { () throws(RegistryError) in
             try chain.follow(try Self.uploadTarget(session.url, location, digest))
-        } catch {
-            throw failure(open, error)
         }
         var call = open
         call.method = .put

@@ -152,13 +152,18 @@ extension RegistryClient {
         _ subject: Digest, _ reference: Reference, _ endpoint: Endpoint, attempts: Int
     ) async throws(RegistryError) -> (index: ImageIndex, bytes: [UInt8])? {
         let tag = try Self.tagged(reference, subject)
+        guard let fetched = try await manifestIfPresent(tag, endpoint, attempts: attempts) else { return nil }
+        guard case .index(let index) = fetched.document else {
+            throw RegistryError(.invalidDocument, "\(tag) is not an image index, so it is not a list of referrers")
+        }
+        return (index, fetched.bytes)
+    }
+
+    private func manifestIfPresent(
+        _ tag: Reference, _ endpoint: Endpoint, attempts: Int
+    ) async throws(RegistryError) -> FetchedManifest? {
         do throws(RegistryError) {
-            let fetched = try await fetchManifest(tag, endpoint, attempts: attempts)
-            guard case .index(let index) = fetched.document else {
-                throw RegistryError(
-                    .invalidDocument, "\(tag) is not an image index, so it is not a list of referrers")
-            }
-            return (index, fetched.bytes)
+            return try await fetchManifest(tag, endpoint, attempts: attempts)
         } catch {
             if error.code == .notFound { return nil }
             throw error
@@ -176,13 +181,7 @@ extension RegistryClient {
     /// What a tag stands for at the registry that pushes go to, since a mirror may be out of date; nil when there is no
     /// such tag.
     package func manifestAtOrigin(_ tag: Reference) async throws(RegistryError) -> FetchedManifest? {
-        let endpoint: Endpoint = try await origin(of: tag.registry)
-        do throws(RegistryError) {
-            return try await fetchManifest(tag, endpoint, attempts: configuration.retry.maxAttempts)
-        } catch {
-            if error.code == .notFound { return nil }
-            throw error
-        }
+        try await manifestIfPresent(tag, try await origin(of: tag.registry), attempts: configuration.retry.maxAttempts)
     }
 
     /// An attached artifact.

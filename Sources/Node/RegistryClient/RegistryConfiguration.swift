@@ -93,15 +93,13 @@ package struct HostConfiguration: Sendable, Equatable {
 
     package init(
         usesPlainHTTP: Bool = false, skipsTLSVerification: Bool = false, mirrors: [String] = [],
-        credential: RegistryCredential? = nil, passwordFile: PasswordFile? = nil, caFile: String? = nil,
-        clientCertificateFile: String? = nil,
+        credential: RegistryCredential? = nil, caFile: String? = nil, clientCertificateFile: String? = nil,
         clientKeyFile: String? = nil, tokenServers: [String] = []
     ) {
         self.usesPlainHTTP = usesPlainHTTP
         self.skipsTLSVerification = skipsTLSVerification
         self.mirrors = mirrors
         self.credential = credential
-        self.passwordFile = passwordFile
         self.caFile = caFile
         self.clientCertificateFile = clientCertificateFile
         self.clientKeyFile = clientKeyFile

@@ -72,14 +72,7 @@ final class Certificate: @unchecked Sendable {
     }
 
     /// The certificate as DER.
-    var der: [UInt8] {
-        let count = Int(i2d_X509(pointer, nil))
-        guard count > 0 else { return [] }
-        return [UInt8](unsafeUninitializedCapacity: count) { buffer, used in
-            var position = buffer.baseAddress
-            used = Int(max(0, i2d_X509(pointer, &position)))
-        }
-    }
+    var der: [UInt8] { encode { i2d_X509(pointer, $0) } }
 
     var isAuthority: Bool { X509_check_ca(pointer) != 0 }
 
@@ -118,6 +111,16 @@ final class Certificate: @unchecked Sendable {
     }
 }
 
+/// The output of one of libcrypto's `i2d` functions; empty when it fails.
+private func encode(_ write: (UnsafeMutablePointer<UnsafeMutablePointer<UInt8>?>?) -> Int32) -> [UInt8] {
+    let count: Int = Int(write(nil))
+    guard count > 0 else { return [] }
+    return [UInt8](unsafeUninitializedCapacity: count) { buffer, used in
+        var position = buffer.baseAddress
+        used = Int(max(0, write(&position)))
+    }
+}
+
 /// A private key, in libcrypto's form.
 final class PrivateKey: @unchecked Sendable {
     // @unchecked: an EVP_PKEY is reference-counted and only read after it was made.
@@ -133,6 +136,9 @@ final class PrivateKey: @unchecked Sendable {
     }
 
     deinit { EVP_PKEY_free(pointer) }
+
+    /// The key as DER, for the TLS server's own library.
+    var der: [UInt8] { encode { i2d_PrivateKey(pointer, $0) } }
 
     /// Whether it is the key of the certificate.
     func belongs(to certificate: Certificate) -> Bool {

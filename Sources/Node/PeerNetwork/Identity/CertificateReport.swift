@@ -35,13 +35,10 @@ package struct CertificateReport: Sendable, Encodable {
     ) throws(IdentityError) -> [CertificateReport] {
         let chain = try certificates(path)
         let authorities = try bundle.map { (path) throws(IdentityError) in try certificates(path) }
-        var out: [CertificateReport] = []
-        for (at, certificate) in chain.enumerated() {
-            out.append(
-                CertificateReport(
-                    certificate, chain: at == 0 ? chain : [], authorities: at == 0 ? authorities : nil, now: now))
+        return chain.enumerated().map { at, certificate in
+            CertificateReport(
+                certificate, chain: at == 0 ? chain : [], authorities: at == 0 ? authorities : nil, now: now)
         }
-        return out
     }
 
     private static func certificates(_ path: String) throws(IdentityError) -> [Certificate] {

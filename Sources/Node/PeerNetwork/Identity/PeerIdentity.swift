@@ -69,15 +69,3 @@ package final class PeerIdentity: Sendable {
         }
     }
 }
-
-extension PrivateKey {
-    /// The key as DER, for the TLS server's own library.
-    fileprivate var der: [UInt8] {
-        let count = Int(i2d_PrivateKey(pointer, nil))
-        guard count > 0 else { return [] }
-        return [UInt8](unsafeUninitializedCapacity: count) { buffer, used in
-            var position = buffer.baseAddress
-            used = Int(max(0, i2d_PrivateKey(pointer, &position)))
-        }
-    }
-}

@@ -75,10 +75,10 @@ package final class PeerExchangeServer: PeerRequestHandler {
         do throws(PeerCallError) {
             call = try PeerCall(method: request.method, target: request.target, header: request.header)
         } catch {
-            tell(Asked(request.peer, nil, began), .malformed, error.reason.rawValue)
+            tell(Asked(peer: request.peer, call: nil, began: began), .malformed, error.reason.rawValue)
             return Self.refusal(error.status, error.reason.rawValue)
         }
-        var asked = Asked(request.peer, call, began)
+        var asked = Asked(peer: request.peer, call: call, began: began)
         if case .chunks(var wanted) = call {
             asked.isTraceIgnored = wanted.trace == nil && request.header(TraceContext.field) != nil
             if let asker = wanted.trace {
@@ -99,12 +99,6 @@ package final class PeerExchangeServer: PeerRequestHandler {
         let began: ContinuousClock.Instant
         var parent: SpanID?
         var isTraceIgnored = false
-
-        init(_ peer: NodeName, _ call: PeerCall?, _ began: ContinuousClock.Instant) {
-            self.peer = peer
-            self.call = call
-            self.began = began
-        }
     }
 
     private func respond(to request: PeerRequest, _ call: PeerCall, _ asked: Asked) async -> PeerResponse {
@@ -172,9 +166,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         }
     }
 
-    private func residency(
-        _ blob: WireID, _ proof: WireID, _ asked: Asked
-    ) async -> PeerResponse {
+    private func residency(_ blob: WireID, _ proof: WireID, _ asked: Asked) async -> PeerResponse {
         guard let known = await parts.chunks.residency(blob: blob, proof: proof, for: asked.peer) else {
             tell(asked, .absent)
             return PeerResponse(404)

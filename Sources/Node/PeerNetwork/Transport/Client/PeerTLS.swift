@@ -32,18 +32,12 @@ final class PeerTLS: TransferTLS, Sendable {
         let chain: [OpaquePointer?] = identity.chain.map(\.pointer)
         defer { ERR_clear_error() }
         guard ctls_use(context, identity.key.pointer, chain, Int32(chain.count)) == 1 else { return false }
-        // The SSL_CTX may outlive the request that made its connection, so it owns the data of its callback.
-        let held = Unmanaged.passRetained(self)
-        guard ctls_set_check(context, peerTLSCheck, peerTLSHeard, held.toOpaque(), peerTLSRelease) == 1 else {
-            held.release()
-            return false
-        }
-        return true
+        return TLSCallbacks(check: check, heard: noteHeard).install(in: context)
     }
 
-    fileprivate func noteHeard() { heard.withLock { $0 = true } }
+    private func noteHeard() { heard.withLock { $0 = true } }
 
-    fileprivate func check(_ chain: [[UInt8]]) -> Bool {
+    private func check(_ chain: [[UInt8]]) -> Bool {
         do throws(IdentityError) {
             let name = try identity.verifier.verify(chain: chain).name
             if let expected, name != expected {
@@ -58,6 +52,27 @@ final class PeerTLS: TransferTLS, Sendable {
     }
 }
 
+/// The functions that OpenSSL calls during a client's handshake.
+final class TLSCallbacks {
+    fileprivate let check: (_ chain: [[UInt8]]) -> Bool
+    fileprivate let heard: () -> Void
+
+    init(check: @escaping ([[UInt8]]) -> Bool, heard: @escaping () -> Void) {
+        self.check = check
+        self.heard = heard
+    }
+
+    /// The SSL_CTX may outlive the request that made its connection, so it owns the callbacks.
+    func install(in context: OpaquePointer) -> Bool {
+        let held: Unmanaged<TLSCallbacks> = Unmanaged.passRetained(self)
+        guard ctls_set_check(context, peerTLSCheck, peerTLSHeard, held.toOpaque(), peerTLSRelease) == 1 else {
+            held.release()
+            return false
+        }
+        return true
+    }
+}
+
 // OpenSSL calls these functions on the transfer thread. They are top-level, since a closure of an isolated scope would
 // trap there.
 
@@ -67,13 +82,13 @@ private func peerTLSCheck(
 ) -> Int32 {
     guard let der, let lengths, let user else { return 0 }
     let chain = (0..<Int(count)).map { Array(UnsafeBufferPointer(start: der[$0], count: lengths[$0])) }
-    return Unmanaged<PeerTLS>.fromOpaque(user).takeUnretainedValue().check(chain) ? 1 : 0
+    return Unmanaged<TLSCallbacks>.fromOpaque(user).takeUnretainedValue().check(chain) ? 1 : 0
 }
 
 private func peerTLSHeard(_ user: UnsafeMutableRawPointer?) {
-    if let user { Unmanaged<PeerTLS>.fromOpaque(user).takeUnretainedValue().noteHeard() }
+    if let user { Unmanaged<TLSCallbacks>.fromOpaque(user).takeUnretainedValue().heard() }
 }
 
 private func peerTLSRelease(_ user: UnsafeMutableRawPointer?) {
-    if let user { Unmanaged<PeerTLS>.fromOpaque(user).release() }
+    if let user { Unmanaged<TLSCallbacks>.fromOpaque(user).release() }
 }

@@ -20,19 +20,10 @@ package final class ServiceTLS: TransferTLS, Sendable {
 
     package func prepare(_ context: UnsafeMutableRawPointer) -> Bool {
         defer { ERR_clear_error() }
-        // The SSL_CTX may outlive the request, so it owns the data of its callback.
-        let held: Unmanaged<ServiceTLS> = Unmanaged.passRetained(self)
-        guard
-            ctls_set_check(OpaquePointer(context), serviceTLSCheck, serviceTLSHeard, held.toOpaque(), serviceTLSRelease)
-                == 1
-        else {
-            held.release()
-            return false
-        }
-        return true
+        return TLSCallbacks(check: check, heard: {}).install(in: OpaquePointer(context))
     }
 
-    fileprivate func check(_ chain: [[UInt8]]) -> Bool {
+    private func check(_ chain: [[UInt8]]) -> Bool {
         do throws(IdentityError) {
             var parsed: [Certificate] = []
             for der in chain { parsed.append(try Certificate(der: der)) }
@@ -53,21 +44,4 @@ package final class ServiceTLS: TransferTLS, Sendable {
             return false
         }
     }
-}
-
-// OpenSSL calls these functions on the transfer thread.
-
-private func serviceTLSCheck(
-    _ der: UnsafePointer<UnsafePointer<UInt8>?>?, _ lengths: UnsafePointer<Int>?, _ count: Int32,
-    _ user: UnsafeMutableRawPointer?
-) -> Int32 {
-    guard let der, let lengths, let user else { return 0 }
-    let chain: [[UInt8]] = (0..<Int(count)).map { Array(UnsafeBufferPointer(start: der[$0], count: lengths[$0])) }
-    return Unmanaged<ServiceTLS>.fromOpaque(user).takeUnretainedValue().check(chain) ? 1 : 0
-}
-
-private func serviceTLSHeard(_ user: UnsafeMutableRawPointer?) {}
-
-private func serviceTLSRelease(_ user: UnsafeMutableRawPointer?) {
-    if let user { Unmanaged<ServiceTLS>.fromOpaque(user).release() }
 }

@@ -11,17 +11,6 @@ package struct PeerRequest: Sendable {
     package let headers: [(name: String, value: String)]
     package let body: [UInt8]
 
-    package init(
-        peer: NodeName, method: String, target: String, headers: [(name: String, value: String)] = [],
-        body: [UInt8] = []
-    ) {
-        self.peer = peer
-        self.method = method
-        self.target = target
-        self.headers = headers
-        self.body = body
-    }
-
     /// The value of the first header field with this name, without regard to case. `name` must be in lower case.
     package func header(_ name: String) -> String? {
         headers.first { field in
