@@ -36,7 +36,8 @@ struct FileDataTests {
         let files = ImageFiles("hostile", device.index[0].digest, tree, blobs: [device], work: work)
         let size = device.index.rawSize
         let pieces = (0..<500).map { number in
-            WantedPiece(file: 0, FilePiece(offset: UInt64(number) * size, count: size, device: 1, deviceOffset: 0))
+            WantedPiece(
+                file: 0, piece: FilePiece(offset: UInt64(number) * size, count: size, device: 1, deviceOffset: 0))
         }
         let before = try Self.resident()
         await #expect(throws: Enough.self) {

@@ -1,5 +1,5 @@
 import ControlAPI
-import ControlTool
+@testable import ControlTool
 import Testing
 
 /// chunkctl as a person sees it.

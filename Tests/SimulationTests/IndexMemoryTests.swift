@@ -5,7 +5,7 @@ import Testing
 @Suite struct IndexMemoryTests {
     private func report(_ nodes: Int, _ images: Int, grows bytes: Int) -> SimulationReport {
         var calls = 0
-        return IndexMemory.run(.init(nodes: nodes, images: images, seed: 3)) {
+        return IndexMemory.run(nodes: nodes, images: images, seed: 3) {
             calls += 1
             return 1_000_000 + (calls - 1) * bytes
         }

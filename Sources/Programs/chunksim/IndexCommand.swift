@@ -18,8 +18,9 @@ struct IndexCommand: ParsableCommand {
     }
 
     func run() throws {
-        let options = IndexMemory.Options(nodes: common.nodes, images: images, seed: common.announcedSeed())
-        try common.finish([IndexMemory.run(options, residentBytes: Self.residentBytes)])
+        let report: SimulationReport = IndexMemory.run(
+            nodes: common.nodes, images: images, seed: common.announcedSeed(), residentBytes: Self.residentBytes)
+        try common.finish([report])
     }
 
     /// Resident memory of this process, by the kernel's count (proc(5)).

@@ -43,8 +43,8 @@ struct BlobPacker {
     func index(_ feed: (Add) throws -> Void) throws -> ChunkIndex { try Self.index(try process(nil, feed)) }
 
     private static func index(_ result: Result) throws(ImageBuildError) -> ChunkIndex {
-        do throws(ChunkIndex.Invalid) { return try ChunkIndex(chunks: result.chunks) } catch {
-            throw ImageBuildError(.limitExceeded, "the data exceeds the maximum blob size", cause: error)
+        try ImageBuildError.wrapping(.limitExceeded, "the data exceeds the maximum blob size") {
+            try ChunkIndex(chunks: result.chunks)
         }
     }
 
@@ -62,9 +62,9 @@ struct BlobPacker {
         let chunks: [(end: UInt64, digest: Digest)]
         /// Digests of the raw device and of the stored blob.
         let raw: Digest
-        let stored: Digest
-        let storedSize: UInt64
-        let seekTable: Digest?
+        var stored: Digest
+        var storedSize: UInt64
+        var seekTable: Digest?
     }
 
     /// State that all threads share.
@@ -84,13 +84,13 @@ struct BlobPacker {
         let shared = Monitor(Shared())
         let format = options.format
         var threads: [Thread] = []
+        @Sendable func fail(_ error: any Error) {
+            shared.update { $0.failure = $0.failure ?? asImageBuildError(error) }
+        }
         /// Runs `body` on a thread of its own, until it returns or any thread fails.
         func start(_ name: String, _ body: @escaping @Sendable () throws -> Void) throws {
             let thread = try Thread.start(name) {
-                do { try body() } catch {
-                    let failure = asImageBuildError(error)
-                    shared.update { $0.failure = $0.failure ?? failure }
-                }
+                do { try body() } catch { fail(error) }
             }
             threads.append(thread)
         }
@@ -107,8 +107,7 @@ struct BlobPacker {
                 try start("build-write") { try Self.write(shared, output, format) }
                 try feed { try Self.add($0, shared) }
             } catch {
-                let failure = asImageBuildError(error)
-                shared.update { $0.failure = $0.failure ?? failure }
+                fail(error)
             }
         }
         let (result, failure) = shared.withLock { ($0.result, $0.failure) }
@@ -187,14 +186,11 @@ struct BlobPacker {
             shared.update { $0.ahead -= chunk.bytes.count }
         }
         let device = raw.finalize()
-        var result = Result(
-            chunks: chunks, raw: device, stored: device, storedSize: chunks.last?.end ?? 0, seekTable: nil)
+        var result: Result = Result(chunks: chunks, raw: device, stored: device, storedSize: chunks.last?.end ?? 0)
         if format != .raw {
             let table = try SeekTable(frames: frames).encoded()
             try append(table)
-            result = Result(
-                chunks: chunks, raw: device, stored: stored.finalize(), storedSize: storedSize,
-                seekTable: SHA256.hash(table))
+            (result.stored, result.storedSize, result.seekTable) = (stored.finalize(), storedSize, SHA256.hash(table))
         }
         shared.update { [result] in $0.result = result }
     }

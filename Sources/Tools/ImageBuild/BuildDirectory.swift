@@ -2,19 +2,16 @@ import Glibc
 import LinuxSystem
 
 /// The directory of one build's temporary files, for its owner only. Removed with all its contents by `remove`.
-struct BuildDirectory: Sendable {
-    let path: String
+package struct BuildDirectory: Sendable {
+    package let path: String
 
-    /// Makes `PARENT/chunkd-build-XXXXXX`; the parent is the requested directory, TMPDIR, or /var/tmp (which is not in
+    /// Makes `PARENT/NAME-XXXXXX`; the parent is the requested directory, TMPDIR, or /var/tmp (which is not in
     /// memory).
-    init(in parent: String?) throws(ImageBuildError) {
+    package init(_ name: String = "chunkd-build", in parent: String?) throws(ImageBuildError) {
         let variable = getenv("TMPDIR").map { String(cString: $0) } ?? ""
         let parent = parent ?? (variable.isEmpty ? "/var/tmp" : variable)
-        do throws(SystemError) { path = try Directory.createTemporary("chunkd-build", in: parent) } catch {
-            throw ImageBuildError(
-                .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
-                cause: error)
-        }
+        let advice: String = "cannot create a directory for temporary files; choose a location with --temp-dir"
+        path = try ImageBuildError.wrapping(.inputOutput, advice) { try Directory.createTemporary(name, in: parent) }
     }
 
     func appending(_ name: String) -> String { path + "/" + name }

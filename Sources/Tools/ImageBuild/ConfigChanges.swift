@@ -22,12 +22,9 @@ package struct ConfigChanges: Equatable, Sendable {
     package static func words(_ text: String) throws(ImageBuildError) -> [String] {
         if text.isEmpty { return [] }
         if text.hasPrefix("[") {
-            do throws(RegistryError) {
-                return try OCIJSON.decode([String].self, from: Array(text.utf8))
-            } catch {
-                throw ImageBuildError(
-                    .invalidArgument, "\(OCISpecError.quote(text)): expected a JSON array of strings", cause: error)
-            }
+            return try ImageBuildError.wrapping(
+                .invalidArgument, "\(OCISpecError.quote(text)): expected a JSON array of strings"
+            ) { try OCIJSON.decode([String].self, from: Array(text.utf8)) }
         }
         guard !text.contains(where: \.isWhitespace) else {
             let words = text.split(whereSeparator: \.isWhitespace).map { "\"\($0)\"" }.joined(separator: ",")

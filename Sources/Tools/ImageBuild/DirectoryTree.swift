@@ -53,28 +53,30 @@ struct DirectoryTree: Sendable {
 
     /// The names in a directory, in falling byte order.
     private static func names(_ path: EntryName) throws -> [[UInt8]] {
-        do throws(SystemError) {
+        try reading {
             let flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC
             let descriptor = try retrying("open", DirectoryStream.text(path)) { open(path, flags) }
             let stream = try DirectoryStream(owning: descriptor)
             var names: [[UInt8]] = []
             while let entry = try stream.next() { names.append(entry.name.dropLast().map { UInt8(bitPattern: $0) }) }
             return names.sorted { $1.lexicographicallyPrecedes($0) }
-        } catch { throw failure(error) }
+        }
     }
 
     private static func status(_ path: EntryName) throws -> stat {
         var status = stat()
-        do throws(SystemError) { try retrying("lstat", DirectoryStream.text(path)) { lstat(path, &status) } } catch {
-            throw failure(error)
-        }
+        _ = try reading { try retrying("lstat", DirectoryStream.text(path)) { lstat(path, &status) } }
         return status
     }
 
-    static func failure(_ error: SystemError) -> ImageBuildError {
-        let advice =
-            error.errno == EACCES ? "; run chunkctl as a user with read access, or remove the file from the tree" : ""
-        return ImageBuildError(.inputOutput, "cannot read the whole tree\(advice)", cause: error)
+    /// Runs system calls that read the tree, and adds advice to their error.
+    static func reading<Value>(_ body: () throws -> Value) throws -> Value {
+        do { return try body() } catch let error as SystemError {
+            let advice =
+                error.errno == EACCES
+                ? "; run chunkctl as a user with read access, or remove the file from the tree" : ""
+            throw ImageBuildError(.inputOutput, "cannot read the whole tree\(advice)", cause: error)
+        }
     }
 
     // MARK: - Inodes
@@ -104,10 +106,10 @@ struct DirectoryTree: Sendable {
 
     private static func target(_ path: EntryName) throws -> [UInt8] {
         var target = [CChar](repeating: 0, count: Int(PATH_MAX))
-        do throws(SystemError) {
-            let count = try retrying("readlink", DirectoryStream.text(path)) { readlink(path, &target, target.count) }
-            return target[..<count].map { UInt8(bitPattern: $0) }
-        } catch { throw failure(error) }
+        let count: Int = try reading {
+            try retrying("readlink", DirectoryStream.text(path)) { readlink(path, &target, target.count) }
+        }
+        return target[..<count].map { UInt8(bitPattern: $0) }
     }
 
     private static func attributes(_ path: EntryName, _ status: stat) throws -> FileTree.Attributes {
@@ -116,13 +118,11 @@ struct DirectoryTree: Sendable {
             permissions: UInt16(status.st_mode & 0o7777), uid: status.st_uid, gid: status.st_gid,
             seconds: isAfter1970 ? UInt64(status.st_mtim.tv_sec) : 0,
             nanoseconds: isAfter1970 ? UInt32(status.st_mtim.tv_nsec) : 0)
-        do throws(SystemError) {
-            for (name, value) in try Directory.attributes(of: path)
-            // An overlayfs above the image would obey its own attributes.
-            where FileTree.Xattr.isStorable(name) && !name.starts(with: "trusted.overlay.".utf8) {
-                attributes.xattrs.append(.init(name: name, value: value))
-            }
-        } catch { throw failure(error) }
+        for (name, value) in try reading({ try Directory.attributes(of: path) })
+        // An overlayfs above the image would obey its own attributes.
+        where FileTree.Xattr.isStorable(name) && !name.starts(with: "trusted.overlay.".utf8) {
+            attributes.xattrs.append(.init(name: name, value: value))
+        }
         return attributes
     }
 }

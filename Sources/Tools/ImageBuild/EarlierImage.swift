@@ -28,10 +28,9 @@ extension ImageSink {
             reader = reader.reader(of: entry)
         }
         let (_, manifest, bytes) = try await reader.manifest(platform)
-        let image: ChunkdImage
-        do throws(OCISpecError) {
-            image = try ChunkdImage(manifest: manifest, bytes: bytes)
-        } catch { throw ImageBuildError(.badSource, name, cause: error) }
+        let image: ChunkdImage = try ImageBuildError.wrapping(.badSource, name) {
+            try ChunkdImage(manifest: manifest, bytes: bytes)
+        }
         let config = try ImageConfig(try await reader.content(image.config, limit: OCILimits.maxConfigSize))
         guard let diffIDs = config.diffIDs, diffIDs.count == manifest.layers.count,
             image.blobs.reduce(0, { $0 + $1.index.size }) <= UInt64(Self.maxIndexes)
@@ -60,9 +59,7 @@ extension ImageSink {
                 (try? File(path: LayoutNames.blob(path, blob.digest), flags: O_RDONLY).size()) == blob.size
             }
         case .registry(let client, let reference):
-            do { return try await client.blobExists(blob.digest, in: reference) } catch {
-                throw registryFailure(error, reference)
-            }
+            return try await wrapping(reference) { try await client.blobExists(blob.digest, in: reference) }
         }
     }
 }

@@ -51,8 +51,4 @@ enum FileTransfer {
         }
     }
 
-    /// Writes a new file.
-    static func write(_ bytes: [UInt8], to path: String) throws(SystemError) {
-        try File(path: path, flags: O_WRONLY | O_CREAT | O_TRUNC, mode: 0o644).writeAll(bytes, at: 0)
-    }
 }

@@ -35,6 +35,13 @@ package struct ImageBuildError: Error, Sendable, CustomStringConvertible {
         self.cause = cause
     }
 
+    /// Runs `body`. An error that it throws becomes the cause of an error with this code and message.
+    package static func wrapping<Value>(_ code: Code, _ message: String, _ body: () throws -> Value)
+        throws(ImageBuildError) -> Value
+    {
+        do { return try body() } catch { throw ImageBuildError(code, message, cause: error) }
+    }
+
     /// The cause as a metric label from a closed set.
     package var reason: String { code.rawValue }
     package var description: String { cause.map { "\(message): \($0)" } ?? message }

@@ -41,7 +41,7 @@ package struct ImageBuilder: Sendable {
                     result = .success(tree)
                 } catch { result = .failure(error) }
                 // This step cannot be cancelled, so that temporary files are always removed.
-                await removed(directory)
+                try? await onThread("build-clean", Cancellation()) { directory.remove() }
                 trees.append(try result.get())
             }
             let images = trees.flatMap(\.images)
@@ -134,10 +134,6 @@ package struct ImageBuilder: Sendable {
         return StoredTree(tree: tree, images: images, sent: sent)
     }
 
-    private func removed(_ directory: BuildDirectory) async {
-        // An unstructured task: the caller's cancellation must not reach it.
-        await Task { try? await onThread("build-clean", Cancellation()) { directory.remove() } }.value
-    }
 }
 
 /// Returns the client, or throws an error that says it is missing.

@@ -12,10 +12,9 @@ struct ImageConfig: Equatable, Sendable {
 
     /// Reads a config of at most `OCILimits.maxConfigSize` bytes.
     init(_ bytes: [UInt8]) throws(ImageBuildError) {
-        let value: JSONValue
-        do throws(RegistryError) {
-            value = try OCIJSON.decode(JSONValue.self, from: bytes)
-        } catch { throw ImageBuildError(.badSource, "the image config is not JSON", cause: error) }
+        let value: JSONValue = try ImageBuildError.wrapping(.badSource, "the image config is not JSON") {
+            try OCIJSON.decode(JSONValue.self, from: bytes)
+        }
         guard case .object(let members) = value else {
             throw ImageBuildError(.badSource, "the image config is not a JSON object")
         }
@@ -62,8 +61,8 @@ struct ImageConfig: Equatable, Sendable {
         ])
         members["history"] = nil
         if members["created"]?.string == nil { members["created"] = .string(Self.epoch) }
-        do throws(RegistryError) {
-            return try OCIJSON.encode(JSONValue.object(members))
-        } catch { throw ImageBuildError(.invalidImage, "the image config cannot be written", cause: error) }
+        return try ImageBuildError.wrapping(.invalidImage, "the image config cannot be written") {
+            try OCIJSON.encode(JSONValue.object(members))
+        }
     }
 }

@@ -14,11 +14,7 @@ package struct ImageInspector: Sendable {
 
     /// Inspects an image; throws `ImageBuildError`.
     package func inspect(_ location: ImageDestination, platform: Platform? = nil) async throws -> ImageInspection {
-        let reader: any ImageReader
-        switch location {
-        case .layout(let path, let tag): reader = LayoutReader(path: path, tag: tag)
-        case .registry(let reference): reader = RegistryReader(client: try required(registry), reference: reference)
-        }
+        let reader: any ImageReader = try location.reader(registry)
         do {
             return try await inspect(reader, location.description, platform ?? .current)
         } catch { throw asImageBuildError(error) }
@@ -31,10 +27,9 @@ package struct ImageInspector: Sendable {
         if manifest.artifactType == nil, MediaTypes.layerCompression(manifest.layers.first?.mediaType ?? "") != nil {
             return try await ordinary(manifest, descriptor.digest, reader, name)
         }
-        let image: ChunkdImage
-        do throws(OCISpecError) {
-            image = try ChunkdImage(manifest: manifest, bytes: bytes)
-        } catch { throw ImageBuildError(.badSource, name, cause: error) }
+        let image: ChunkdImage = try ImageBuildError.wrapping(.badSource, name) {
+            try ChunkdImage(manifest: manifest, bytes: bytes)
+        }
         let config = try ImageConfig(try await reader.content(image.config, limit: OCILimits.maxConfigSize))
         var blobs: [ImageInspection.Blob] = []
         for blob in image.blobs { blobs.append(try await summary(of: blob, reader, name)) }
@@ -54,9 +49,8 @@ package struct ImageInspector: Sendable {
         _ manifest: Manifest, _ digest: Digest, _ reader: any ImageReader, _ name: String
     ) async throws -> ImageInspection {
         let bytes = try await reader.content(manifest.config, limit: OCILimits.maxConfigSize)
-        let image: OrdinaryImage
-        do throws(OCISpecError) { image = try OrdinaryImage(manifest: manifest, config: bytes) } catch {
-            throw ImageBuildError(.badSource, name, cause: error)
+        let image: OrdinaryImage = try ImageBuildError.wrapping(.badSource, name) {
+            try OrdinaryImage(manifest: manifest, config: bytes)
         }
         return ImageInspection(
             reference: name, manifestDigest: digest, version: nil, isOrdinary: true,
@@ -119,7 +113,7 @@ package struct ImageInspector: Sendable {
         var out = ""
         for (index, byte) in uuid.enumerated() {
             if [4, 6, 8, 10].contains(index) { out += "-" }
-            out += byte < 16 ? "0" + String(byte, radix: 16) : String(byte, radix: 16)
+            out += Hex.text([byte])
         }
         return out
     }

@@ -16,7 +16,7 @@ package enum ImageSource: Equatable, Sendable, CustomStringConvertible {
             || argument.hasPrefix("../")
         {
             self = .directory(argument)
-        } else if let layout = try LayoutArgument(argument) {
+        } else if let layout = try parseLayout(argument) {
             self = .layout(path: layout.path, tag: layout.tag)
         } else {
             self = .registry(
@@ -42,7 +42,7 @@ package enum ImageDestination: Equatable, Sendable, CustomStringConvertible {
 
     /// Parses DEST of the command line: `oci:PATH[:TAG]` or a registry reference.
     package init(argument: String) throws(ImageBuildError) {
-        if let layout = try LayoutArgument(argument) {
+        if let layout = try parseLayout(argument) {
             self = .layout(path: layout.path, tag: layout.tag)
         } else {
             self = .registry(
@@ -58,34 +58,24 @@ package enum ImageDestination: Equatable, Sendable, CustomStringConvertible {
     }
 }
 
-/// `oci:PATH[:TAG]`.
-private struct LayoutArgument {
-    let path: String
-    let tag: String?
-
-    /// nil when the argument does not start with `oci:`.
-    init?(_ argument: String) throws(ImageBuildError) {
-        guard argument.hasPrefix("oci:") else { return nil }
-        let rest = argument.dropFirst(4)
-        // A colon after the last slash begins the tag, so paths may contain colons.
-        let name = rest.lastIndex(of: "/").map { rest[$0...] } ?? rest
-        if let colon = name.firstIndex(of: ":") {
-            path = String(rest[..<colon])
-            let text = String(rest[rest.index(after: colon)...])
-            guard Reference.isTag(text) else {
-                throw ImageBuildError(
-                    .invalidArgument,
-                    "\(OCISpecError.quote(argument)): after the path expected a tag of letters, digits, '_', '.', '-'")
-            }
-            tag = text
-        } else {
-            path = String(rest)
-            tag = nil
-        }
-        guard !path.isEmpty else {
-            throw ImageBuildError(.invalidArgument, "\(OCISpecError.quote(argument)): expected oci:PATH[:TAG]")
-        }
+/// Parses `oci:PATH[:TAG]`; nil when the argument does not start with `oci:`.
+private func parseLayout(_ argument: String) throws(ImageBuildError) -> (path: String, tag: String?)? {
+    guard argument.hasPrefix("oci:") else { return nil }
+    let rest = argument.dropFirst(4)
+    // A colon after the last slash begins the tag, so paths may contain colons.
+    let name = rest.lastIndex(of: "/").map { rest[$0...] } ?? rest
+    let colon: String.Index? = name.firstIndex(of: ":")
+    let path: String = String(rest[..<(colon ?? rest.endIndex)])
+    let tag: String? = colon.map { String(rest[rest.index(after: $0)...]) }
+    if let tag, !Reference.isTag(tag) {
+        throw ImageBuildError(
+            .invalidArgument,
+            "\(OCISpecError.quote(argument)): after the path expected a tag of letters, digits, '_', '.', '-'")
     }
+    guard !path.isEmpty else {
+        throw ImageBuildError(.invalidArgument, "\(OCISpecError.quote(argument)): expected oci:PATH[:TAG]")
+    }
+    return (path, tag)
 }
 
 private func parseReference(_ argument: String, _ forms: String) throws(ImageBuildError) -> Reference {

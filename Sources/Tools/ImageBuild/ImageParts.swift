@@ -27,8 +27,8 @@ struct ImageParts: Sendable {
         descriptor = Descriptor(
             mediaType: document.mediaType, digest: SHA256.hash(manifest), size: UInt64(manifest.count))
         // Every reader checks this too. A failure here is a defect of the builder.
-        do throws(OCISpecError) {
-            _ = try ChunkdImage(manifest: document, bytes: manifest)
-        } catch { throw ImageBuildError(.invalidImage, "the manifest is inconsistent", cause: error) }
+        _ = try ImageBuildError.wrapping(.invalidImage, "the manifest is inconsistent") {
+            try ChunkdImage(manifest: document, bytes: manifest)
+        }
     }
 }

@@ -43,7 +43,7 @@ struct RegistryReader: ImageReader {
     let reference: Reference
 
     func index() async throws -> ImageIndex? {
-        try await wrapping {
+        try await wrapping(reference) {
             guard MediaTypes.isIndex(try await client.resolve(reference).mediaType),
                 case .index(let index) = try await client.manifest(reference).document
             else { return nil }
@@ -56,28 +56,31 @@ struct RegistryReader: ImageReader {
     }
 
     func manifest(_ platform: Platform) async throws -> (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) {
-        try await wrapping { try await client.imageManifest(reference, platform: platform) }
+        try await wrapping(reference) { try await client.imageManifest(reference, platform: platform) }
     }
 
     func content(_ descriptor: Descriptor, limit: Int) async throws -> [UInt8] {
-        try await wrapping { try await client.blob(descriptor, of: reference, limit: limit) }
+        try await wrapping(reference) { try await client.blob(descriptor, of: reference, limit: limit) }
     }
 
     func part(_ descriptor: Descriptor, _ range: Range<UInt64>, bypassingCaches: Bool) async throws -> [UInt8] {
-        try await wrapping {
+        try await wrapping(reference) {
             try await client.blob(descriptor, range: range, of: reference, bypassingCaches: bypassingCaches)
         }
     }
 
     func file(of descriptor: Descriptor, orNew path: String) async throws -> String {
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC)
-        _ = try await wrapping { try await LayerFetcher(client).fetch(descriptor, of: reference, into: file) }
+        _ = try await wrapping(reference) {
+            try await LayerFetcher(client).fetch(descriptor, of: reference, into: file)
+        }
         return path
     }
+}
 
-    private func wrapping<Value: Sendable>(_ body: () async throws -> Value) async throws -> Value {
-        do { return try await body() } catch { throw registryFailure(error, reference) }
-    }
+/// Runs a request to a registry, and converts its failure with `registryFailure`.
+func wrapping<Value: Sendable>(_ reference: Reference, _ body: () async throws -> Value) async throws -> Value {
+    do { return try await body() } catch { throw registryFailure(error, reference) }
 }
 
 /// Converts a registry's failure to this module's error, with the reference.

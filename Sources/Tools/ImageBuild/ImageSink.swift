@@ -100,10 +100,4 @@ enum ImageSink: Sendable {
             }
         }
     }
-
-    private func wrapping<Value: Sendable>(
-        _ reference: Reference, _ body: () async throws -> Value
-    ) async throws -> Value {
-        do { return try await body() } catch { throw registryFailure(error, reference) }
-    }
 }

@@ -23,9 +23,7 @@ enum LayoutNames {
             if error.errno == ENOENT { return nil }
             throw ImageBuildError(.badSource, "cannot read an OCI layout", cause: error)
         }
-        do throws(RegistryError) {
-            return try OCIJSON.decode(ImageIndex.self, from: bytes)
-        } catch { throw ImageBuildError(.badSource, path, cause: error) }
+        return try ImageBuildError.wrapping(.badSource, path) { try OCIJSON.decode(ImageIndex.self, from: bytes) }
     }
 }
 
@@ -61,9 +59,9 @@ struct LayoutReader: ImageReader {
     }
 
     private func decode(_ bytes: [UInt8], _ descriptor: Descriptor) throws(ImageBuildError) -> ManifestDocument {
-        do throws(RegistryError) {
-            return try OCIJSON.document(bytes, mediaType: descriptor.mediaType).document
-        } catch { throw ImageBuildError(.badSource, "oci:\(path), \(descriptor.digest)", cause: error) }
+        try ImageBuildError.wrapping(.badSource, "oci:\(path), \(descriptor.digest)") {
+            try OCIJSON.document(bytes, mediaType: descriptor.mediaType).document
+        }
     }
 
     /// The entries of `index.json` for the tag, or for the only tag. Never empty.
@@ -107,9 +105,8 @@ struct LayoutReader: ImageReader {
     func part(_ descriptor: Descriptor, _ range: Range<UInt64>, bypassingCaches: Bool) async throws -> [UInt8] {
         try await onThread("layout-read", Cancellation()) {
             let file = try File(path: LayoutNames.blob(path, descriptor.digest), flags: O_RDONLY)
-            var bytes = [UInt8](repeating: 0, count: range.count)
-            let count = try bytes.withUnsafeMutableBytes { try file.readAll(into: $0, at: range.lowerBound) }
-            guard count == range.count else {
+            let bytes: [UInt8] = try file.bytes(at: range.lowerBound, count: range.count)
+            guard bytes.count == range.count else {
                 throw ImageBuildError(
                     .corruptSource, "\(descriptor.digest) in oci:\(path) ends before \(range.upperBound)")
             }

@@ -100,15 +100,7 @@ struct PackedTree: Sendable {
             return UInt16(distinct.count)
         }
         var tree: FileTree = tree
-        if distinct.count < blobs.count {
-            tree.replaceExtents { _, extents in
-                extents.map { extent in
-                    var extent: FileTree.Extent = extent
-                    extent.device = devices[Int(extent.device) - 1]
-                    return extent
-                }
-            }
-        }
+        if distinct.count < blobs.count { tree.renumberDevices { devices[Int($0) - 1] } }
         try self.init(tree, distinct)
     }
 }

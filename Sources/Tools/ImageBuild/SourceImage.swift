@@ -120,17 +120,11 @@ struct SourceImage: Sendable {
         let cancellation: Cancellation
         /// Gets the number of bytes read, as they are compressed.
         let progress: (UInt64) -> Void
-        private var done: UInt64 = 0
-        private var tree = LayerTree()
-        private var blobs: [PackedBlob] = []
+        var done: UInt64 = 0
+        var tree = LayerTree()
+        var blobs: [PackedBlob] = []
         /// Numbers of the layers' devices. Equal layers have one device.
-        private var devices: [Digest: Int] = [:]
-
-        init(
-            image: SourceImage, packer: BlobPacker, cancellation: Cancellation, progress: @escaping (UInt64) -> Void
-        ) {
-            (self.image, self.packer, self.cancellation, self.progress) = (image, packer, cancellation, progress)
-        }
+        var devices: [Digest: Int] = [:]
 
         mutating func add(_ layer: Layer, _ path: String, to target: String, reusing earlier: [PackedBlob]) throws {
             if let known = devices[layer.diffID] {
@@ -213,19 +207,22 @@ struct SourceImage: Sendable {
                 throw ImageBuildError(.limitExceeded, "\(image.name): \(ImageDocument.tooManyDataLayers)")
             }
             let numbers = Dictionary(uniqueKeysWithValues: kept.enumerated().map { ($1, UInt16($0 + 1)) })
-            tree.replaceExtents { _, extents in
-                extents.map { extent in
-                    var extent = extent
-                    extent.device = numbers[firsts[Int(extent.device) - 1]] ?? 0
-                    return extent
-                }
-            }
+            tree.renumberDevices { numbers[firsts[Int($0) - 1]] ?? 0 }
             return try PackedTree(tree, kept.map { blobs[$0] })
         }
     }
 }
 
 extension FileTree {
+    /// Gives each extent the device that `number` returns for its present one.
+    mutating func renumberDevices(_ number: (UInt16) -> UInt16) {
+        replaceExtents { _, extents in
+            var extents: [Extent] = extents
+            for at in extents.indices { extents[at].device = number(extents[at].device) }
+            return extents
+        }
+    }
+
     /// Replaces the extents of each file. `change` gets the file's size, too.
     mutating func replaceExtents(_ change: (UInt64, [Extent]) -> [Extent]) {
         for number in inodes.indices {

@@ -98,10 +98,10 @@ struct TreeData: Sendable {
     // MARK: - Reading
 
     private static func open(_ path: EntryName) throws -> File {
-        do throws(SystemError) {
+        try DirectoryTree.reading {
             let flags = O_RDONLY | O_NOFOLLOW | O_CLOEXEC
             return File(owning: try retrying("open", DirectoryStream.text(path)) { Glibc.open(path, flags) })
-        } catch { throw DirectoryTree.failure(error) }
+        }
     }
 
     /// Reads a range of the device, and passes on its chunks. `progress` gets the offset that has been reached.

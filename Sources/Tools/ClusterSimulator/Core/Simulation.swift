@@ -80,8 +80,6 @@ package struct Simulation<Message> {
     /// Virtual time since the start.
     package var now: Duration { .nanoseconds(time) }
 
-    package var nodeCount: Int { nodes.count }
-
     /// Adds a node and returns its number.
     package mutating func addNode() -> Int {
         nodes.append(Node())

@@ -6,7 +6,6 @@ struct DistributionCounts {
     var peerBytes = 0
     var crossZoneBytes = 0
     var peerRequests = 0
-    var demandPeerBytes = 0
     var doubleBytes = 0
     var mountBytes = 0
     var misses = 0
@@ -14,13 +13,10 @@ struct DistributionCounts {
     var answeredTwice = 0
     var errors = 0
     var refusedChunks = 0
-    var quarantines = 0
     var innocents = 0
-    var complaints = 0
     var absent = 0
     var busy = 0
     var stalls = 0
-    var cancelled = 0
     var crashed = 0
     var mostUploads = 0
     /// Total time of the requests to each kind of liar, with any outcome, and the longest time of a request to the

@@ -34,7 +34,6 @@ extension DistributionSimulation {
             case .quarantined(_, let source):
                 if let peer = source.peer {
                     node.selector.quarantine(peer, reason: "wrong_bytes", now: simulation.now)
-                    counts.quarantines += 1
                     if let number = numbers[peer], nodes[number].lie == nil { counts.innocents += 1 }
                 }
             case .complain(let peer, let key):
@@ -57,7 +56,6 @@ extension DistributionSimulation {
             return ask(range, at: node)
         }
         counts.peerRequests += 1
-        if plan.rank == .demand { counts.demandPeerBytes += plan.stored.count }
         range.patience = node.selector.noteStarted(
             peer, bytes: plan.stored.count, wait: plan.wait, now: simulation.now)
         let lane = ConnectionBudget.Lane(origin: peer.text, priority: plan.rank <= .relayed ? .onDemand : .prefetch)
@@ -112,7 +110,6 @@ extension DistributionSimulation {
         remove(id, at: node)
         // The scheduler learns of the end after it has asked for the cancellation, as from a shell that posts to
         // itself.
-        counts.cancelled += 1
         if let peer = range.plan.source.peer {
             let silence = range.firstByte == nil ? simulation.now - range.asked : .zero
             note(range, peer, .cancelled(silence: silence), at: node)
@@ -128,7 +125,7 @@ extension DistributionSimulation {
 
     mutating func receive(_ id: UInt64, _ chunk: Int, _ content: UInt64, from: Int, at node: DistributionNode) {
         if from == options.nodes {
-            sendMoreFromRegistry(to: node.number, id)
+            sendFromRegistry(to: node.number, id)
         } else {
             sendMore(from: from, to: node, id)
         }

@@ -136,42 +136,34 @@ extension DistributionSimulation {
     mutating func takeAtRegistry(_ message: DistributionMessage, from: Int) {
         switch message {
         case .ask(let request):
-            guard registry.streams.count < options.registryRequests else {
+            guard registryStreams.count < options.registryRequests else {
                 counts.tooMany += 1
                 return send(
                     .end(id: request.id, .busy(retryAfter: .seconds(1), holders: [])), from: options.nodes, to: from)
             }
-            registry.streams[.init(to: from, id: request.id)] = .init(next: request.chunks.lowerBound, request: request)
+            registryStreams[.init(to: from, id: request.id)] = .init(next: request.chunks.lowerBound, request: request)
             for _ in 0..<Self.window { sendFromRegistry(to: from, request.id) }
-        case .cancel(let id): registry.streams[.init(to: from, id: id)] = nil
+        case .cancel(let id): registryStreams[.init(to: from, id: id)] = nil
         default: break
         }
     }
 
-    private mutating func sendFromRegistry(to number: Int, _ id: UInt64) {
+    mutating func sendFromRegistry(to number: Int, _ id: UInt64) {
         let key = DistributionNode.UploadKey(to: number, id: id)
-        guard let stream = registry.streams[key] else { return }
+        guard let stream = registryStreams[key] else { return }
         guard stream.next < stream.request.chunks.upperBound else {
-            registry.streams[key] = nil
+            registryStreams[key] = nil
             return
         }
-        registry.streams[key]?.next += 1
-        registry.sent[stream.next, default: 0] += 1
+        registryStreams[key]?.next += 1
         send(
             .chunk(id: id, chunk: stream.next, content: Self.content(of: stream.next)), from: options.nodes, to: number,
             payload: layout.index[stream.next].size)
     }
-
-    mutating func sendMoreFromRegistry(to number: Int, _ id: UInt64) { sendFromRegistry(to: number, id) }
 }
 
-/// The registry's side: its open answers, and how often it has sent each chunk.
-struct DistributionRegistry {
-    struct Stream {
-        var next: Int
-        let request: DistributionMessage.Request
-    }
-
-    var streams: [DistributionNode.UploadKey: Stream] = [:]
-    var sent: [Int: Int] = [:]
+/// An open answer of the registry.
+struct RegistryStream {
+    var next: Int
+    let request: DistributionMessage.Request
 }

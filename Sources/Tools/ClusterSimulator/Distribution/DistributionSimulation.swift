@@ -19,7 +19,7 @@ package struct DistributionSimulation {
     var nodes: [DistributionNode] = []
     var numbers: [NodeName: Int] = [:]
     var connections: SimulatedConnections
-    var registry = DistributionRegistry()
+    var registryStreams: [DistributionNode.UploadKey: RegistryStream] = [:]
     var timers: [UInt64: DistributionTimer] = [:]
     var nextTimer: UInt64 = 1
     var counts = DistributionCounts()
@@ -185,7 +185,7 @@ package struct DistributionSimulation {
             }
             if let upload = node.uploadOf[key] { finish(upload, at: node, nil) }
         case .mounted(let id, let named): noteMounted(id, named, at: node)
-        case .complaint: counts.complaints += 1
+        case .complaint: break
         }
     }
 

@@ -43,8 +43,7 @@ struct SimulatedConnections {
 
     private struct Client {
         /// Connections that wait for a request, the least recently used first.
-        var chunks: [UInt64] = []
-        var messages: [UInt64] = []
+        var idle: [Kind: [UInt64]] = [:]
         /// Number of all connections, including those in use.
         var count = 0
     }
@@ -76,9 +75,9 @@ struct SimulatedConnections {
     /// Returns a connection for a request that reaches its server now. All nodes are members, and each has its own
     /// address.
     mutating func open(from: Int, to: Int, _ kind: Kind, now: Duration) -> Opened {
-        let kept = kind == .chunks ? clients[from].chunks : clients[from].messages
+        let kept = clients[from].idle[kind] ?? []
         if let at = kept.lastIndex(where: { connections[$0]?.to == to }) {
-            if kind == .chunks { clients[from].chunks.remove(at: at) } else { clients[from].messages.remove(at: at) }
+            clients[from].idle[kind]?.remove(at: at)
             return .kept(kept[at])
         }
         let address = names[from].text
@@ -143,20 +142,9 @@ struct SimulatedConnections {
         guard let connection = connections[id] else { return 0 }
         endCount(id, connection)
         servers[connection.to].places.note(id, isWaiting: true)
-        var dropped: UInt64?
-        switch connection.kind {
-        case .chunks:
-            clients[connection.from].chunks.append(id)
-            if clients[connection.from].chunks.count > limits.idleConnections {
-                dropped = clients[connection.from].chunks.first
-            }
-        case .messages:
-            clients[connection.from].messages.append(id)
-            if clients[connection.from].messages.count > limits.idleGossipConnections {
-                dropped = clients[connection.from].messages.first
-            }
-        }
-        if let dropped { close(dropped) }
+        clients[connection.from].idle[connection.kind, default: []].append(id)
+        let limit: Int = connection.kind == .chunks ? limits.idleConnections : limits.idleGossipConnections
+        if let idle = clients[connection.from].idle[connection.kind], idle.count > limit { close(idle[0]) }
         return connection.uses
     }
 
@@ -182,7 +170,6 @@ struct SimulatedConnections {
             servers[connection.to].admission.leave(name)
         }
         clients[connection.from].count -= 1
-        clients[connection.from].chunks.removeAll { $0 == id }
-        clients[connection.from].messages.removeAll { $0 == id }
+        clients[connection.from].idle[connection.kind]?.removeAll { $0 == id }
     }
 }

@@ -5,19 +5,6 @@ import PeerNetwork
 /// Measures the memory that one node of a large cluster needs for all other nodes and their images, and the cost of
 /// telling trackers about its own images.
 package enum IndexMemory {
-    /// Options of the simulation.
-    package struct Options: Sendable {
-        package var nodes: Int
-        /// Number of images on each node, of one blob each.
-        package var images: Int
-        package var seed: UInt64
-
-        package init(nodes: Int, images: Int, seed: UInt64) {
-            self.nodes = nodes
-            self.images = images
-            self.seed = seed
-        }
-    }
 
     /// Number of images which all nodes have and which this node tracks. Trackers are chosen by chance, and one node in
     /// a thousand tracks this many.
@@ -27,47 +14,47 @@ package enum IndexMemory {
 
     /// Fills the tables of one node with the worst case that is likely. No image is complete here, so other nodes are
     /// known for each. All nodes have the same images. This node tracks three of them besides its share of rare ones.
-    /// `residentBytes` returns the present memory of this process.
-    package static func run(_ options: Options, residentBytes: () -> Int) -> SimulationReport {
-        var report = SimulationReport(
-            simulation: "index", scenario: "memory", nodes: options.nodes, seed: options.seed)
-        var random = SplitMix64(seed: options.seed)
-        let blobs = (0..<options.images * 4).map { MembershipScenario.blob(options.seed &+ UInt64($0)) }
-        let own = Array(blobs.prefix(options.images))
+    /// `images` is the number of images on each node, of one blob each. `residentBytes`
+    /// returns the present memory of this process.
+    package static func run(nodes: Int, images: Int, seed: UInt64, residentBytes: () -> Int) -> SimulationReport {
+        var report = SimulationReport(simulation: "index", scenario: "memory", nodes: nodes, seed: seed)
+        var random = SplitMix64(seed: seed)
+        let blobs = (0..<images * 4).map { MembershipScenario.blob(seed &+ UInt64($0)) }
+        let own = Array(blobs.prefix(images))
         let before = residentBytes()
-        var members = membership(options.nodes, &random)
+        var members = membership(nodes, &random)
         var index = ContentIndex()
-        for number in 0..<options.nodes { index.setMember(name(number), zone: "zone-\(number % 3)", now: .zero) }
+        for number in 0..<nodes { index.setMember(name(number), zone: "zone-\(number % 3)", now: .zero) }
         // Each node's records are applied twice.
         for version in 1...2 as ClosedRange<UInt32> {
             for blob in own.prefix(popular) {
-                for number in 0..<options.nodes {
+                for number in 0..<nodes {
                     _ = index.apply(name(number), blob, version: version, partial(&random), now: .zero)
                 }
             }
-            for blob in blobs.dropFirst(options.images) {
-                let number = Int(random.next() % UInt64(options.nodes))
+            for blob in blobs.dropFirst(images) {
+                let number = Int(random.next() % UInt64(nodes))
                 _ = index.apply(name(number), blob, version: version, partial(&random), now: .zero)
             }
         }
         let limits = Announcements.Limits()
         for (place, blob) in own.enumerated() {
-            let count = min(options.nodes, place < mounting ? limits.named : limits.namedLater)
-            let first = Int(random.next() % UInt64(options.nodes))
+            let count = min(nodes, place < mounting ? limits.named : limits.namedLater)
+            let first = Int(random.next() % UInt64(nodes))
             let named = (0..<count).map {
                 ContentIndex.Named(
-                    node: Rendezvous.hash(of: name((first + $0) % options.nodes)), record: partial(&random))
+                    node: Rendezvous.hash(of: name((first + $0) % nodes)), record: partial(&random))
             }
             index.hear(blob, named, now: .zero)
         }
-        learnExactly(&index, own, options.nodes)
+        learnExactly(&index, own, nodes)
         let growth = residentBytes() - before
         _ = members.handle(.tick, now: .seconds(1))
         report.add("records", Double(index.recordCount), "")
         report.add("memory of membership and index", Double(growth) / 1_048_576, "MiB", target: 64)
         report.add("the index by its own count", Double(index.byteCount) / 1_048_576, "MiB")
         if index.refusedCount > 0 { report.violate("\(index.refusedCount) records were refused") }
-        upkeep(options, index, own, &report)
+        upkeep(seed: seed, index, own, &report)
         return report
     }
 
@@ -75,10 +62,9 @@ package enum IndexMemory {
 
     /// Runs the announcements of one node. Reports the time after a start until all trackers know, and the cost of the
     /// day after.
-    private static func upkeep(
-        _ options: Options, _ index: ContentIndex, _ blobs: [WireID], _ report: inout SimulationReport
-    ) {
-        var announcements = Announcements(own: name(0), seed: options.seed)
+    private static func upkeep(seed: UInt64, _ index: ContentIndex, _ blobs: [WireID], _ report: inout SimulationReport)
+    {
+        var announcements = Announcements(own: name(0), seed: seed)
         for blob in blobs { _ = announcements.set(blob, ContentRecord(.complete), now: .zero) }
         guard let record = NodeRecord(name: name(0), boot: 1, incarnation: 1, address: "10.0.0.1:4710") else { return }
         var now = Duration.zero

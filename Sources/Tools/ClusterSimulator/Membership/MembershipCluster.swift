@@ -30,7 +30,6 @@ package struct MembershipCluster {
         /// This incarnation of a member, or a later one.
         case record(NodeName, incarnation: UInt64)
         case dead(NodeName)
-        case suspect(NodeName)
     }
 
     /// Bytes of HTTP/1.1 heads and TLS records around a request, and around its answer. "POST /v1/gossip", Host, type
@@ -62,7 +61,6 @@ package struct MembershipCluster {
     package internal(set) var requests = 0
     /// Number of requests that needed a new connection.
     package internal(set) var handshakes = 0
-    package internal(set) var departures = 0
 
     package init(_ settings: Settings) {
         self.settings = settings
@@ -121,15 +119,18 @@ package struct MembershipCluster {
         (seedNumbers ?? Array(0..<min(settings.seedNodes, names.count))).map(Self.address)
     }
 
+    private mutating func machine(_ own: NodeRecord, known: [NodeRecord] = []) -> Membership {
+        Membership(
+            configuration: settings.configuration, own: own, known: known, seed: simulation.random.next(),
+            now: simulation.now)
+    }
+
     /// Adds nodes that all know one another already.
     package mutating func addKnown(_ count: Int) {
         let added = (0..<count).map { _ in addName() }
         let records = added.map { firstRecord($0) }
         for number in added {
-            nodes.append(
-                Membership(
-                    configuration: settings.configuration, own: records[number], known: records,
-                    seed: simulation.random.next(), now: simulation.now))
+            nodes.append(machine(records[number], known: records))
             act(number, .seeds(seedAddresses))
         }
     }
@@ -138,10 +139,7 @@ package struct MembershipCluster {
     package mutating func addCold(_ count: Int) {
         let added = (0..<count).map { _ in addName() }
         for number in added {
-            nodes.append(
-                Membership(
-                    configuration: settings.configuration, own: firstRecord(number), seed: simulation.random.next(),
-                    now: simulation.now))
+            nodes.append(machine(firstRecord(number)))
             act(number, .seeds(seedAddresses))
         }
     }
@@ -149,9 +147,7 @@ package struct MembershipCluster {
     /// Starts a stopped node with empty memory. `clockError`: milliseconds that its clock is ahead.
     package mutating func restart(_ number: Int, clockError: Int64 = 0) {
         simulation.start(number)
-        nodes[number] = Membership(
-            configuration: settings.configuration, own: firstRecord(number, clockError: clockError),
-            seed: simulation.random.next(), now: simulation.now)
+        nodes[number] = machine(firstRecord(number, clockError: clockError))
         act(number, .seeds(seedAddresses))
     }
 
@@ -201,8 +197,7 @@ package struct MembershipCluster {
             if isAnswer { canAnswer = nil }
             send(frame, from: number, to: destination, isAnswer: isAnswer)
         case .changed(let member): note(member, at: number)
-        case .departed: departures += 1
-        case .sign, .forgotten, .conflict: break
+        case .sign, .departed, .forgotten, .conflict: break
         }
     }
 
@@ -240,17 +235,13 @@ package struct MembershipCluster {
         case .dead:
             if let dead = numbers[name], simulation.isUp(dead), !nodes[dead].hasLeft { falseDeaths += 1 }
             if watch == .dead(name) { see(number) }
-        case .suspect:
-            suspicions += 1
-            if watch == .suspect(name) { see(number) }
+        case .suspect: suspicions += 1
         case .alive, .left: break
         }
         if case .record(name, let incarnation)? = watch, member.record.incarnation >= incarnation { see(number) }
     }
 
     // MARK: - Checking
-
-    package func number(of name: NodeName) -> Int? { numbers[name] }
 
     /// Nodes that are up and have not left.
     package var present: [Int] { nodes.indices.filter { simulation.isUp($0) && !nodes[$0].hasLeft } }

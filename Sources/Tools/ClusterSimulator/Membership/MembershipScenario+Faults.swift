@@ -17,8 +17,7 @@ extension MembershipScenario {
     static let slowness = Stalls(running: .seconds(20), stalled: .seconds(1), longest: .seconds(5))
 
     static func falseDead(_ options: Options, _ report: inout SimulationReport) {
-        var cluster = cluster(options, countsBytes: false)
-        cluster.addKnown(options.nodes)
+        var cluster = cluster(options, warmUp: nil, countsBytes: false)
         let slow = max(1, options.nodes / 20)
         for number in 0..<slow {
             cluster.simulation.setStalls(slowness, of: number * (options.nodes / slow))
@@ -41,8 +40,6 @@ extension MembershipScenario {
 
     static func partition(_ options: Options, _ report: inout SimulationReport) {
         var cluster = cluster(options)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(5))
         // All seeds are on one side.
         let half = options.nodes / 2
         for number in 0..<half { cluster.simulation.setGroup(1, of: number) }
@@ -75,8 +72,6 @@ extension MembershipScenario {
 
     static func restart(_ options: Options, _ report: inout SimulationReport) {
         var cluster = cluster(options)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(5))
         let start = cluster.simulation.now
         var order = Array(cluster.nodes.indices)
         order.shuffle(using: &cluster.simulation.random)
@@ -91,8 +86,6 @@ extension MembershipScenario {
 
     static func joinStorm(_ options: Options, _ report: inout SimulationReport) {
         var cluster = cluster(options)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(5))
         let before = cluster.simulation.totalTraffic.sentBytes
         let seedBefore = cluster.simulation.traffic(of: 0).sentBytes
         cluster.addCold(options.joining)
@@ -111,8 +104,6 @@ extension MembershipScenario {
     static func rolling(_ options: Options, _ report: inout SimulationReport) {
         let room = options.nodes * MembershipLimits.maxMembers / 10_000
         var cluster = cluster(options, countsBytes: false, maxMembers: room)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(5))
         let step = max(1, options.nodes / 10)
         for first in stride(from: 0, to: options.nodes, by: step) {
             let leaving = first..<min(first + step, options.nodes)
@@ -136,8 +127,6 @@ extension MembershipScenario {
 
     static func oneWay(_ options: Options, _ report: inout SimulationReport) {
         var cluster = cluster(options)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(5))
         // All messages in one direction are lost between each of a few nodes and half of the others.
         let odd = max(1, options.nodes / 20)
         for number in 0..<odd {

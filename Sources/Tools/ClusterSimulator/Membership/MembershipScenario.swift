@@ -54,23 +54,26 @@ package enum MembershipScenario: String, CaseIterable, Sendable {
         return report
     }
 
-    /// A cluster of this many nodes with the network of an ordinary data centre and the given losses.
+    /// A cluster of nodes that know one another, with the network of an ordinary data centre and the given losses. It has
+    /// run for `warmUp`.
     static func cluster(
-        _ options: Options, countsBytes: Bool = true, maxMembers: Int = MembershipLimits.maxMembers
+        _ options: Options, warmUp: Duration? = .seconds(5), countsBytes: Bool = true,
+        maxMembers: Int = MembershipLimits.maxMembers
     ) -> MembershipCluster {
         var settings = MembershipCluster.Settings(nodes: options.nodes, seed: options.seed)
         settings.countsBytes = countsBytes
         settings.configuration.maxMembers = maxMembers
         settings.network.loss = options.loss
-        return MembershipCluster(settings)
+        var cluster: MembershipCluster = MembershipCluster(settings)
+        cluster.addKnown(options.nodes)
+        if let warmUp { cluster.run(until: warmUp) }
+        return cluster
     }
 
     // MARK: - Idle
 
     private static func idle(_ options: Options, _ report: inout SimulationReport) {
-        var cluster = cluster(options)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(10))
+        var cluster = cluster(options, warmUp: .seconds(10))
         let before = (cluster.simulation.totalTraffic, cluster.requests, cluster.suspicions, cluster.handshakes)
         let length = options.duration ?? .seconds(60)
         cluster.run(until: .seconds(10) + length)
@@ -101,8 +104,6 @@ package enum MembershipScenario: String, CaseIterable, Sendable {
 
     private static func change(_ options: Options, _ report: inout SimulationReport) {
         var cluster = cluster(options)
-        cluster.addKnown(options.nodes)
-        cluster.run(until: .seconds(5))
         let before = cluster.simulation.totalTraffic.sentBytes
         var records: [Spread] = []
         for round in 0..<options.repetitions { records.append(spread(ofRecord: round, &cluster)) }
@@ -129,6 +130,13 @@ package enum MembershipScenario: String, CaseIterable, Sendable {
     private struct Spread {
         var most = Double.infinity
         var all = Double.infinity
+
+        /// `times` are those at which nodes learned of the fact, ascending, out of `present` nodes.
+        init(_ times: [Duration], of present: Int, since start: Duration) {
+            let needed: Int = (present * 99 + 99) / 100
+            if times.count >= needed { most = (times[needed - 1] - start).inSeconds }
+            if times.count >= present { all = (times[present - 1] - start).inSeconds }
+        }
     }
 
     private static func add(_ what: String, _ spreads: [Spread], _ report: inout SimulationReport) {
@@ -142,11 +150,7 @@ package enum MembershipScenario: String, CaseIterable, Sendable {
         let start = cluster.simulation.now
         let present = cluster.present.count
         cluster.run(until: start + .seconds(60)) { $0.seenCount >= present }
-        let times = cluster.seenAt.compactMap { $0 }.sorted()
-        var spread = Spread()
-        let most = (present * 99 + 99) / 100
-        if times.count >= most { spread.most = (times[most - 1] - start).inSeconds }
-        if times.count >= present { spread.all = (times[present - 1] - start).inSeconds }
+        let spread: Spread = Spread(cluster.seenAt.compactMap { $0 }.sorted(), of: present, since: start)
         cluster.run(until: cluster.simulation.now + .seconds(5))
         return spread
     }
@@ -165,14 +169,10 @@ package enum MembershipScenario: String, CaseIterable, Sendable {
         cluster.simulation.stop(victim)
         cluster.run(until: killed + .seconds(300)) { $0.seenCount >= 2 }
         let first = cluster.simulation.now
-        var spread = Spread()
         let present = cluster.present.count
         // The victim itself counts as informed.
         cluster.run(until: first + .seconds(120)) { $0.seenCount >= present + 1 }
         let times = cluster.seenAt.enumerated().filter { $0.offset != victim }.compactMap(\.element).sorted()
-        let most = (present * 99 + 99) / 100
-        if times.count >= most { spread.most = (times[most - 1] - first).inSeconds }
-        if times.count >= present { spread.all = (times[present - 1] - first).inSeconds }
-        return (spread, (first - killed).inSeconds)
+        return (Spread(times, of: present, since: first), (first - killed).inSeconds)
     }
 }

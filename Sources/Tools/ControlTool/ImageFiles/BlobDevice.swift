@@ -75,16 +75,10 @@ private struct BlobChunks: ChunkReader {
                 }
                 guard frames != nil else { return try DamagedChunk.check(Array(stored[at..<at + size]), number, entry) }
                 var chunk = [UInt8](repeating: 0, count: entry.size)
-                do throws(ZstandardError) {
-                    let result: Result<Void, ZstandardError> = stored.withUnsafeBytes { raw in
-                        chunk.withUnsafeMutableBytes { output in
-                            Result { () throws(ZstandardError) in
-                                try decompressor.decompress(
-                                    UnsafeRawBufferPointer(rebasing: raw[at..<at + size]), into: output)
-                            }
-                        }
+                do {
+                    try stored[at..<at + size].withUnsafeBytes { frame in
+                        try chunk.withUnsafeMutableBytes { try decompressor.decompress(frame, into: $0) }
                     }
-                    try result.get()
                 } catch { throw DamagedChunk(number: number, cause: "\(error)") }
                 return try DamagedChunk.check(chunk, number, entry)
             }
@@ -101,13 +95,11 @@ struct DamagedChunk: Error, CustomStringConvertible {
 
     /// Returns the bytes if they are those of the chunk.
     static func check(_ bytes: [UInt8], _ number: Int, _ entry: ChunkIndex.Entry) throws(DamagedChunk) -> [UInt8] {
-        let mismatch = bytes.withUnsafeBytes { raw -> ChunkMismatch? in
-            do throws(ChunkMismatch) {
-                _ = try VerifiedChunk(checking: raw, against: entry)
-                return nil
-            } catch { return error }
+        do {
+            try bytes.withUnsafeBytes { _ = try VerifiedChunk(checking: $0, against: entry) }
+        } catch {
+            throw DamagedChunk(number: number, cause: "\(error)")
         }
-        if let mismatch { throw DamagedChunk(number: number, cause: "\(mismatch)") }
         return bytes
     }
 }

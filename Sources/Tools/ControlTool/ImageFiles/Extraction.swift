@@ -11,7 +11,6 @@ package struct ExtractionOptions: Sendable {
     /// Whether the directory may have files already. Those with the same names are replaced.
     package var overwrites = false
 
-    package init() {}
 }
 
 /// Counts of what an extraction has written.

@@ -8,10 +8,6 @@ package struct WantedPiece: Sendable {
     package var file: Int
     package var piece: FilePiece
 
-    package init(file: Int, _ piece: FilePiece) {
-        self.file = file
-        self.piece = piece
-    }
 }
 
 extension ImageFiles {
@@ -31,7 +27,7 @@ extension ImageFiles {
         for wanted in pieces where readers[wanted.piece.device] == nil {
             readers[wanted.piece.device] = try await devices[wanted.piece.device].open()
         }
-        var runs = ChunkRuns(of: pieces, readers.mapValues(\.index))
+        var runs = ChunkRuns(pieces: pieces, indexes: readers.mapValues(\.index))
         let total = pieces.reduce(UInt64(0)) { $0 &+ $1.piece.count }
         let delivery = Delivery(pieces, take)
         try await withThrowingTaskGroup(of: (Int, ChunkRuns.Run, [[UInt8]]).self) { group in
@@ -83,18 +79,13 @@ private struct ChunkRuns: IteratorProtocol {
     /// Bytes that are fetched together.
     private static let size = 4 << 20
 
-    private let pieces: [WantedPiece]
-    private let indexes: [Int: ChunkIndex]
+    let pieces: [WantedPiece]
+    let indexes: [Int: ChunkIndex]
     /// The next piece, and chunks of the one before it that are in no run yet.
-    private var piece = 0
-    private var rest = 0..<0
+    var piece = 0
+    var rest = 0..<0
     /// The last chunk of all runs so far.
-    private var last: (device: Int, chunk: Int)?
-
-    init(of pieces: [WantedPiece], _ indexes: [Int: ChunkIndex]) {
-        self.pieces = pieces
-        self.indexes = indexes
-    }
+    var last: (device: Int, chunk: Int)?
 
     mutating func next() -> Run? {
         var run: Run?

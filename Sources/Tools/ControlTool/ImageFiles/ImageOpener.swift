@@ -16,8 +16,6 @@ package struct ImageOpener: Sendable {
     /// The setting `indexer.repository`; empty without one.
     let indexRepository: String
     let temporaryDirectory: String?
-    /// Tells the user why an image has to come as a whole.
-    let note: @Sendable (String) -> Void
     let progress: @Sendable (BuildProgress) -> Void
 
     /// Opens an image for the time of `body`.
@@ -35,7 +33,7 @@ package struct ImageOpener: Sendable {
         switch location {
         case .registry(let reference):
             let indexed = IndexedImage(
-                finder: IndexFinder(client: registry, repository: indexRepository, note: note), reference: reference,
+                finder: IndexFinder(client: registry, repository: indexRepository), reference: reference,
                 digest: descriptor.digest, manifest: manifest,
                 reader: reader, work: work)
             switch try await indexed.open(trusting: indexers) {
@@ -51,17 +49,15 @@ package struct ImageOpener: Sendable {
         _ location: ImageDestination, _ reader: any ImageReader, _ digest: Digest, _ manifest: Manifest,
         _ bytes: [UInt8], _ work: WorkQueue
     ) async throws -> ImageFiles {
-        let image: ChunkdImage
-        do throws(OCISpecError) {
-            image = try ChunkdImage(manifest: manifest, bytes: bytes)
-        } catch { throw ImageBuildError(.badSource, location.description, cause: error) }
+        let image: ChunkdImage = try ImageBuildError.wrapping(.badSource, location.description) {
+            try ChunkdImage(manifest: manifest, bytes: bytes)
+        }
         let bootstrap = try await reader.content(image.bootstrap, limit: Limits.maxBootstrapSize)
-        let tree: BootstrapTree
-        do {
-            tree = try await work.run { () throws(ErofsError) in
+        let tree: BootstrapTree = try await work.run {
+            try ImageBuildError.wrapping(.invalidImage, "\(location): the bootstrap") {
                 try BootstrapTree(bootstrap, devices: image.blobs.map(\.rawSize))
             }
-        } catch { throw ImageBuildError(.invalidImage, "\(location): the bootstrap", cause: error) }
+        }
         return ImageFiles(
             location.description, digest, tree,
             blobs: image.blobs.map { BlobDevice(blob: $0, reader: reader, work: work) }, work: work)
@@ -74,8 +70,8 @@ package struct ImageOpener: Sendable {
         _ location: ImageDestination, _ digest: Digest, because reason: String, _ work: WorkQueue,
         _ body: @Sendable (ImageFiles) async throws -> Value
     ) async throws -> Value {
-        note("\(location) is downloaded in full first: \(reason)")
-        let layout = try await work.run { try TemporaryLayout(in: temporaryDirectory) }
+        Console.note("chunkctl: \(location) is downloaded in full first: \(reason)")
+        let layout = try await work.run { try BuildDirectory("chunkd-files", in: temporaryDirectory) }
         let result: Result<Value, any Error>
         do {
             var options = BuildOptions()
@@ -101,26 +97,11 @@ package struct ImageOpener: Sendable {
                         work: work)))
         } catch { result = .failure(error) }
         // The work is not cancelled with the task, so that temporary files are always removed.
-        await work.run { layout.remove() }
-        return try result.get()
-    }
-}
-
-/// A directory for an OCI layout of our own.
-private struct TemporaryLayout {
-    let path: String
-
-    init(in parent: String?) throws {
-        let variable = Environment.all["TMPDIR"] ?? ""
-        let parent = parent ?? (variable.isEmpty ? "/var/tmp" : variable)
-        do throws(SystemError) { path = try Directory.createTemporary("chunkd-files", in: parent) } catch {
-            throw ImageBuildError(
-                .inputOutput, "cannot create a directory for temporary files; choose a location with --temp-dir",
-                cause: error)
+        await work.run {
+            for directory in ["/oci/blobs/sha256", "/oci/blobs", "/oci", ""] {
+                try? Directory.removeFlat(layout.path + directory)
+            }
         }
-    }
-
-    func remove() {
-        for directory in ["/oci/blobs/sha256", "/oci/blobs", "/oci", ""] { try? Directory.removeFlat(path + directory) }
+        return try result.get()
     }
 }

@@ -18,8 +18,6 @@ package struct IndexFinder: Sendable {
     let client: RegistryClient
     /// The setting `indexer.repository`; empty without one.
     let repository: String
-    /// Tells the user why no index comes from there.
-    let note: @Sendable (String) -> Void
 
     /// The first index that an indexer of `authorities`, certificates in PEM, has signed. Without such an index, or
     /// without authorities, the first of all.
@@ -46,7 +44,7 @@ package struct IndexFinder: Sendable {
             var places: [IndexSearch.Repository] = [.ofImage(reference)]
             if !repository.isEmpty {
                 do { places.insert(.ofIndexer(try Reference(repository)), at: 0) } catch {
-                    note("no lazy index from \(repository): \(error)")
+                    Console.note("chunkctl: no lazy index from \(repository): \(error)")
                 }
             }
             for place in places {
@@ -58,7 +56,7 @@ package struct IndexFinder: Sendable {
                 }
                 guard let error = search.errors.first else { continue }
                 if case .ofImage = place, first == nil { throw error }
-                note("no lazy index from \(place.reference.name): \(error)")
+                Console.note("chunkctl: no lazy index from \(place.reference.name): \(error)")
             }
         }
         return first

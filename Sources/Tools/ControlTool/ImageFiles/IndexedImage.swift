@@ -35,9 +35,8 @@ struct IndexedImage {
     /// layers gives the tree that chunkgate would mount.
     func open(trusting authorities: String) async throws -> Result<ImageFiles, Unusable> {
         let config = try await reader.content(manifest.config, limit: OCILimits.maxConfigSize)
-        let image: OrdinaryImage
-        do throws(OCISpecError) { image = try OrdinaryImage(manifest: manifest, config: config) } catch {
-            throw ImageBuildError(.badSource, reference.description, cause: error)
+        let image: OrdinaryImage = try ImageBuildError.wrapping(.badSource, reference.description) {
+            try OrdinaryImage(manifest: manifest, config: config)
         }
         let pem = (try? File(path: authorities, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
         let found: IndexFinder.Found?
@@ -88,8 +87,8 @@ struct IndexedImage {
             if !devices.contains(where: { $0.layer.archive == layer.layer.archive }) { devices.append(layer) }
         }
         let tree = try await work.run { [devices] in
-            do { return try Self.merged(layers, devices) } catch {
-                throw ImageBuildError(.invalidImage, "\(reference): the layers cannot be merged", cause: error)
+            try ImageBuildError.wrapping(.invalidImage, "\(reference): the layers cannot be merged") {
+                try Self.merged(layers, devices)
             }
         }
         return ImageFiles(

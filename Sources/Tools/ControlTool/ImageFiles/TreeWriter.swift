@@ -114,7 +114,9 @@ final class TreeWriter: @unchecked Sendable {
             return a.device != b.device ? a.device < b.device : a.deviceOffset < b.deviceOffset
         }
         files = withData.map(\.item)
-        return withData.enumerated().flatMap { number, file in file.pieces.map { WantedPiece(file: number, $0) } }
+        return withData.enumerated().flatMap { number, file in
+            file.pieces.map { WantedPiece(file: number, piece: $0) }
+        }
     }
 
     /// Writes data of a file. The files come in their order, each as a whole.

@@ -133,7 +133,7 @@ struct ImageBuildCommand: AsyncParsableCommand {
             throw ValidationError("--max-blob-size applies to a directory; a converted image has one blob per layer")
         default: Self.noteLayout(from)
         }
-        let client = try registry.client(common, for: source, destination)
+        let client = try registry.client(common.connection, for: source, destination)
         let builder = ImageBuilder(options: options, registry: client)
         let progress = ProgressLine(common.output)
         defer { progress.end() }

@@ -40,7 +40,7 @@ struct ImageCatCommand: AsyncParsableCommand {
                     return node
                 }
                 let pieces = try nodes.enumerated().flatMap { number, node in
-                    try files.tree.pieces(of: node.number).map { WantedPiece(file: number, $0) }
+                    try files.tree.pieces(of: node.number).map { WantedPiece(file: number, piece: $0) }
                 }
                 progress.end()
                 let output = FileOutput(sizes: nodes.map(\.size))
@@ -65,31 +65,28 @@ private final class FileOutput: @unchecked Sendable {
 
     init(sizes: [UInt64]) { self.sizes = sizes }
 
-    func write(_ bytes: UnsafeRawBufferPointer, of number: Int, at offset: UInt64) throws(SystemError) {
+    func write(_ bytes: UnsafeRawBufferPointer, of number: Int, at offset: UInt64) throws {
         while file < number { try endFile() }
         try fill(to: offset)
         try put(bytes)
     }
 
-    func end() throws(SystemError) { while file < sizes.count { try endFile() } }
+    func end() throws { while file < sizes.count { try endFile() } }
 
-    private func endFile() throws(SystemError) {
+    private func endFile() throws {
         try fill(to: sizes[file])
         file += 1
         done = 0
     }
 
-    private func fill(to offset: UInt64) throws(SystemError) {
+    private func fill(to offset: UInt64) throws {
         while done < offset {
             let count = Int(min(offset - done, UInt64(Self.zeros.count)))
-            let result: Result<Void, SystemError> = Self.zeros.withUnsafeBytes { raw in
-                Result { () throws(SystemError) in try put(UnsafeRawBufferPointer(rebasing: raw[..<count])) }
-            }
-            try result.get()
+            try Self.zeros[..<count].withUnsafeBytes { try put($0) }
         }
     }
 
-    private func put(_ bytes: UnsafeRawBufferPointer) throws(SystemError) {
+    private func put(_ bytes: UnsafeRawBufferPointer) throws {
         var rest = bytes[...]
         while !rest.isEmpty {
             let part = UnsafeRawBufferPointer(rebasing: rest)

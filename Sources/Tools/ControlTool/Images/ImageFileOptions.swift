@@ -33,10 +33,10 @@ struct ImageFileOptions: ParsableArguments {
         let progress = ProgressLine(output)
         defer { progress.end() }
         let opener = ImageOpener(
-            registry: try registry.client(connection, for: [reference]),
+            registry: try registry.client(connection, for: reference),
             platform: try platform.map { try Platform($0) },
             indexers: indexers, indexRepository: try connection.settings().indexer.repository,
-            temporaryDirectory: tempDir, note: { Console.note("chunkctl: \($0)") },
+            temporaryDirectory: tempDir,
             progress: { progress.show($0.report) })
         let reading = Task { try await opener.open(location) { try await body($0, progress) } }
         return try await Interrupts.cancelling(reading)

@@ -88,11 +88,12 @@ struct ImageIndexCommand: AsyncParsableCommand {
     func run() async throws {
         let target = try Reference(reference)
         let platform = try self.platform.map { text throws(OCISpecError) in try Platform(text) } ?? .current
-        let client = try registry.client(common, for: reference)
+        let client = try registry.client(common.connection, for: reference)
         let progress = ProgressLine(common.output)
         let producer: IndexProducer
         if let from {
-            producer = carrier(from, client)
+            let carrier: IndexCarrier = IndexCarrier(client: client, path: from)
+            producer = { image, platform, _ in try await carrier.store(beside: image, platform) }
         } else if let to {
             producer = try maker(client, in: LayoutIndexStore(layout: LayoutArtifacts(path: to)), progress)
         } else {
@@ -111,11 +112,6 @@ struct ImageIndexCommand: AsyncParsableCommand {
         }
         let output: ImageIndexOutput = try await Interrupts.cancelling(work)
         try Console.show(Versioned(output), as: common.output) { output.text }
-    }
-
-    private func carrier(_ path: String, _ client: RegistryClient) -> IndexProducer {
-        let carrier: IndexCarrier = IndexCarrier(client: client, layout: LayoutArtifacts(path: path))
-        return { image, platform, _ in try await carrier.store(beside: image, platform, from: path) }
     }
 
     private func maker(
@@ -154,10 +150,11 @@ private typealias IndexProducer =
 /// Brings indexes from an OCI layout to a registry.
 private struct IndexCarrier {
     let client: RegistryClient
-    let layout: LayoutArtifacts
+    let path: String
+    private var layout: LayoutArtifacts { LayoutArtifacts(path: path) }
 
-    /// Stores the indexes of an image beside it, and returns them, the newest first. `path` is the layout's, for messages.
-    func store(beside image: Reference, _ platform: Platform, from path: String) async throws -> [IndexMaker.Made] {
+    /// Stores the indexes of an image beside it, and returns them, the newest first.
+    func store(beside image: Reference, _ platform: Platform) async throws -> [IndexMaker.Made] {
         let found = try await client.imageManifest(image, platform: platform)
         let digest = found.descriptor.digest
         let artifacts = try await layout.artifacts(LazyIndex.artifactTypes, of: digest)
@@ -167,7 +164,7 @@ private struct IndexCarrier {
                 hint: "copy the image without changing it, for example with skopeo copy --preserve-digests")
         }
         for (artifact, manifest) in artifacts {
-            try await check(LazyIndex(manifest, artifact: artifact), of: found.manifest, in: image, from: path)
+            try await check(LazyIndex(manifest, artifact: artifact), of: found.manifest, in: image)
         }
         let place = RegistryIndexStore(client, .ofImage(image))
         var made: [IndexMaker.Made] = []
@@ -190,23 +187,23 @@ private struct IndexCarrier {
 
     /// Checks that the index is whole before it takes the place of another: every layer has its parts, as an indexer has
     /// signed them.
-    private func check(_ index: LazyIndex, of manifest: Manifest, in image: Reference, from path: String) async throws {
+    private func check(_ index: LazyIndex, of manifest: Manifest, in image: Reference) async throws {
         let config = try await client.blob(manifest.config, of: image, limit: OCILimits.maxConfigSize)
         let ordinary: OrdinaryImage = try OrdinaryImage(manifest: manifest, config: config)
         let wanted = ordinary.layers.map(\.archive)
+        let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
         let signed: Set<Digest>
         do {
-            let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
             signed = try await IndexCheck(of: index, authorities: [], read: reader.read).layers
             for part in index.layers.values.flatMap(\.parts) {
                 _ = try await reader.read(part, limit: Limits.maxBootstrapSize)
             }
-        } catch { throw damaged(path, "\(error)") }
+        } catch { throw damaged("\(error)") }
         if let archive = wanted.first(where: { !signed.contains($0) }) {
-            throw damaged(path, "layer \(archive) has no metadata signed by an indexer")
+            throw damaged("layer \(archive) has no metadata signed by an indexer")
         }
         // Earlier releases made indexes without this check.
-        let (check, reader) = (MountCheck(ordinary), IndexPartReader(index) { try await layout.content($0, limit: $1) })
+        let check: MountCheck = MountCheck(ordinary)
         var seen: Set<Digest> = []
         for archive in wanted where seen.insert(archive).inserted {
             guard let parts = index.layers[archive] else { continue }
@@ -216,7 +213,7 @@ private struct IndexCarrier {
         try check.finish()
     }
 
-    private func damaged(_ path: String, _ reason: String) -> ToolError {
+    private func damaged(_ reason: String) -> ToolError {
         ToolError(
             "corrupt_source", "the lazy index in \(path) is damaged, and was not stored: \(reason)",
             hint: "transfer it again, or recreate it with --to")

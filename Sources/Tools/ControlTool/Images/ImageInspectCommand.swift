@@ -36,10 +36,10 @@ struct ImageInspectCommand: AsyncParsableCommand {
     private static let maxAuthorities = 1 << 20
 
     func run() async throws {
-        let reference = try await common.reference(reference)
+        let reference = try await common.connection.reference(reference)
         let location = try ImageDestination(argument: reference)
         let wanted = try platform.map { try Platform($0) }
-        let client = try registry.client(common, for: reference)
+        let client = try registry.client(common.connection, for: reference)
         var summary = try await ImageInspector(registry: client).inspect(location, platform: wanted)
         if summary.isOrdinary {
             let finder = IndexFinder(client: client, repository: try common.settings().indexer.repository)

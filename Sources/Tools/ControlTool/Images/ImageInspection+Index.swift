@@ -4,12 +4,6 @@ import LazyIndex
 import OCISpec
 import RegistryClient
 
-extension IndexFinder {
-    init(client: RegistryClient, repository: String) {
-        self.init(client: client, repository: repository) { Console.note("chunkctl: \($0)") }
-    }
-}
-
 extension ImageInspection {
     /// Adds what a lazy index says of the image. `authorities`: certificates in PEM; nil when there are none.
     mutating func add(_ found: IndexFinder.Found, authorities: [UInt8]?) async throws {

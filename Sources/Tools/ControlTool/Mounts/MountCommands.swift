@@ -109,16 +109,12 @@ struct MountCommand: AsyncParsableCommand {
         return statvfs(target, &status) == 0 && status.f_flag & UInt(ST_NOSUID) == 0
     }
 
+    /// At the next start, the same image is mounted if a digest was given, else the image that the tag names then.
     private func persist(_ reply: MountReply, at target: String) async throws {
-        try await PersistentMounts.add(
-            try persistentReference(reply.manifestDigest), at: target, options: persistentOptions())
-    }
-
-    /// The reference to mount at the next start: the same image if a digest was given, else the image that the tag
-    /// names then.
-    private func persistentReference(_ manifest: Digest) throws -> String {
         let named = try Reference(reference)
-        return digest == nil && named.digest == nil ? reference : "\(named.pinned(to: manifest))"
+        let image: String =
+            digest == nil && named.digest == nil ? reference : "\(named.pinned(to: reply.manifestDigest))"
+        try await PersistentMounts.add(image, at: target, options: persistentOptions())
     }
 
     /// The image to request from chunkd. A digest takes precedence over the tag beside it.
@@ -252,9 +248,9 @@ struct UmountCommand: AsyncParsableCommand {
             // No image is mounted, but one would be at the next start.
             guard let persistent else { throw MountPoints.nothing(at: directory) }
             try await PersistentMounts.remove(persistent)
-            return try show(
-                UmountOutput(directory: persistent),
-                "nothing was mounted at \(persistent); it will no longer be mounted at boot")
+            return try Console.show(UmountOutput(directory: persistent), as: common.output) {
+                "nothing was mounted at \(persistent); it will no longer be mounted at boot"
+            }
         }
         let entry = try MountPoints.current().image(at: target)
         let image = try MountPoints.current().image(ofDeadOrAlive: entry)
@@ -289,12 +285,11 @@ struct UmountCommand: AsyncParsableCommand {
                         + "chunkctl gc frees the image once chunkd is running")
             }
         }
-        try show(output, "unmounted \(target)" + (isKept ? "; the image stays mounted for others" : ""))
+        try Console.show(output, as: common.output) {
+            "unmounted \(target)" + (isKept ? "; the image stays mounted for others" : "")
+        }
     }
 
-    private func show(_ output: UmountOutput, _ text: String) throws {
-        try Console.show(output, as: common.output) { text }
-    }
 }
 
 /// `chunkctl umount -o json`.

@@ -37,14 +37,9 @@ package final class ChildProcess: Sendable {
     /// cancelled.
     package func wait() async -> Int32 {
         await withTaskCancellationHandler {
-            await withCheckedContinuation { continuation in
-                let status = status
-                // This has a thread of its own, since it may take long. Without a thread it is not possible to wait,
-                // and the recording goes on until it is interrupted.
-                do throws(SystemError) {
-                    try Thread.start("wait") { continuation.resume(returning: status.wait { $0 } ?? 0) }
-                } catch { continuation.resume(returning: 127) }
-            }
+            // This has a thread of its own, since it may take long. Without a thread it is not possible to wait,
+            // and the recording goes on until it is interrupted.
+            (try? await OwnThread.run { [status] in status.wait { $0 } ?? 0 }) ?? 127
         } onCancel: {
             end()
         }

@@ -18,8 +18,6 @@ package struct CommonOptions: ParsableArguments {
     package func settings() throws -> AgentSettings { try connection.settings() }
     package func client() throws -> ControlClient { try connection.client() }
 
-    /// As `ConnectionOptions.reference`.
-    package func reference(_ text: String) async throws -> String { try await connection.reference(text) }
 }
 
 /// The options that lead to chunkd.

@@ -19,11 +19,7 @@ package enum Bounded {
     ) async throws -> Value {
         let outcome = Mutex<CheckedContinuation<Value, any Error>?>(nil)
         let end: @Sendable (Result<Value, any Error>) -> Void = { result in
-            let waiting = outcome.withLock { waiting in
-                defer { waiting = nil }
-                return waiting
-            }
-            waiting?.resume(with: result)
+            outcome.withLock { $0.take() }?.resume(with: result)
         }
         return try await withCheckedThrowingContinuation { continuation in
             outcome.withLock { $0 = continuation }

@@ -15,8 +15,6 @@ package struct ProgressMeter: Sendable {
     private var phase = ""
     private var looks: [(time: Duration, bytes: UInt64)] = []
 
-    package init() {}
-
     /// `fetching 35%, 358 MiB of 1 GiB, 120 MiB/s, 6 s left`. `now` is any monotonic time.
     package mutating func line(_ report: ProgressReport, now: Duration) -> String {
         let done = report.doneBytes

@@ -34,11 +34,7 @@ package struct RegistryOptions: ParsableArguments {
 
     /// A client with the registries of the configuration, and with the user's own logins if the configuration has none.
     /// `images` are arguments of the command line; those that are not references are ignored.
-    package func client(_ common: CommonOptions, for images: String...) throws -> RegistryClient {
-        try client(common.connection, for: images)
-    }
-
-    package func client(_ connection: ConnectionOptions, for images: [String]) throws -> RegistryClient {
+    package func client(_ connection: ConnectionOptions, for images: String...) throws -> RegistryClient {
         let settings = try connection.settings()
         var configuration = try settings.registryConfiguration(userAgent: "chunkctl/\(chunkdVersion)")
         if settings.dockerConfig.isEmpty {

@@ -177,7 +177,7 @@ struct TraceAttachCommand: AsyncParsableCommand {
     func run() async throws {
         let trace = try TraceFile.read(file)
         let target = try Reference(reference)
-        let client = try registry.client(common, for: reference)
+        let client = try registry.client(common.connection, for: reference)
         let image = try await Self.image(trace.image, target, client)
         try trace.check(image: trace.image, blobs: try TraceFiles.blobs(of: image.manifest, image.bytes))
         let attached = try await client.attach(
@@ -231,11 +231,11 @@ struct TraceShowCommand: AsyncParsableCommand {
     func run() async throws {
         if access(subject, F_OK) == 0 || subject.hasPrefix("/") || subject.hasPrefix("./") {
             let trace = try TraceFile.read(subject)
-            return try await show(trace, nil) { try await common.reference(trace.image.description) }
+            return try await show(trace, nil) { try await common.connection.reference(trace.image.description) }
         }
-        let subject = try await common.reference(subject)
+        let subject = try await common.connection.reference(subject)
         let reference = try Reference(subject)
-        let client = try registry.client(common, for: subject)
+        let client = try registry.client(common.connection, for: subject)
         let found = try await client.imageManifest(reference, platform: .current)
         guard
             let (trace, manifest) = try await client.trace(
@@ -255,7 +255,8 @@ struct TraceShowCommand: AsyncParsableCommand {
         do {
             let image = try await image()
             owners = try await TraceFiles(
-                client: try registry.client(common, for: image), repository: try common.settings().indexer.repository
+                client: try registry.client(common.connection, for: image),
+                repository: try common.settings().indexer.repository
             ).owners(of: trace, in: try Reference(image))
         } catch { Console.note("chunkctl: file names are unavailable: \(ToolError(error).message)") }
         let output = TraceShowOutput(trace, artifact, owners)

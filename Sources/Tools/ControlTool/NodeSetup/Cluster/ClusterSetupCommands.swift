@@ -63,7 +63,7 @@ struct ClusterInitCommand: AsyncParsableCommand {
 
     func run() async throws {
         let host: HostMembership = try HostMembership(config: options.config)
-        let node: NodeName? = try name.map(nodeName)
+        let node: NodeName? = try name.map { try parseNodeName($0) }
         let result: MemberOutput = try await onPKIThread { [trustDomain, days, noRestart] in
             let report: CertificateReport = try host.found(
                 name: node, trustDomain: trustDomain.flatMap { TrustDomain($0) }, days: days)
@@ -106,7 +106,7 @@ struct ClusterInviteCommand: AsyncParsableCommand {
 
     func run() async throws {
         let host: HostMembership = try HostMembership(config: options.config)
-        let node: NodeName = try nodeName(name)
+        let node: NodeName = try parseNodeName(name)
         let bundle: JoinBundle = try await onPKIThread { [seed, days] in try host.invite(node, seeds: seed, days: days)
         }
         let file: String = out ?? node.text + ".join"
@@ -156,11 +156,12 @@ struct ClusterJoinCommand: AsyncParsableCommand {
     }
 }
 
-private func nodeName(_ text: String) throws -> NodeName {
+/// Parses a node's name. `label` begins the error's message.
+func parseNodeName(_ text: String, label: String = "node name") throws -> NodeName {
     guard let name = NodeName(text) else {
         throw ToolError(
             "invalid_argument",
-            "node name: expected 1 to 63 of a-z 0-9 . - with a letter or digit at both ends, found \(text)",
+            "\(label): expected 1 to 63 of a-z 0-9 . - with a letter or digit at both ends, found \(text)",
             exit: .usage)
     }
     return name

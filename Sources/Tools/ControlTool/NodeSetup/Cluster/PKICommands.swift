@@ -56,8 +56,7 @@ struct PKIInitCommand: AsyncParsableCommand {
                 "invalid_argument", "--trust-domain: expected 1 to 255 of a-z 0-9 . - _, found \(trustDomain)",
                 exit: .usage)
         }
-        let (directory, days, force) = (directory, days, force)
-        let made = try await onPKIThread {
+        let made = try await onPKIThread { [directory, days, force] in
             let authority = try DevelopmentAuthority.create(
                 directory: directory, trustDomain: domain, validity: .days(days), force: force)
             return try CertificateReport.read(authority.bundle)[0]
@@ -105,14 +104,8 @@ struct PKIIssueCommand: AsyncParsableCommand {
     func validate() throws { try validateDays(days) }
 
     func run() async throws {
-        guard let node = NodeName(name) else {
-            throw ToolError(
-                "invalid_argument",
-                "NAME: expected 1 to 63 of a-z 0-9 . - with a letter or digit at both ends, found \(name)", exit: .usage
-            )
-        }
-        let (directory, days, force, out, isIndexer) = (directory, days, force, out, indexer)
-        let result = try await onPKIThread {
+        let node: NodeName = try parseNodeName(name, label: "NAME")
+        let result = try await onPKIThread { [directory, days, force, out, isIndexer = indexer] in
             let authority = try DevelopmentAuthority(directory: directory)
             if let out, !Directory.exists(out) { try Directory.create(out, mode: 0o755) }
             let files =
@@ -149,8 +142,7 @@ struct PKIInspectCommand: AsyncParsableCommand {
     @OptionGroup var options: PKIOptions
 
     func run() async throws {
-        let (files, ca) = (files, ca)
-        let reports = try await onPKIThread {
+        let reports = try await onPKIThread { [files, ca] in
             try files.flatMap { file in
                 try CertificateReport.read(file, bundle: ca).map { PKIResult(certificate: file, key: nil, report: $0) }
             }

@@ -12,7 +12,8 @@ package enum NodeChecks {
         var checks = [kernel(release: release), fanotify(), erofs(release: release)]
         checks.append(stateDirectory(settings.stateDirectory))
         checks.append(openFiles(hardLimit: DescriptorLimit.hard))
-        checks.append(groups(limit: number("/proc/sys/fs/fanotify/max_user_groups"), shards: settings.gate.shards))
+        let maxGroups: Int? = Int(text("/proc/sys/fs/fanotify/max_user_groups").filter { !$0.isWhitespace })
+        checks.append(groups(limit: maxGroups, shards: settings.gate.shards))
         checks.append(SocketChecks.gate(settings.gateSocket))
         if settings.snapshotter.enabled { checks.append(SocketChecks.snapshotter(settings.snapshotter.socket)) }
         if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
@@ -175,7 +176,4 @@ package enum NodeChecks {
         (try? readProcFile(path)).map { String(decoding: $0, as: UTF8.self) } ?? ""
     }
 
-    private static func number(_ path: String) -> Int? {
-        Int(text(path).filter { !$0.isWhitespace })
-    }
 }

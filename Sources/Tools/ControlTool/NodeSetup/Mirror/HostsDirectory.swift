@@ -67,15 +67,11 @@ package struct HostsDirectory: Sendable {
             if bytes == Array(file.text.utf8) { return }
         }
         for made in [path, directory(file.registry)] where !Directory.exists(made) {
-            try Self.make(made)
+            // All can read it, as the rest of /etc.
+            guard mkdir(made, 0o755) == 0 || errno == EEXIST else { throw SystemError(errno, "mkdir", made) }
             file.madeDirectories += 1
         }
         try EditedFile(self.file(file.registry)).write(Array(file.text.utf8), mode: 0o644)
-    }
-
-    /// Makes a directory that all can read, as in the rest of /etc.
-    private static func make(_ directory: String) throws(SystemError) {
-        guard mkdir(directory, 0o755) == 0 || errno == EEXIST else { throw SystemError(errno, "mkdir", directory) }
     }
 
     /// Removes a file of ours, and the directories that were made for it if they are empty. False when there is none of

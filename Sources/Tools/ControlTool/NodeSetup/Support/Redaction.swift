@@ -49,7 +49,7 @@ package enum Redaction {
 
     /// The value of a secret whose key ends right before `at`'s separator; nil when none begins here.
     private static func value(_ bytes: [UInt8], _ at: Int) -> Range<Int>? {
-        guard isSeparator(bytes[at]), endsInKey(bytes, before: at) else { return nil }
+        guard isSeparator(bytes[at]), keys.contains(where: { endsIn($0, bytes, before: at) }) else { return nil }
         var next = at
         var isAssigned = false
         while next < bytes.count, isSeparator(bytes[next]) || bytes[next] == UInt8(ascii: " ") {
@@ -75,10 +75,6 @@ package enum Redaction {
     }
 
     private static func isSeparator(_ byte: UInt8) -> Bool { "\"':= ".utf8.contains(byte) }
-
-    private static func endsInKey(_ bytes: [UInt8], before end: Int) -> Bool {
-        keys.contains { endsIn($0, bytes, before: end) }
-    }
 
     private static func endsIn(_ key: [UInt8], _ bytes: [UInt8], before end: Int) -> Bool {
         guard end >= key.count else { return false }

@@ -65,8 +65,8 @@ package enum SupportCapture {
 final class TemporaryFolder: Sendable {
     let path: String
 
-    init(beneath parent: String = "/tmp") throws(SystemError) {
-        path = try Directory.createTemporary("chunkd-support", in: parent)
+    init() throws(SystemError) {
+        path = try Directory.createTemporary("chunkd-support", in: "/tmp")
     }
 
     deinit { remove() }

@@ -169,13 +169,9 @@ struct SupportSources: Sendable {
 /// The settings in force, without secrets. Passwords are in files that are not read. Logins in a proxy's URL and users'
 /// names are removed.
 struct ShownSettings: Encodable {
-    private let values: [(key: String, value: String)]
+    private var values: [(key: String, value: String)] = []
 
-    init(_ settings: AgentSettings) {
-        var values: [(key: String, value: String)] = []
-        Self.walk(settings, "", into: &values)
-        self.values = values
-    }
+    init(_ settings: AgentSettings) { Self.walk(settings, "", into: &values) }
 
     /// Collects the fields of values by their names, so that a new setting appears by itself.
     private static func walk(_ value: Any, _ path: String, into out: inout [(key: String, value: String)]) {
