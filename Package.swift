@@ -205,8 +205,8 @@ let package = Package(
         ours(
             "ControlTool",
             [
-                "AgentTelemetry", "CLinux", "ChunkModel", "Concurrency", "ControlAPI", "HTTPTransfer", "ImageBuild",
-                "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PreContent",
+                "CLinux", "ChunkModel", "Concurrency", "ControlAPI", "HTTPTransfer", "ImageBuild", "ImageFormat",
+                "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PreContent",
                 "RegistryClient", "Settings", "Zstandard", argumentParser,
             ]),
         ours(
