@@ -5,7 +5,8 @@ import Testing
 struct ImportTests {
     /// Modules that need no dependency in Package.swift: the toolchain's, and those that X509 builds on.
     static let undeclared: Set<String> = [
-        "Dispatch", "Foundation", "FoundationEssentials", "Glibc", "Synchronization", "Testing", "Crypto", "SwiftASN1",
+        "Dispatch", "Foundation", "FoundationEssentials", "FoundationNetworking", "Glibc", "Synchronization", "Testing",
+        "Crypto", "SwiftASN1",
     ]
 
     func findings(in targets: [Imports.Target], allowed: (Imports.Target) -> Set<String>) throws -> [Finding] {
