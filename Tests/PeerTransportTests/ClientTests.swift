@@ -152,7 +152,8 @@ import Testing
             Task<(calls: Int, failures: [String]), Never> {
                 var calls = 0
                 var failures: [String] = []
-                while !isDone.isSet {
+                // The minimum keeps the total independent of the machine's speed.
+                while !isDone.isSet || calls < 30 {
                     calls += 1
                     if case .failure(let error) = await self.call(client, server.endpoint) {
                         failures.append(error.description)
