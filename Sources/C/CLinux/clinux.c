@@ -166,7 +166,6 @@ int clinux_unix_address(struct sockaddr_storage *out, socklen_t *length, const c
     return 0;
 }
 
-int clinux_set_parent_death_signal(int signal) { return prctl(PR_SET_PDEATHSIG, signal); }
 int clinux_start(const char *path, int program, char *const arguments[], char *const environment[], int end,
                  const int blocked[], int blocked_count) {
     sigset_t mask;

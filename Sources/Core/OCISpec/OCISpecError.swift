@@ -23,8 +23,6 @@ package struct OCISpecError: Error, Equatable, Sendable, CustomStringConvertible
         self.message = message
     }
 
-    /// A bounded label for metrics.
-    package var reason: String { code.rawValue }
     package var description: String { message }
 
     /// Foreign text made safe for a message or a log line: printable ASCII only and at most `limit` characters.

@@ -45,7 +45,5 @@ package struct AgentError: Error, Sendable, Equatable, CustomStringConvertible {
     /// The gate's reason, if it is one that chunkd tells apart.
     package var refusal: GateProtocol.Refusal? { GateProtocol.Refusal(rawValue: UInt32(clamping: errno)) }
 
-    /// A bounded label for metrics.
-    package var reason: String { code.rawValue }
     package var description: String { message }
 }

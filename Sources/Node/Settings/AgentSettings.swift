@@ -279,9 +279,7 @@ package struct AgentSettings: Equatable, Sendable {
 
     /// The options that give chunkgate these settings: `chunkctl gate-options`.
     package var gateArguments: [String] {
-        func milliseconds(_ time: Duration) -> String {
-            "\(time.components.seconds * 1000 + time.components.attoseconds / 1_000_000_000_000_000)ms"
-        }
+        func milliseconds(_ time: Duration) -> String { "\(time.attoseconds / 1_000_000_000_000_000)ms" }
         return [
             "--state-dir", stateDirectory, "--run-dir", runDirectory, "--agent-user", gate.agentUser,
             "--shards", String(gate.shards), "--deadline", milliseconds(gate.deadline),

@@ -25,7 +25,5 @@ package struct DeflateError: Error, Equatable, Sendable, CustomStringConvertible
         DeflateError(.limitExceeded, "more than \(limit) bytes of output")
     }
 
-    /// A bounded label for metrics.
-    package var reason: String { code.rawValue }
     package var description: String { "gzip: \(message)" }
 }

@@ -25,7 +25,5 @@ package struct ZstandardError: Error, Equatable, Sendable, CustomStringConvertib
         self.message = message
     }
 
-    /// A bounded label for metrics.
-    package var reason: String { code.rawValue }
     package var description: String { "zstd: \(message)" }
 }

@@ -162,7 +162,6 @@ static inline int clinux_begin_resolving(int one_datagram) {
 // --- processes -------------------------------------------------------------------------------------------------------
 #include <signal.h>
 int clinux_signalfd(const sigset_t *set);
-int clinux_set_parent_death_signal(int signal);
 // Starts a program as a child process: the one at `path`, or the open file `program` when `path` is empty. Returns the
 // child's process id, or -1 with errno. It returns at once, even when the program's disk does not answer. In the child,
 // `end` is descriptor 3 and the `blocked` signals are blocked. When the program cannot be run, the child sends '!' and

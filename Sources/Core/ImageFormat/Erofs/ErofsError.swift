@@ -37,7 +37,5 @@ package struct ErofsError: Error, Equatable, Sendable, CustomStringConvertible {
         self.message = message
     }
 
-    /// A bounded label for metrics.
-    package var reason: String { code.rawValue }
     package var description: String { "EROFS image, \(place): \(message)" }
 }

@@ -22,8 +22,6 @@ package struct LayerError: Error, Equatable, Sendable, CustomStringConvertible {
         self.message = message
     }
 
-    /// A bounded label for metrics.
-    package var reason: String { code.rawValue }
     package var description: String { "layer: \(message)" }
 
     /// A name from an archive, made safe for a message.
