@@ -124,7 +124,7 @@ let package = Package(
         ours(
             "RegistryClient",
             ["ChunkModel", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", toml, yams]),
-        ours("Settings", ["ChunkModel", "HTTPTransfer", "OCISpec", "RegistryClient", yams]),
+        ours("Settings", ["ChunkModel", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
         ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(
             "ControlAPI", ["CCommit", "ChunkModel", "HTTPServing", "HTTPTransfer", http1, logging, nioCore, nioPosix]),

@@ -39,8 +39,8 @@ struct SeekTableTests {
 
     @Test func framesAreFoundByNumber() throws {
         let table = try table()
-        #expect(table.storedRange(ofFrame: 0) == 0..<100)
-        #expect(table.storedRange(ofFrame: 2) == 150..<157)
+        #expect(table.storedRange(ofFrames: 0..<1) == 0..<100)
+        #expect(table.storedRange(ofFrames: 2..<3) == 150..<157)
         #expect(table.storedRange(ofFrames: 1..<3) == 100..<157)
         #expect(table.blobSize == 157 + 41)
     }

@@ -1,8 +1,8 @@
-import HTTPTransfer
 import OCISpec
 import TestSupport
 import Testing
 
+@testable import HTTPTransfer
 @testable import RegistryClient
 
 private func head(_ status: Int, _ headers: (String, String)...) -> ResponseHead {

@@ -54,19 +54,7 @@ package struct Digest: Hashable, Sendable {
     }
 
     /// 64 lower-case hexadecimal digits: a name that is safe in a path.
-    package var hex: String {
-        let digits = Array("0123456789abcdef".utf8)
-        return String(unsafeUninitializedCapacity: 64) { buffer in
-            var at = 0
-            for word in [words.0, words.1, words.2, words.3] {
-                for shift in stride(from: 60, through: 0, by: -4) {
-                    buffer[at] = digits[Int(word >> UInt64(shift) & 15)]
-                    at += 1
-                }
-            }
-            return 64
-        }
-    }
+    package var hex: String { Hex.text(rawBytes) }
 
     /// The first 12 hexadecimal digits, for people.
     package var short: String { String(hex.prefix(12)) }

@@ -74,10 +74,7 @@ package struct SeekTable: Equatable, Sendable {
         self.starts = starts
     }
 
-    /// The byte range of a frame in the blob; traps outside `frames.indices` (a programmer error).
-    package func storedRange(ofFrame number: Int) -> Range<UInt64> { starts[number]..<starts[number + 1] }
-
-    /// The byte range of several adjacent frames.
+    /// The byte range of adjacent frames in the blob; traps outside `frames.indices` (a programmer error).
     package func storedRange(ofFrames numbers: Range<Int>) -> Range<UInt64> {
         starts[numbers.lowerBound]..<starts[numbers.upperBound]
     }

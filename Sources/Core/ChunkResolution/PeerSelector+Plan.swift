@@ -272,9 +272,4 @@ extension PeerSelector {
             backOff: now < record.backOffUntil ? record.backOffUntil - now : nil,
             quarantineReason: quarantine?.reason, quarantine: quarantine.map { $0.until - now })
     }
-
-    /// All peers with a record, by name.
-    package func statuses(now: Duration) -> [Status] {
-        peers.keys.sorted().compactMap { status(of: $0, now: now) }
-    }
 }

@@ -21,8 +21,7 @@ enum LocalFile {
             let user = userName
             throw RegistryError(.credentials, "user \(user) may not read \(path): chown \(user) \(path)")
         }
-        defer { close(descriptor) }
-        guard let bytes = drain(descriptor, limit: maxSize) else {
+        guard let bytes = try? File(owning: descriptor).readToEnd(limit: maxSize), bytes.count <= maxSize else {
             throw RegistryError(.credentials, "\(path): read error, or more than \(maxSize) bytes")
         }
         return bytes
@@ -37,19 +36,6 @@ enum LocalFile {
             return "\(geteuid())"
         }
         return String(cString: entry.pw_name)
-    }
-
-    /// Reads to the end; nil on an error or beyond `limit` bytes.
-    static func drain(_ descriptor: Int32, limit: Int) -> [UInt8]? {
-        var out: [UInt8] = []
-        var buffer = [UInt8](repeating: 0, count: 16_384)
-        while true {
-            let count = Glibc.read(descriptor, &buffer, buffer.count)
-            if count < 0 && errno == EINTR { continue }
-            guard count >= 0, out.count + count <= limit else { return nil }
-            if count == 0 { return out }
-            out += buffer[..<count]
-        }
     }
 }
 

@@ -1,5 +1,6 @@
 import ChunkModel
 import Glibc
+import LinuxSystem
 
 /// Reads the settings of a node from its file, the environment and flags. The environment is stronger than the file,
 /// and flags are stronger than both.
@@ -110,17 +111,11 @@ package struct SettingsLoader: Sendable {
             let why = String(cString: strerror(errno))
             throw failure(errno == EACCES ? "\(why). \(advice(path))" : why)
         }
-        defer { close(descriptor) }
-        var bytes: [UInt8] = []
-        var buffer = [UInt8](repeating: 0, count: 64 << 10)
-        while true {
-            let count = Glibc.read(descriptor, &buffer, buffer.count)
-            if count < 0, errno == EINTR { continue }
-            guard count >= 0 else { throw failure(String(cString: strerror(errno))) }
-            if count == 0 { break }
-            bytes += buffer[..<count]
-            guard bytes.count <= limit else { throw failure("over \(limit) bytes") }
+        let bytes: [UInt8]
+        do throws(SystemError) { bytes = try File(owning: descriptor).readToEnd(limit: limit) } catch {
+            throw failure(String(cString: strerror(error.errno)))
         }
+        guard bytes.count <= limit else { throw failure("over \(limit) bytes") }
         guard let text = String(validating: TextFile(bytes).bytes, as: UTF8.self) else {
             throw failure("not UTF-8; save it as UTF-8")
         }

@@ -6,11 +6,6 @@ package struct ResponseHead: Sendable {
     /// In the order received, names as sent.
     package let headers: [(name: String, value: String)]
 
-    package init(status: Int, headers: [(name: String, value: String)]) {
-        self.status = status
-        self.headers = headers
-    }
-
     /// The values of a field, by its name without regard to case, in order.
     package func values(_ name: String) -> [String] {
         let wanted = name.lowercased()

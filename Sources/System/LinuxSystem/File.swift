@@ -142,6 +142,18 @@ package final class File: Sendable {
         return try bytes(at: 0, count: Int(size))
     }
 
+    /// Reads a pipe, or a file of unknown size, until it ends or more than `limit` bytes have been read.
+    package func readToEnd(limit: Int, path: String = "") throws(SystemError) -> [UInt8] {
+        var out: [UInt8] = []
+        var buffer: [UInt8] = Array(repeating: 0, count: 64 << 10)
+        while out.count <= limit {
+            let count: Int = try retrying("read", path) { Glibc.read(descriptor, &buffer, buffer.count) }
+            if count == 0 { break }
+            out += buffer[..<count]
+        }
+        return out
+    }
+
     /// Up to `count` bytes from `offset`; fewer only at the end of the file.
     package func bytes(at offset: UInt64, count: Int) throws(SystemError) -> [UInt8] {
         var failure: SystemError?

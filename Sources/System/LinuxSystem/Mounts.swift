@@ -75,15 +75,7 @@ package struct MountEntry: Equatable, Sendable {
 
 /// Reads a /proc or /sys file, whose size stat(2) does not report; at most `limit` bytes.
 package func readProcFile(_ path: String, limit: Int = 16 << 20) throws(SystemError) -> [UInt8] {
-    let file = try File(path: path, flags: O_RDONLY)
-    var out: [UInt8] = []
-    var buffer = [UInt8](repeating: 0, count: 64 << 10)
-    while out.count < limit {
-        let count = try retrying("read", path) { read(file.descriptor, &buffer, buffer.count) }
-        if count == 0 { break }
-        out += buffer[..<count]
-    }
-    return out
+    try File(path: path, flags: O_RDONLY).readToEnd(limit: limit - 1, path: path)
 }
 
 /// EROFS mounts and bind mounts.

@@ -191,7 +191,7 @@ private func readAll(_ image: [UInt8], _ devices: [UInt64], _ summary: Bootstrap
     require((try? SeekTable(decoding: table.encoded())) == table, "writing and reading changes the table")
     var end: UInt64 = 0
     for number in table.frames.indices {
-        let range = table.storedRange(ofFrame: number)
+        let range = table.storedRange(ofFrames: number..<number + 1)
         require(range.lowerBound == end && !range.isEmpty, "frame \(number) lies at \(range)")
         end = range.upperBound
     }

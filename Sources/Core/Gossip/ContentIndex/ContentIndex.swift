@@ -143,8 +143,6 @@ package struct ContentIndex: Sendable {
     /// Whether the node is live according to the membership.
     package func isLive(_ name: NodeName) -> Bool { nodes.number(of: name).map { nodes[$0].isLive } ?? false }
 
-    /// Number of known nodes, including dead ones.
-    package var nodeCount: Int { nodes.count }
     /// Number of live nodes.
     package var liveCount: Int { nodes.liveCount }
     package var blobCount: Int { blobs.count }
@@ -222,11 +220,6 @@ package struct ContentIndex: Sendable {
         guard var table = blobs.removeValue(forKey: blob) else { return }
         for entry in table.remove(where: { !$0.isTold }) { note(entry, -1) }
         if !table.isEmpty { blobs[blob] = table }
-    }
-
-    /// The node's last record of the blob.
-    package func record(of name: NodeName, _ blob: WireID) -> ContentRecord? {
-        nodes.number(of: name).flatMap { blobs[blob]?[$0]?.record }
     }
 
     /// All records of a node's content, ordered by blob. This searches all blobs.

@@ -236,12 +236,6 @@ package struct Membership: Sendable {
     /// A digest that is equal on two nodes that know the same living members.
     package var digest: UInt64 { table.root }
 
-    /// Lifeguard's local health multiplier: 0 is healthy, and `maxLocalHealth` is the least healthy.
-    package var localHealthScore: Int { localHealth }
-
-    /// Number of changes that wait to be gossiped.
-    package var queuedNews: Int { queue.count }
-
     func member(at slot: Int) -> Member? {
         table[slot].map { entry in
             Member(

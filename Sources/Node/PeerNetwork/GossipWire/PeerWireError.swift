@@ -12,17 +12,14 @@ package struct PeerWireError: Error, Sendable, CustomStringConvertible {
     package let code: Code
     /// The message: what failed, where, and what was expected and found.
     package let message: String
-    /// The error of the encoder or decoder.
-    package let cause: (any Error)?
 
     init(_ code: Code, _ message: String, cause: (any Error)? = nil) {
         self.code = code
-        self.message = message
-        self.cause = cause
+        self.message = cause.map { "\(message): \($0)" } ?? message
     }
 
     /// A bounded label for metrics.
     package var reason: String { code.rawValue }
 
-    package var description: String { cause.map { "\(message): \($0)" } ?? message }
+    package var description: String { message }
 }

@@ -140,10 +140,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
 
     private static func write(_ trace: String, to path: String) throws {
         if path == "-" { return Console.put(trace, to: STDOUT_FILENO) }
-        let new = path + ".new"
-        let file = try File(path: new, flags: O_WRONLY | O_CREAT | O_TRUNC, mode: 0o644)
-        try Array(trace.utf8).withUnsafeBytes { try file.writeAll($0, at: 0) }
-        try Directory.rename(new, to: path)
+        try Directory.replaceFile(path, Array(trace.utf8), mode: 0o644)
     }
 
     private func show(_ reply: TraceReply, _ path: String, _ status: Int32?) throws {
