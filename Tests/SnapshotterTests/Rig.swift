@@ -28,6 +28,8 @@ final class ScriptedHost: SnapshotHost {
         var failure: SnapshotError?
         /// Fails requests for images alone.
         var takeFailure: SnapshotError?
+        /// Directories that are still mounted.
+        var busy: Set<UInt64> = []
         /// An image comes when the caller has gone.
         var isSlow = false
         var hasSeenLeaving = false
@@ -49,7 +51,10 @@ final class ScriptedHost: SnapshotHost {
             return MadeDirectory(isNew: isNew, isShifted: namespace != nil && state.isShifted)
         }
     }
-    func removeDirectory(_ id: UInt64) async throws(SnapshotError) { try attempt { $0.made[id] = nil } }
+    func removeDirectory(_ id: UInt64) async throws(SnapshotError) {
+        if state.withLock({ $0.busy.contains(id) }) { throw SnapshotError(.unavailable, "\(id) is mounted") }
+        try attempt { $0.made[id] = nil }
+    }
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage {
         try attempt { _ in .init(bytes: 4096 * id, inodes: id) }
     }

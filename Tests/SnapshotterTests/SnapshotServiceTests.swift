@@ -150,6 +150,24 @@ struct OrdinaryImageSnapshotTests {
         #expect(asked?.manifest == rig.digest(1) && asked?.reference == "registry.test/app:1")
     }
 
+    @Test("a directory that cannot be removed keeps neither other directories nor images")
+    func busyDirectory() async throws {
+        let rig = try Rig()
+        let app = rig.addOrdinary(1, layers: [10])
+        let top = try await rig.pull(app.labels)
+        try await rig.service.cleanup()
+        #expect(rig.host.state.withLock { $0.needed.compactMap(\.chain) } == app.chains)
+        try await rig.service.remove(top)
+        rig.host.state.withLock { state in
+            state.made = [98: .none, 99: .none]
+            state.busy = [98]
+        }
+        let error = await #expect(throws: SnapshotError.self) { try await rig.service.cleanup() }
+        #expect(error?.message == "98 is mounted")
+        #expect(rig.host.state.withLock { $0.made.keys.sorted() } == [98])
+        #expect(rig.host.state.withLock { $0.needed.isEmpty })
+    }
+
     @Test("an image stays as long as a container may start on it, with as many layers as that needs")
     func release() async throws {
         let rig = try Rig()

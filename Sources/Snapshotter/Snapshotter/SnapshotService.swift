@@ -210,8 +210,11 @@ package struct SnapshotService: Sendable {
                 metadata: ["count": "\(lost.count)", "last": "\(host.directory(of: last))"])
         }
         let orphans = found.filter { $0 >= ledger.firstID && !known.contains($0) }
-        for id in orphans { try await host.removeDirectory(id) }
+        // A directory that is still in use must not keep the other directories and the images on the node.
+        var failure: SnapshotError?
+        for id in orphans { do { try await host.removeDirectory(id) } catch { failure = failure ?? error } }
         await releaseOrdinary()
+        if let failure { throw failure }
         return orphans.count
     }
 
