@@ -48,6 +48,38 @@ import Testing
         }
     }
 
+    /// Pieces of 16 MiB have more chunks than can be under way at once.
+    @Test(arguments: [300_001, 16 << 20])
+    func chunksThatAreWrittenInParallelMatchTheirIndexAndTheArchive(pieceSize: Int) throws {
+        var (tar, random) = (TarArchive(), SeededGenerator.ofThisRun())
+        for (number, size) in [5 << 20, 1, 70_000, 3 << 20, 200_000].enumerated() {
+            tar.add("file-\(number)", .file, random.bytes(size))
+        }
+        let (archive, store) = (tar.whole, try open())
+        let draft = try store.layers.begin(SHA256.hash(archive))
+        try archive.withUnsafeBytes { bytes in
+            for start in stride(from: 0, to: bytes.count, by: pieceSize) {
+                try draft.append(UnsafeRawBufferPointer(rebasing: bytes[start...].prefix(pieceSize)))
+            }
+        }
+        let blob = try #require(try store.layers.finish(draft))
+        let buffer = try PrivateBuffer(size: Limits.maxChunkSize)
+        defer { withExtendedLifetime(buffer) {} }
+        #expect(blob.boundaries.count > 8)
+        for chunk in 0..<blob.boundaries.count { #expect(try blob.verify(chunk, buffer: buffer.bytes)) }
+        #expect(try store.layers.prove(blob))
+    }
+
+    @Test func pagesAreDroppedOnlyAfterASuccessfulSync() throws {
+        let blob = try write(to: open())
+        let all = 0..<blob.boundaries.rawSize
+        #expect(!blob.dropCacheIfDurable(all))
+        _ = try blob.sync()
+        #expect(blob.dropCacheIfDurable(all))
+        blob.discard([0])
+        #expect(!blob.dropCacheIfDurable(all))
+    }
+
     @Test(arguments: Damage.allCases)
     func aDamagedLayerIsNotHereAndCanBeBroughtAgain(_ kind: Damage) throws {
         let key = try write(to: open()).key

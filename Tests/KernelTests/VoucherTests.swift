@@ -318,6 +318,41 @@ struct VoucherTests {
         #expect(try Directory.names(gate.state + "/gate/layers").isEmpty)
     }
 
+    @Test func interleavedLayersAreWrittenEachInItsOwnOrder() throws {
+        let gate = try RunningGate(scratch)
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let archives = try (0..<8).map { try Layer("a\($0)", "b", "c").archive }
+        var sent: UInt32 = 1
+        func sendToAll(_ request: (Digest) -> GateProtocol.Request, piece: Range<Int>? = nil) throws {
+            for archive in archives {
+                sent += 1
+                let files = try piece.map { [try GateImage.sealed(Array(archive[$0]))] } ?? []
+                try client.send(request(SHA256.hash(archive)), number: sent, files)
+            }
+        }
+        // No request waits for the answer to the one before.
+        try sendToAll { .beginLayer($0) }
+        for start in stride(from: 0, to: archives[0].count, by: 1000) {
+            let piece = start..<min(start + 1000, archives[0].count)
+            try sendToAll({ .appendLayer($0, count: UInt32(piece.count)) }, piece: piece)
+        }
+        try sendToAll { .endLayer($0) }
+        for number in 2...sent { #expect(errno(try client.event { $1 == number ? $0 : nil }) == 0) }
+        for archive in archives { #expect(errno(try client.ask(.beginLayer(SHA256.hash(archive)))) == EEXIST) }
+    }
+
+    @Test func aDisconnectForgetsEveryUnfinishedLayer() throws {
+        let gate = try RunningGate(scratch)
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let answers = try (0..<UInt8(17)).map { errno(try client.ask(.beginLayer(SHA256.hash([$0])))) }
+        #expect(answers == Array(repeating: 0, count: 16) + [EAGAIN])
+        #expect(try Directory.names(gate.state + "/gate/layers").count == 16)
+        client.close()
+        #expect(try Wait.until(.seconds(20)) { try Directory.names(gate.state + "/gate/layers").isEmpty })
+    }
+
     @Test func aNodesCertificateVouchesForNothing() throws {
         let node = try authority.issue(try #require(NodeName("node-1")), validity: .days(1))
         let certificate = try File(path: node.certificate, flags: O_RDONLY).contents(limit: 65_536)

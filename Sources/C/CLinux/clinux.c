@@ -6,9 +6,11 @@
 #include <linux/kcmp.h>
 #include <linux/mount.h>
 #include <linux/openat2.h>
+#include <malloc.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/eventfd.h>
 #include <sys/file.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
@@ -76,6 +78,12 @@ ssize_t clinux_pread_nowait(int fd, void *buffer, size_t count, off_t offset) {
     struct iovec piece = {.iov_base = buffer, .iov_len = count};
     return preadv2(fd, &piece, 1, offset, RWF_NOWAIT);
 }
+int clinux_start_writeback(int fd, off_t offset, off_t length) {
+    return sync_file_range(fd, offset, length, SYNC_FILE_RANGE_WRITE);
+}
+int clinux_eventfd(void) { return eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK); }
+void clinux_limit_arenas(int count) { mallopt(M_ARENA_MAX, count); }
+void clinux_trim_heap(void) { malloc_trim(0); }
 int clinux_clone_range(int dst, uint64_t dst_offset, int src, uint64_t src_offset, uint64_t length) {
     struct file_clone_range range = {
         .src_fd = src, .src_offset = src_offset, .src_length = length, .dest_offset = dst_offset};

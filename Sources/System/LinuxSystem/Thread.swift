@@ -42,13 +42,6 @@ package struct Thread: Sendable {
     /// Names the calling thread. The name of the first thread is that of the process.
     package static func nameCurrent(_ name: String) { _ = clinux_set_thread_name(name) }
 
-    /// Sets how far the calling thread gives way to others (nice(2)): 0 is the default, and 19 gives way most. If the
-    /// system refuses, nothing changes.
-    package static func setCurrentNiceness(_ niceness: Int32) {
-        // On Linux, 0 is the calling thread, not its process.
-        _ = setpriority(__priority_which_t(PRIO_PROCESS.rawValue), 0, niceness)
-    }
-
     /// Runs `body` on a thread that has its own table of descriptors, and waits for it. The table has only the standard
     /// streams and `file`. If this process is killed meanwhile, all others are closed, whatever `body` waits for in the
     /// kernel. `body` must close what it opens, and nothing else.
@@ -150,6 +143,9 @@ package final class Monitor<Value>: @unchecked Sendable {
         }
         return body(&value)
     }
+
+    /// Wakes one waiter, after a change in `withLock` that any one of them can handle.
+    package func wakeOne() { pthread_cond_signal(condition) }
 
     /// Waits until `body` returns a value, and returns it; nil at `deadline` (monotonic; without one it waits without
     /// limit).

@@ -38,6 +38,8 @@ final class Outbox: Sendable {
         var items: [Item] = []
         /// The cost of all frames that are not sent yet.
         var cost = 0
+        /// Whether a thread is sending. No other may, so that frames keep their order.
+        var isSending: Bool = false
     }
 
     /// Frames that may wait, by their cost: 32 of the largest, `residencyBits` of a blob with 1 Mi chunks.
@@ -101,6 +103,30 @@ final class Outbox: Sendable {
     /// Queues an answer, with a descriptor if there is one. It is dropped when the caller's connection has ended.
     func send(_ event: GateProtocol.Event, number caller: Caller, file: File? = nil) { push(event, caller, file) }
 
+    /// Like `send`, but on the calling thread if no frame is ahead and the socket takes it at once. That saves a
+    /// wake-up of the sending thread per chunk.
+    func sendDirectly(_ event: GateProtocol.Event, to caller: Caller) {
+        let socket: PacketSocket? = state.withLock { state in
+            guard state.connection == caller.connection, state.items.isEmpty, !state.isSending else { return nil }
+            state.isSending = state.socket != nil
+            return state.socket
+        }
+        guard let socket else { return push(event, caller, nil) }
+        let frame: Frame = Frame(bytes: GateProtocol.encode(event, number: caller.number))
+        // After an error the sending thread meets the same one, and ends the connection.
+        let isSent: Bool = (try? socket.trySend(frame.bytes)) ?? false
+        let hasMore: Bool = state.withLock { state in
+            guard state.socket === socket else { return false }
+            state.isSending = false
+            if !isSent {
+                state.cost += frame.cost
+                state.items.insert(.frame(frame), at: 0)
+            }
+            return !state.items.isEmpty
+        }
+        if hasMore { state.wakeOne() }
+    }
+
     /// Tells chunkd which chunks of a blob are resident, since it takes all chunks that it brought for resident.
     func sendResidency(of open: OpenBlob, to caller: Caller? = nil) {
         let count: UInt32 = UInt32(open.blob.boundaries.count)
@@ -124,7 +150,8 @@ final class Outbox: Sendable {
     private func drain() {
         while true {
             let batch: (socket: PacketSocket, connection: UInt64, items: [Item])? = state.wait { state in
-                guard let socket = state.socket, !state.items.isEmpty else { return nil }
+                guard let socket = state.socket, !state.items.isEmpty, !state.isSending else { return nil }
+                state.isSending = true
                 return (socket, state.connection, exchange(&state.items, with: []))
             }
             guard let batch else { continue }
@@ -135,6 +162,7 @@ final class Outbox: Sendable {
                 // parked for the next chunkd.
                 batch.socket.shutdown()
             }
+            state.withLock { if $0.socket === batch.socket { $0.isSending = false } }
         }
     }
 

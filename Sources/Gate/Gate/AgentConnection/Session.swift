@@ -40,7 +40,7 @@ final class Session: Sendable {
     }
 
     /// Sends through the outbox unless another session has taken over.
-    func reply(_ event: GateProtocol.Event) { outbox.send(event, number: caller(0)) }
+    func reply(_ event: GateProtocol.Event) { outbox.sendDirectly(event, to: caller(0)) }
 
     func caller(_ number: UInt32) -> Caller { Caller(connection: connection, number: number) }
 }
@@ -164,7 +164,9 @@ struct AgentServer: Sendable {
         case .residency(let handle):
             if let open = blob(handle, for: number) { outbox.sendResidency(of: open, to: number) }
         case .blobFile(let handle):
-            if let open = blob(handle, for: number) { outbox.send(.done(), number: number, file: open.blob.reader) }
+            guard let open = blob(handle, for: number) else { break }
+            open.copied.noteShared()
+            outbox.send(.done(), number: number, file: open.blob.reader)
         case .stat: outbox.send(.counters(gate.statistics()), number: number)
         case .listBlocked: outbox.send(.blocked(gate.blockedReaders()), number: number)
         case .extendDeadline(let from, let to):

@@ -4,17 +4,18 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// Writes the layers of ordinary images from the bytes of their archives, on a thread of its own.
+/// Writes the layers of ordinary images from the bytes of their archives. Requests about one layer are carried
+/// out in their order, and different layers in parallel.
 ///
 /// chunkd fetches and decompresses an archive. It has no say in what the layer contains: the archive's digest is the
 /// layer's name, and everything else follows from the archive.
 final class LayerAdmin: Sendable {
-    /// Limit of layers that are written at once. Each takes about 4 MiB of memory.
+    /// Limit of layers that are written at once. Each takes about 7 MiB of memory, and its thread 2 MiB.
     private static let maxDrafts = 16
     /// Limit of bytes of an archive in one request.
     private static let maxPiece = 16 << 20
     /// Bytes that are copied and hashed at once.
-    private static let copySize = 256 << 10
+    static let stepSize: Int = 2 << 20
 
     /// Limit of bytes of the authorities' certificates.
     private static let maxAuthorities = 1 << 20
@@ -25,17 +26,13 @@ final class LayerAdmin: Sendable {
     private let syncer: Syncer
     private let outbox: Outbox
     private let log: GateLog
-    private let lane = JobThread("layers", capacity: 256)
+    /// The requests by their layers. Work that concerns no layer has the key nil.
+    private let lanes: SerialQueues<Digest?> = SerialQueues(
+        "layers", threads: min(max(2, Processors.usable), maxDrafts), capacity: 256, bufferSize: stepSize)
     private let proofs: LayerProofs
-    private let drafts: Drafts = Drafts()
+    /// Layers that are being written. Only the jobs of its layer use a draft.
+    private let drafts: Mutex<[Digest: LayerDraft]> = Mutex([:])
     private let authoritiesFound = Atomic(0)
-
-    /// Layers that are being written. Only the lane's thread uses them.
-    private final class Drafts: @unchecked Sendable {
-        // @unchecked: only jobs of one lane use it, one after the other.
-        var all: [Digest: LayerDraft] = [:]
-        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: LayerAdmin.copySize, alignment: 4096)
-    }
 
     init(images: ImageAdmin, authorities: String, syncer: Syncer, counters: GateCounters, outbox: Outbox, log: GateLog)
     {
@@ -50,17 +47,17 @@ final class LayerAdmin: Sendable {
     func start() throws(SystemError) {
         syncer.onVouched.withLock { $0 = { [proofs] in proofs.add($0) } }
         authoritiesFound.store(countAuthorities(), ordering: .relaxed)
-        try lane.start()
-        try proofs.thread.start()
+        try lanes.start()
+        try proofs.queues.start()
         // An earlier process may have ended before a complete layer was proven.
         for open in images.blobs.all where open.blob.isVouched && open.blob.isComplete { proofs.add(open) }
     }
 
     /// Queues a request about layers; false when too many wait.
     func take(_ request: GateProtocol.Request, _ caller: Caller, _ files: [File]) -> Bool {
-        lane.add { [self] in
+        lanes.add(Self.layer(of: request)) { [self] buffer in
             do throws(StoreError) {
-                let file = try carryOut(request, files)
+                let file = try carryOut(request, files, buffer)
                 outbox.send(.done(), number: caller, file: file)
             } catch {
                 if ![EEXIST, ENOENT].contains(error.errno) {
@@ -73,34 +70,61 @@ final class LayerAdmin: Sendable {
 
     /// Forgets layers that are not complete, and those that no image has used, because chunkd has gone.
     func forgetAll() {
-        // If the queue is full, they are forgotten with the next connection.
-        _ = lane.add { [self] in
-            drafts.all = [:]
-            images.remover.newLayers.forget { _ in true }
+        // The busy layers are listed first, since a job that ends in between may leave a draft.
+        let busy: [Digest] = lanes.busyKeys.compactMap { $0 }
+        let layers: Set<Digest> = Set(busy).union(drafts.withLock { Array($0.keys) })
+        images.remover.newLayers.forget { _ in true }
+        for layer in layers {
+            // If the queue is full, the layer is forgotten with the next connection.
+            _ = lanes.add(layer) { [self] _ in
+                removeDraft(layer)
+                images.remover.newLayers.forget { $0 == layer }
+            }
         }
     }
 
-    private func carryOut(_ request: GateProtocol.Request, _ files: [File]) throws(StoreError) -> File? {
+    private static func layer(of request: GateProtocol.Request) -> Digest? {
         switch request {
-        case .beginLayer(let layer):
-            drafts.all[layer] = nil
-            guard drafts.all.count < Self.maxDrafts else {
+        case .beginLayer(let layer), .appendLayer(let layer, _), .endLayer(let layer), .offerLayer(let layer),
+            .layerHeaders(let layer), .layerIndex(let layer):
+            layer
+        default: nil
+        }
+    }
+
+    /// A draft deletes its files when it is released, which happens outside the lock.
+    private func removeDraft(_ layer: Digest) { _ = drafts.withLock { $0.removeValue(forKey: layer) } }
+
+    private func begin(_ layer: Digest) throws(StoreError) {
+        removeDraft(layer)
+        let draft: LayerDraft
+        do throws(StoreError) { draft = try images.store.layers.begin(layer) } catch {
+            // Removals must spare a layer that chunkd counts on.
+            if error.errno == EEXIST { images.remover.newLayers.note(layer) }
+            throw error
+        }
+        try drafts.withLock { drafts throws(StoreError) in
+            guard drafts.count < Self.maxDrafts else {
                 throw StoreError(.limit, "\(Self.maxDrafts) layers are being written", errno: EAGAIN)
             }
-            do throws(StoreError) { drafts.all[layer] = try images.store.layers.begin(layer) } catch {
-                // Removals must spare a layer that chunkd counts on.
-                if error.errno == EEXIST { images.remover.newLayers.note(layer) }
-                throw error
-            }
-        case .appendLayer(let layer, count: 0): drafts.all[layer] = nil
+            drafts[layer] = draft
+        }
+    }
+
+    private func carryOut(
+        _ request: GateProtocol.Request, _ files: [File], _ buffer: UnsafeMutableRawBufferPointer
+    ) throws(StoreError) -> File? {
+        switch request {
+        case .beginLayer(let layer): try begin(layer)
+        case .appendLayer(let layer, count: 0): removeDraft(layer)
         case .appendLayer(let layer, let count):
-            do throws(StoreError) { try append(try draft(layer), files.first, Int(count)) } catch {
-                drafts.all[layer] = nil
+            do throws(StoreError) { try append(try draft(layer), files.first, Int(count), buffer) } catch {
+                removeDraft(layer)
                 throw error
             }
         case .endLayer(let layer):
             let draft = try draft(layer)
-            drafts.all[layer] = nil
+            removeDraft(layer)
             // A removal that is under way would take a layer that no image names yet.
             try images.turn.withLock { _ throws(StoreError) in
                 if let blob = try images.store.layers.finish(draft) {
@@ -123,7 +147,7 @@ final class LayerAdmin: Sendable {
     /// The number of authorities whose indexers may vouch for layers, as it was when this was last asked. It never waits for
     /// the disk.
     var authorityCount: Int {
-        _ = lane.add { [self] in authoritiesFound.store(countAuthorities(), ordering: .relaxed) }
+        _ = lanes.add(nil) { [self] _ in authoritiesFound.store(countAuthorities(), ordering: .relaxed) }
         return authoritiesFound.load(ordering: .relaxed)
     }
 
@@ -174,21 +198,22 @@ final class LayerAdmin: Sendable {
     }
 
     private func draft(_ layer: Digest) throws(StoreError) -> LayerDraft {
-        guard let draft = drafts.all[layer] else {
+        guard let draft = drafts.withLock({ $0[layer] }) else {
             throw StoreError(.notFound, "layer \(layer) is not being written", errno: ENOENT)
         }
         return draft
     }
 
     /// Copies the bytes out of chunkd's file first, which it could change.
-    private func append(_ draft: LayerDraft, _ file: File?, _ count: Int) throws(StoreError) {
+    private func append(_ draft: LayerDraft, _ file: File?, _ count: Int, _ buffer: UnsafeMutableRawBufferPointer)
+        throws(StoreError)
+    {
         guard let file, count <= Self.maxPiece else {
             throw StoreError(.limit, "a piece of \(count) bytes, limit \(Self.maxPiece)", errno: EINVAL)
         }
         var offset = 0
         while offset < count {
-            let room = UnsafeMutableRawBufferPointer(
-                rebasing: drafts.buffer[..<min(drafts.buffer.count, count - offset)])
+            let room = UnsafeMutableRawBufferPointer(rebasing: buffer.prefix(count - offset))
             do throws(SystemError) {
                 guard try file.readAll(into: room, at: UInt64(offset)) == room.count else {
                     throw SystemError(EINVAL, "read", "the file is shorter than \(count) bytes")

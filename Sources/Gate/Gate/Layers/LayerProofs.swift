@@ -8,12 +8,14 @@ struct LayerProofs: Sendable {
     let syncer: Syncer
     let counters: GateCounters
     let log: GateLog
-    /// Proofs read whole layers, for which chunkd's requests must not wait.
-    let thread = JobThread("proofs", capacity: 256)
+    /// Proofs read whole layers, for which chunkd's requests must not wait. No reader waits for them either, so they
+    /// leave half of the CPUs to others.
+    let queues: SerialQueues<Digest> = SerialQueues("proofs", threads: min(Processors.usable / 2, 16), capacity: 256)
 
     func add(_ open: OpenBlob) {
         // If the queue is full, the layer is proven by a later process. Until then its reads ask this one.
-        _ = thread.add {
+        _ = queues.add(open.blob.key.blob) { _ in
+            defer { open.copied.noteReloaded() }
             do throws(StoreError) { try prove(open) } catch {
                 log.log(
                     .warning, "layer verification failed", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])

@@ -25,9 +25,10 @@ final class BlobTable: Sendable {
     private let engine: any Engine
     private let images: ImageStore
     private let counters: GateCounters
+    private let trimmer: CacheTrimmer
 
-    init(engine: any Engine, images: ImageStore, counters: GateCounters) {
-        (self.engine, self.images, self.counters) = (engine, images, counters)
+    init(engine: any Engine, images: ImageStore, counters: GateCounters, trimmer: CacheTrimmer) {
+        (self.engine, self.images, self.counters, self.trimmer) = (engine, images, counters, trimmer)
     }
 
     /// Loads an image and serves its blobs.
@@ -72,7 +73,7 @@ final class BlobTable: Sendable {
     func open(_ blob: Blob) -> OpenBlob {
         state.withLock { state in
             if let open = state.byKey[blob.key] { return open }
-            let open = OpenBlob(handle: UInt32(state.byHandle.count), blob: blob, engine: engine)
+            let open = OpenBlob(handle: UInt32(state.byHandle.count), blob: blob, engine: engine, trimmer: trimmer)
             state.byHandle.append(open)
             state.byKey[blob.key] = open
             engine.serve(open)

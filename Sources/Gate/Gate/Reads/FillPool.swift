@@ -11,11 +11,24 @@ final class FillPool: Sendable {
         case fill(Session, GateProtocol.ChunkAddress, slot: UInt32, length: UInt32, repair: Bool)
         /// Bytes of a resident chunk of another blob.
         case copy(Session, to: GateProtocol.ChunkAddress, from: GateProtocol.ChunkAddress)
+
+        var target: GateProtocol.ChunkAddress {
+            switch self {
+            case .fill(_, let at, _, _, _), .copy(_, let at, _): at
+            }
+        }
     }
 
     /// Limit of waiting jobs. No arena has so many slots.
     static let maxJobs = 4096
-    private let jobs = Monitor<[Job]>([])
+    /// Limit of threads: 64 × 1 MiB of buffers with the default chunk sizes. They hash 100 Gbit/s even without SHA
+    /// instructions.
+    private static let maxThreads: Int = 64
+    /// The bytes are checked in the buffers of these threads, which chunkd cannot reach. There are at least two, so
+    /// that one write that waits for the disk does not stop all others.
+    private let pool: WorkerPool = WorkerPool(
+        "fill", threads: 2...max(2, min(Processors.usable, maxThreads)), capacity: maxJobs,
+        bufferSize: Limits.maxChunkSize)
     private let blobs: BlobTable
     private let counters: GateCounters
     private let syncer: Syncer
@@ -30,34 +43,23 @@ final class FillPool: Sendable {
         self.log = log
     }
 
-    /// Starts `threads` threads.
-    func start(threads: Int) throws(SystemError) {
-        for number in 0..<threads { try Thread.start("fill-\(number)") { [self] in work() } }
-    }
+    func start() throws(SystemError) { try pool.start() }
 
-    /// Queues a job; false when the queue is full, because a client sent more jobs than it has slots.
+    /// Queues a job; false when the queue is full, because a client sent more jobs than it has slots. A chunk that a
+    /// reader waits for precedes those that were fetched ahead.
     func add(_ job: Job) -> Bool {
-        jobs.update { jobs in
-            guard jobs.count < Self.maxJobs else { return false }
-            jobs.append(job)
-            return true
-        }
+        let isAwaited: Bool = blobs[job.target]?.shard.isAwaited(job.target) ?? false
+        return pool.add(isUrgent: isAwaited) { [self] buffer in run(job, buffer) }
     }
 
-    private func work() {
-        // The bytes are checked in this buffer, which chunkd cannot reach. Its pages take memory only when a chunk
-        // needs them.
-        let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: Limits.maxChunkSize, alignment: 4096)
-        while true {
-            guard let job = jobs.wait({ $0.isEmpty ? nil : $0.removeFirst() }) else { continue }
-            switch job {
-            case .fill(let session, let at, let slot, let length, let repair):
-                let (status, errno) = fill(session, at, slot, Int(length), repair: repair, buffer)
-                session.reply(.filled(at: at, slot: slot, status: status, errno: UInt32(errno)))
-            case .copy(let session, let to, let from):
-                let (status, errno) = copy(to, from, buffer)
-                session.reply(.filled(at: to, slot: GateProtocol.noSlot, status: status, errno: UInt32(errno)))
-            }
+    private func run(_ job: Job, _ buffer: UnsafeMutableRawBufferPointer) {
+        switch job {
+        case .fill(let session, let at, let slot, let length, let repair):
+            let (status, errno) = fill(session, at, slot, Int(length), repair: repair, buffer)
+            session.reply(.filled(at: at, slot: slot, status: status, errno: UInt32(errno)))
+        case .copy(let session, let to, let from):
+            let (status, errno) = copy(to, from, buffer)
+            session.reply(.filled(at: to, slot: GateProtocol.noSlot, status: status, errno: UInt32(errno)))
         }
     }
 
@@ -188,6 +190,9 @@ final class Syncer: Sendable {
         if first || complete { state.update { if complete { $0.urgent = true } } }
     }
 
+    /// Syncs the chunks that were written without the usual delay.
+    func hurry() { state.update { if $0.dirtySince != nil { $0.urgent = true } } }
+
     private func waitForWork() {
         var due: Monotonic?
         while true {
@@ -226,6 +231,7 @@ final class Syncer: Sendable {
     /// Takes the mark off a complete blob.
     func graduate(_ open: OpenBlob) {
         if open.blob.isVouched { return onVouched.withLock { $0 }(open) }
+        if open.copied.deferGraduation() { return }
         do throws(SystemError) {
             try open.mark.removeIfComplete()
             counters.add(.graduations)

@@ -12,12 +12,14 @@ final class OpenBlob: Sendable {
     /// Counts the events that the proof of a mount raises on this blob.
     let proof = ProofCounter()
     let mark: BlobMark
+    let copied: CopiedPages
 
-    init(handle: UInt32, blob: Blob, engine: any Engine) {
+    init(handle: UInt32, blob: Blob, engine: any Engine, trimmer: CacheTrimmer) {
         self.handle = handle
         self.blob = blob
         shard = engine.shard(for: blob.inode)
         mark = BlobMark(engine, blob)
+        copied = CopiedPages(handle: handle, fileSize: Blob.backingSize(blob.boundaries.rawSize), trimmer: trimmer)
     }
 
     /// The address by which chunkd knows a chunk.
@@ -82,6 +84,7 @@ final class Shard: Sendable {
             access.allow()
             counters.add(.hits)
             guard isOfMount else { return }
+            open.copied.noteRead(range)
             let touched = firstTouches(of: chunks, in: open).map { (open.address(of: $0), isMiss: false) }
             if !touched.isEmpty { outbox.accesses(touched) }
             return
@@ -117,7 +120,9 @@ final class Shard: Sendable {
             return outcome
         }
         if case .waits = outcome {
-            token?.allow()
+            guard let access = token.take() else { return }
+            access.allow()
+            open.copied.noteRead(bytes)
         } else {
             counters.add(.denied)
             if case .late = outcome { counters.add(.deniedDeadline) } else { counters.add(.deniedCrowded) }
@@ -145,6 +150,7 @@ final class Shard: Sendable {
             // A failed sync may have made earlier chunks absent again. They are asked for again.
             if open.blob.resident.containsAll(waiter.chunks) {
                 waiter.allow()
+                open.copied.noteRead(waiter.bytes)
             } else if let access = waiter.take() {
                 park(access, waiter.chunks, bytes: waiter.bytes, of: open, since: waiter.since, pid: waiter.pid)
             }
@@ -180,6 +186,9 @@ final class Shard: Sendable {
         }
         return waiters.count
     }
+
+    /// Whether a reader waits for a chunk.
+    func isAwaited(_ address: GateProtocol.ChunkAddress) -> Bool { misses.withLock { $0.isAwaited(address) } }
 
     /// The chunks that readers wait for. A chunkd that has just connected is asked for them.
     var outstanding: [GateProtocol.ChunkAddress] { misses.withLock { $0.outstanding } }

@@ -359,6 +359,16 @@ final class Blob: Sendable {
         return state.map.with(bits: resident.bits(), sequence: state.map.sequence + 1)
     }
 
+    /// Drops a range from the page cache if a successful sync has covered all its chunks; returns whether it has. Other
+    /// pages may be clean although their write has failed, and would be read back as zeros (law 19).
+    func dropCacheIfDurable(_ range: Range<UInt64>) -> Bool {
+        let isDurable: Bool = durable.withLock { state in
+            boundaries.chunks(covering: range).allSatisfy { state.map.bits[$0 / 8] >> UInt8($0 % 8) & 1 == 1 }
+        }
+        if isDurable { data.dropCache(range) }
+        return isDurable
+    }
+
     /// Makes chunks absent whose bytes on disk are damaged. The bytes stay: a reader that was let through may be about
     /// to read them, and only verified ones may take their place. The map on disk follows with the next `sync`.
     func discard(_ chunks: [Int]) {

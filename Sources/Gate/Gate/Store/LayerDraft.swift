@@ -10,15 +10,26 @@ import Zstandard
 ///
 /// chunkgate divides and hashes the archive itself, so it trusts no other process about the content. Nothing is visible
 /// before `finish`. One user at a time.
-final class LayerDraft {
+///
+/// The caller's thread splits the archive, while other threads hash it, and hash and write its chunks.
+final class LayerDraft: @unchecked Sendable {
+    // @unchecked: it has one user at a time.
+
+    /// The job that hashes holds this and not the draft, whose files must go as soon as its user releases it.
+    private final class ArchiveHash: @unchecked Sendable {
+        // @unchecked: only one job uses it, while `append` waits.
+        var hasher: SHA256 = SHA256()
+    }
+
     /// The digest that the archive must have.
     let layer: Digest
     private let path: String
     private let data: File
     private let headers: File
     private var splitter = LayerSplitter()
-    private var archive = SHA256()
-    private var chunks: [(end: UInt64, digest: Digest)] = []
+    private let archive: ArchiveHash = ArchiveHash()
+    private let jobs: JobGroup = JobGroup(in: helpers)
+    private let writer: ChunkWriter
     private let compressor: FrameCompressor
     /// Headers that are not written yet.
     private var pending: [UInt8] = []
@@ -27,6 +38,9 @@ final class LayerDraft {
     private var size: UInt64 = 0
 
     private static let headersPiece = 1 << 20
+    /// The threads that hash and write for all drafts.
+    private static let helpers: WorkerPool = WorkerPool(
+        "layer-hash", threads: 0...max(1, min(Processors.usable - 1, 64)), capacity: 256)
 
     /// Makes the files. `path` is a directory that does not exist.
     init(_ layer: Digest, path: String) throws(StoreError) {
@@ -40,6 +54,9 @@ final class LayerDraft {
             }
             return (try file("data"), try file("headers.zst"))
         }
+        do throws(SystemError) { writer = try ChunkWriter(data, jobs: jobs) } catch {
+            throw StoreError(error, "begin layer \(layer)")
+        }
         do throws(ZstandardError) { compressor = try FrameCompressor() } catch {
             throw StoreError(.system, "\(error)", errno: ENOMEM)
         }
@@ -50,12 +67,16 @@ final class LayerDraft {
     /// Takes the next bytes of the archive. The caller's memory must not change meanwhile.
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
         try DiskFloor.check(data, path, for: bytes.count)
-        archive.update(bytes)
+        nonisolated(unsafe) let shared: UnsafeRawBufferPointer = bytes
+        jobs.add { [archive] in archive.hasher.update(shared) }
+        // The job reads the caller's memory, so it must be over after an error too.
+        defer { jobs.wait() }
         size += UInt64(bytes.count)
         try attempting {
-            try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try take(chunk: $0) })
+            try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try writer.add($0) })
             // The entries are read again from the headers when an image is opened.
             _ = splitter.takeEntries()
+            try writer.flush()
         }
     }
 
@@ -82,24 +103,19 @@ final class LayerDraft {
         pending.removeAll(keepingCapacity: true)
     }
 
-    private func take(chunk: UnsafeRawBufferPointer) throws {
-        let start = chunks.last?.end ?? 0
-        try data.writeAll(chunk, at: start)
-        chunks.append((start + UInt64(chunk.count), SHA256.hash(chunk)))
-    }
-
     /// Ends the archive, and checks its digest. Returns the index of the file data.
     func finish() throws(StoreError) -> ChunkIndex {
         try attempting {
-            try splitter.finish { try take(chunk: $0) }
+            try splitter.finish { try writer.add($0) }
+            try writer.flush()
             if !pending.isEmpty { try writeHeaders() }
         }
-        let found = archive.finalize()
+        let found = archive.hasher.finalize()
         guard found == layer else {
             throw StoreError(
                 .digestMismatch, "an archive of \(size) bytes hashes to \(found), expected \(layer)", errno: EIO)
         }
-        do throws(ChunkIndex.Invalid) { return try ChunkIndex(chunks: chunks) } catch {
+        do throws(ChunkIndex.Invalid) { return try ChunkIndex(chunks: writer.chunks) } catch {
             throw StoreError(.invalidIndex, "layer \(layer): \(error)", errno: EFBIG)
         }
     }

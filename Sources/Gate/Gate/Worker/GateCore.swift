@@ -4,8 +4,8 @@ import LinuxSystem
 import PreContent
 import Synchronization
 
-/// The parts of the working process, put together. It has four threads that take reads, two that fill, one each that sends,
-/// syncs, administers, accepts, logs and watches deadlines, three for snapshots, and one for the connected chunkd.
+/// The parts of the working process, put together. Its threads are listed in docs/internals/architecture.md,
+/// "Threads of the worker".
 final class GateCore: Sendable {
     let options: GateOptions
     let log: GateLog
@@ -25,8 +25,8 @@ final class GateCore: Sendable {
     let epoch: UInt64
     let deadlines: DeadlineWatch
     let syncer: Syncer
+    private let trimmer: CacheTrimmer
 
-    private static let fillThreads = 2
     /// Milliseconds before each removal of leftovers: ten minutes. An image that a power cut tore comes again
     /// with its next container, and can then use the chunks that are still here.
     private static let leftoverDelay = 600_000
@@ -49,7 +49,8 @@ final class GateCore: Sendable {
                 connectedMilliseconds: options.deadlineMilliseconds,
                 awayMilliseconds: options.agentAwayDeadlineMilliseconds),
             kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: engine.shards, log: log)
-        blobs = BlobTable(engine: engine, images: store.images, counters: counters)
+        trimmer = CacheTrimmer(keepsMarks: engine.needsMarks)
+        blobs = BlobTable(engine: engine, images: store.images, counters: counters, trimmer: trimmer)
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
         fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, log: log)
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
@@ -64,7 +65,8 @@ final class GateCore: Sendable {
     func start(isFresh: Bool, listener: PacketSocket, allowed: Set<UInt32>) throws(SystemError) {
         try outbox.start()
         try syncer.start()
-        try fills.start(threads: Self.fillThreads)
+        try trimmer.start(blobs: blobs, syncer: syncer)
+        try fills.start()
         try snapshots.start()
         try admin.start()
         try layers.start()

@@ -41,7 +41,8 @@ final class RequestLoop: ReaderLoop {
     private let router: ReadRouter
     private let threads: [LoopThread]
 
-    private static let threadCount = 4
+    /// These threads are permanent and mostly copy, so a quarter of the CPUs is enough.
+    private static let threadCount: Int = max(4, min(Processors.usable / 4, 16))
 
     init(_ files: DeviceFiles, router: ReadRouter) {
         (self.files, self.router) = (files, router)

@@ -1,0 +1,64 @@
+import ChunkModel
+import Integrity
+import LinuxSystem
+
+/// Hashes the consecutive chunks of a new file and writes them, in parallel. One user at a time.
+final class ChunkWriter {
+    private struct Results {
+        var digests: [Int: Digest] = [:]
+        var failure: SystemError?
+    }
+
+    /// Bytes of the chunks that may be under way: those of one step of `LayerAdmin`, and one that was begun before.
+    private static let stagingSize: Int = LayerAdmin.stepSize + ContentChunker.Parameters.standard.max
+
+    private let file: File
+    private let jobs: JobGroup
+    private let staging: PrivateBuffer
+    /// The places in `staging` of the chunks that are under way.
+    private var staged: [Range<Int>] = []
+    private let results: Monitor<Results> = Monitor(Results())
+    /// The chunks that are written.
+    private(set) var chunks: [(end: UInt64, digest: Digest)] = []
+
+    init(_ file: File, jobs: JobGroup) throws(SystemError) {
+        (self.file, self.jobs) = (file, jobs)
+        staging = try PrivateBuffer(size: Self.stagingSize)
+    }
+
+    /// Takes a copy of the next chunk. An error may be that of an earlier chunk.
+    func add(_ chunk: UnsafeRawBufferPointer) throws(SystemError) {
+        if (staged.last?.upperBound ?? 0) + chunk.count > Self.stagingSize { try flush() }
+        let start: Int = staged.last?.upperBound ?? 0
+        let place: Range<Int> = start..<start + chunk.count
+        let offset: UInt64 = (chunks.last?.end ?? 0) + UInt64(start)
+        UnsafeMutableRawBufferPointer(rebasing: staging.bytes[place]).copyMemory(from: chunk)
+        staged.append(place)
+        jobs.add { [file, staging, results] in
+            let bytes: UnsafeRawBufferPointer = UnsafeRawBufferPointer(rebasing: staging.bytes[place])
+            let digest: Digest = SHA256.hash(bytes)
+            do throws(SystemError) {
+                try file.writeAll(bytes, at: offset)
+                results.withLock { $0.digests[start] = digest }
+            } catch { results.withLock { $0.failure = error } }
+        }
+    }
+
+    /// Waits for all jobs of the group. After an error, every later call fails too.
+    func flush() throws(SystemError) {
+        jobs.wait()
+        let done: Results = results.withLock { results in
+            defer { results.digests = [:] }
+            return results
+        }
+        if let failure = done.failure { throw failure }
+        let base: UInt64 = chunks.last?.end ?? 0
+        for place in staged {
+            guard let digest: Digest = done.digests[place.lowerBound] else {
+                preconditionFailure("a chunk was skipped")
+            }
+            chunks.append((base + UInt64(place.upperBound), digest))
+        }
+        staged = []
+    }
+}

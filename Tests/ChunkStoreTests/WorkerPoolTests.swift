@@ -1,0 +1,76 @@
+import LinuxSystem
+import TestSupport
+import Testing
+
+@testable import Gate
+
+/// The threads that hash and write.
+@Suite struct WorkerPoolTests {
+    /// Holds jobs until it is opened, and records the order in which they began.
+    private final class Barrier: Sendable {
+        private let state = Monitor((isOpen: false, arrived: [Int]()))
+
+        func arrive(_ number: Int) {
+            state.update { $0.arrived.append(number) }
+            _ = state.wait(until: .now.adding(milliseconds: 120_000)) { $0.isOpen ? true : nil }
+        }
+
+        func open() { state.update { $0.isOpen = true } }
+
+        /// The jobs that have begun, once there are `count`.
+        func arrivals(_ count: Int) -> [Int]? {
+            state.wait(until: .now.adding(milliseconds: 60_000)) { $0.arrived.count >= count ? $0.arrived : nil }
+        }
+    }
+
+    @Test func threadsGrowToTheLimitUnderLoadAndEndWhenIdle() throws {
+        let (pool, barrier) = (WorkerPool("test", threads: 1...8, capacity: 100, bufferSize: 4096), Barrier())
+        try pool.start()
+        #expect(pool.threadCount == 1)
+        for number in 0..<20 {
+            pool.add { buffer in
+                buffer.storeBytes(of: number, as: Int.self)
+                barrier.arrive(number)
+            }
+        }
+        #expect(barrier.arrivals(8)?.sorted() == Array(0..<8))
+        #expect(pool.threadCount == 8)
+        barrier.open()
+        #expect(barrier.arrivals(20)?.sorted() == Array(0..<20))
+        #expect(Wait.until(.seconds(60)) { pool.threadCount == 1 })
+    }
+
+    @Test func urgentJobsGoFirstAndAFullQueueRefuses() throws {
+        let (pool, barrier) = (WorkerPool("test", threads: 1...1, capacity: 4), Barrier())
+        try pool.start()
+        pool.add { _ in barrier.arrive(0) }
+        #expect(barrier.arrivals(1) == [0])
+        let taken = (1...5).map { number in pool.add(isUrgent: number > 2) { _ in barrier.arrive(number) } }
+        #expect(taken == [true, true, true, true, false])
+        barrier.open()
+        #expect(barrier.arrivals(5) == [0, 3, 4, 1, 2])
+    }
+
+    @Test func aKeyKeepsItsOrderAndHoldsUpNoOther() throws {
+        let (queues, barrier) = (SerialQueues<String>("test", threads: 4, capacity: 4), Barrier())
+        try queues.start()
+        let taken = ["a", "a", "a", "b", "c"].enumerated().map { number, key in
+            queues.add(key) { _ in barrier.arrive(number) }
+        }
+        #expect(taken == [true, true, true, true, false])
+        #expect(barrier.arrivals(2)?.sorted() == [0, 3])
+        #expect(queues.busyKeys.sorted() == ["a", "b"])
+        barrier.open()
+        #expect(barrier.arrivals(4)?.suffix(2) == [1, 2])
+        #expect(Wait.until(.seconds(60)) { queues.busyKeys.isEmpty })
+    }
+
+    @Test(arguments: [0, 4])
+    func aGroupFinishesWithOrWithoutHelp(threads: Int) {
+        let group = JobGroup(in: WorkerPool("test", threads: 0...threads, capacity: 8))
+        let done = Monitor<[Int]>([])
+        for number in 0..<100 { group.add { done.withLock { $0.append(number) } } }
+        group.wait()
+        #expect(done.withLock { $0.sorted() } == Array(0..<100))
+    }
+}
