@@ -137,7 +137,8 @@ let package = Package(
         ours(
             "PeerNetwork",
             [
-                "CLinux", "CTLS", "ChunkModel", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem", http1, nioCore,
+                "CLinux", "CTLS", "ChunkModel", "Concurrency", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem",
+                http1, nioCore,
                 nioPosix, nioSSL, nioTLS, protobuf,
             ], exclude: ["GossipWire/Protos"]),
         ours(
@@ -225,7 +226,9 @@ let package = Package(
         // Not a product: Benchmarks/peers/run builds and runs it.
         .executableTarget(
             name: "peerbench",
-            dependencies: ["ChunkModel", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", nioCore, nioPosix],
+            dependencies: [
+                "ChunkModel", "Concurrency", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", nioCore, nioPosix,
+            ],
             path: "Benchmarks/peers/peerbench", swiftSettings: strict),
 
         ours("TestSupport", ["CLinux", "LinuxSystem"]),
@@ -243,7 +246,7 @@ let package = Package(
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
         tests("ChunkStoreTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
-        tests("ConcurrencyTests", ["Concurrency"]),
+        tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
         tests("ContentIndexTests", ["ChunkModel", "Gossip", "TestSupport"]),
         tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
@@ -296,7 +299,8 @@ let package = Package(
         tests(
             "PeerExchangeTests",
             [
-                "ChunkModel", "HTTPTransfer", "LinuxSystem", "PeerNetwork", "PeerTestSupport", "TestSupport", nioCore,
+                "ChunkModel", "Concurrency", "HTTPTransfer", "LinuxSystem", "PeerNetwork", "PeerTestSupport",
+                "TestSupport", nioCore,
                 nioPosix,
             ]),
         tests(

@@ -18,10 +18,12 @@ import Testing
     private struct FixedSource: ChunkSource {
         var bytes: [UInt8]?
         var end = RangeEnd("fixed")
+        var isThrottled = false
 
         func begin(_ request: SourceRequest) -> SourceExchange? {
             guard let bytes else { return nil }
             return SourceExchange(resume: {}) { sink in
+                if isThrottled { request.onThrottled() }
                 _ = bytes.withUnsafeBytes(sink)
                 return end
             }
@@ -109,7 +111,8 @@ import Testing
         let request = SourceRequest(
             plan: plan, blob: book[blob].key, description: description, reference: description.reference, trace: nil)
         let source = FixedSource(
-            bytes: [UInt8](repeating: 9, count: Self.chunkSize), end: RangeEnd("fixed", usesPlaces: false))
+            bytes: [UInt8](repeating: 9, count: Self.chunkSize), end: RangeEnd("fixed", usesPlaces: false),
+            isThrottled: true)
         let started = [FixedSource(), source].map { runner.start(request, from: $0, to: gate, handle: 1, now: .zero) }
         #expect(started == [false, true])
 
@@ -122,6 +125,14 @@ import Testing
         }
         #expect(at.chunk == 2 && arena.slot(slot).allSatisfy { $0 == 9 })
         #expect(end.usesPlaces == false)
+        let events = runner.measurements(now: .seconds(10))
+        #expect(events.first == .throttled(range: 7))
+        guard case .progress(let samples)? = events.last else {
+            Issue.record("expected the progress of the range")
+            return
+        }
+        #expect(samples.map(\.bytes) == [Self.chunkSize] && samples.allSatisfy { $0.firstByte >= .zero })
+        #expect(runner.measurements(now: .seconds(10)).isEmpty)
         #expect(runner.remove(7)?.plan == plan)
 
         runner.slots.giveBack(slot, connection: 1)
@@ -145,7 +156,28 @@ import Testing
         #expect(misses.nextCheck == nil)
     }
 
+    // MARK: - Read-ahead
+
+    @Test mutating func neighborsOfAMissAreFetchedOnlyFromADistantSourceAndWithoutATrace() throws {
+        let blob = try addBlob(1, resident: 0b0001)
+        func around(_ chunk: Int, _ roundTrip: RoundTrip) -> [Int] {
+            book[blob].readAround(chunk, .init(), roundTrip) { $0 == ChunkKey(blob, 2) }
+        }
+        #expect(around(1, .negligible) == [])
+        #expect(around(1, RoundTrip(chunks: 8)) == [3])
+        book[blob].setTraced(1..<2)
+        #expect(around(1, RoundTrip(chunks: 8)) == [])
+    }
+
     // MARK: - BulkJobs
+
+    @Test func aJobAsksForMoreThanItsLinkCanHaveInFlight() {
+        #expect(BulkJob.window(on: .unmeasured) == 96)
+        for rate in [125e6, 1e9, 12.5e9] {
+            let link = LinkEstimate(latency: .milliseconds(50), bandwidth: rate)
+            #expect(BulkJob.window(on: link) / 2 * (512 << 10) >= link.windowBytes)
+        }
+    }
 
     @Test mutating func aPrefetchRequestsAbsentChunksAndReportsThem() throws {
         let blob = try addBlob(1, resident: 0b0101)

@@ -115,6 +115,7 @@ final class Workshop: Sendable {
         // Off, so that counters say what a test did.
         settings.hydrate.enabled = false
         settings.readAheadWindowMaxBytes = 0
+        settings.isReadAheadAdaptive = false
         settings.trace.replay = false
         settings.scrub.enabled = false
         // Off, so that a full disk of this machine does not matter.

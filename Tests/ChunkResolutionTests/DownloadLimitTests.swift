@@ -93,7 +93,7 @@ private var never: NodeName { fatalError("a letter is a name") }
 
 @Suite struct DownloadLimitTests {
     @Test func withoutLimitsEverythingStartsThatHasRoom() {
-        var limits = FetchLimits()
+        var limits = FetchLimits.longRanges
         limits.otherChunks = 4096
         var downloads = Downloads(DownloadLimits(), fetch: limits)
         downloads.want(0..<1024, .background)
@@ -184,7 +184,7 @@ private var never: NodeName { fatalError("a letter is a name") }
     }
 
     @Test func aChangeLetsWhatWaitsGoAtOnce() {
-        var downloads = Downloads(DownloadLimits(registry: 1 << 20))
+        var downloads = Downloads(DownloadLimits(registry: 1 << 20), fetch: .longRanges)
         downloads.want(0..<1000, .readAhead)
         downloads.run(until: .seconds(3))
         let before = downloads.starts.count

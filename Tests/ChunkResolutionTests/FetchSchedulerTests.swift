@@ -59,7 +59,7 @@ import Testing
     }
 
     @Test func aMissTakesWhatItsReaderWillWantNextAlong() {
-        var scheduler = scheduler()
+        var scheduler = scheduler(.longRanges)
         _ = scheduler.handle(.miss(key(0)), now: .zero)
         _ = scheduler.handle(.want((1..<9).map(key), .readAhead, repair: false), now: .zero)
         let out = scheduler.handle(.located((0..<9).map { LocatedChunk(key($0), [.registry]) }), now: .zero)
@@ -90,7 +90,7 @@ import Testing
     }
 
     @Test func aReaderFarBehindTheFrontOfALongRangeGetsOneOfItsOwn() {
-        var limits = FetchLimits()
+        var limits = FetchLimits.longRanges
         limits.speculativeRanges = 1
         var scheduler = scheduler(limits)
         _ = want(&scheduler, 200..<201, .readAhead)

@@ -33,7 +33,7 @@ import Testing
     }
 
     @Test func neighboursFromOnePeerTravelTogetherUpToASegment() {
-        var scheduler = scheduler()
+        var scheduler = scheduler(.longRanges)
         _ = scheduler.handle(.want((0..<40).map(key), .readAhead, repair: false), now: .zero)
         let located = (0..<40).map { LocatedChunk(key($0), [peer("a"), .registry]) }
         let started = plans(scheduler.handle(.located(located), now: .zero))

@@ -120,7 +120,7 @@ import Testing
     }
 
     @Test func aReaderFarBehindTheFrontOfAnArchiveEntersItAnew() throws {
-        var scheduler = scheduler()
+        var scheduler = scheduler(.longRanges)
         let groups = (0..<64).map {
             BlobLayout.Group(chunks: $0..<$0 + 1, stored: UInt64($0 << 20)..<UInt64(($0 + 1) << 20))
         }

@@ -48,12 +48,12 @@ import Testing
     }
 
     @Test func itsRangesAreShort() {
-        var scheduler = scheduler()
+        var scheduler = scheduler(.longRanges)
         #expect(want(&scheduler, 0..<64, .replay).map(\.chunks.count) == [16, 16, 16])
     }
 
     @Test func besideABlockedReaderOneRangeOfItIsUnderWay() throws {
-        var scheduler = scheduler()
+        var scheduler = scheduler(.longRanges)
         let trace = want(&scheduler, 0..<96, .replay)
         #expect(trace.count == 3)
         let reader = try #require(want(&scheduler, 200..<201, .demand).first)

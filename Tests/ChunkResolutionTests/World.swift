@@ -22,6 +22,15 @@ enum Blobs {
     }
 }
 
+extension FetchLimits {
+    /// Limits under which ranges are as long as on a fast link, without measuring one.
+    static var longRanges: FetchLimits {
+        var limits = FetchLimits()
+        limits.minRangeBytes = limits.rangeBytes
+        return limits
+    }
+}
+
 /// Feeds a scheduler a script and writes down what it decides, one line a directive: tests people can read.
 struct Transcript {
     var scheduler: FetchScheduler
@@ -58,6 +67,8 @@ struct Transcript {
         case .forget(let blob): "forget \(blob)"
         case .newSources(let blob): "new sources of \(blob)"
         case .roomMade(let made): made ? "room made" : "no room"
+        case .progress(let list): "progress of \(list.map(\.id))"
+        case .throttled(let id): "range \(id) throttled"
         case .tick: "tick"
         }
     }

@@ -38,7 +38,9 @@ final class Cluster {
         path.removeLast(3)
         scripts = "/" + path.joined(separator: "/") + "/cluster"
         let file = try File(path: self.settings, flags: O_WRONLY | O_CREAT, mode: 0o644)
-        try Array(settings.map { $0 + "\n" }.joined().utf8).withUnsafeBytes { try file.writeAll($0, at: 0) }
+        // A loaded CPU looks like a distant registry, and would change what is downloaded.
+        let fixed = settings.contains { $0.hasPrefix("readAhead:") } ? [] : ["readAhead: {adaptive: false}"]
+        try Array((settings + fixed).map { $0 + "\n" }.joined().utf8).withUnsafeBytes { try file.writeAll($0, at: 0) }
         try script("up", ["\(nodes)"], limit: .seconds(120))
     }
 

@@ -13,7 +13,8 @@ extension EndToEnd {
             // that are gone may be the first to be asked, up to 3 s each: the peers' part of this deadline is 6 s.
             let deadline = 12
             let cluster = try Cluster(
-                nodes: 4, settings: ["gate: {deadline: \(deadline)s}", "readAhead: {windowMax: 0}"])
+                nodes: 4,
+                settings: ["gate: {deadline: \(deadline)s}", "readAhead: {windowMax: 0}", "trace: {learn: false}"])
             let image = try cluster.build(megabytes: 24)
             for node in 1...4 { try cluster.mount(node, image) }
             // Node 4 may have fetched it all for node 3, and then lacks only what neither has: so it is asked of a chunk.
@@ -85,7 +86,7 @@ extension EndToEnd {
 
         @Test("a peer whose bytes only trickle in holds a reader up once, and is still asked when the registry is gone")
         func trickle() throws {
-            let cluster = try Cluster(nodes: 2, settings: ["readAhead: {windowMax: 0}"])
+            let cluster = try Cluster(nodes: 2, settings: ["readAhead: {windowMax: 0}", "trace: {learn: false}"])
             // More than the 8 MiB that may be asked of a second source early.
             let image = try cluster.build(megabytes: 24)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
@@ -142,7 +143,7 @@ extension EndToEnd {
 
         @Test("certificates, then the authority, are replaced without a restart, and chunks go on coming from peers")
         func rotation() throws {
-            let cluster = try Cluster(nodes: 3, settings: ["readAhead: {windowMax: 0}"])
+            let cluster = try Cluster(nodes: 3, settings: ["readAhead: {windowMax: 0}", "trace: {learn: false}"])
             let image = try cluster.build(megabytes: 16)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
             try cluster.mount(2, image)
@@ -211,7 +212,7 @@ extension EndToEnd {
         @Test("a peer whose disk is damaged: right bytes, it is quarantined with the reason, told, and heals itself")
         func lyingPeer() throws {
             // Damage that was found is not given away: node 1 must not look before node 2 does.
-            let cluster = try Cluster(nodes: 2, settings: ["scrub: {enabled: false}"])
+            let cluster = try Cluster(nodes: 2, settings: ["scrub: {enabled: false}", "trace: {learn: false}"])
             let image = try cluster.build(megabytes: 16)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
             let blobs = try cluster.stat(1).images.flatMap(\.blobs)

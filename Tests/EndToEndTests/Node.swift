@@ -225,6 +225,10 @@ final class Node {
         // Off unless a test says so: a full disk of this machine must not matter.
         if !options.settings.contains(where: { $0.hasPrefix("quota:") }) { lines.append("quota: {minFree: 0}") }
         if !options.settings.contains(where: { $0.hasPrefix("scrub:") }) { lines.append("scrub: {enabled: false}") }
+        // A loaded CPU looks like a distant registry, and would change what is downloaded.
+        if !options.settings.contains(where: { $0.hasPrefix("readAhead:") }) {
+            lines.append("readAhead: {adaptive: false}")
+        }
         lines += options.settings
         lines.append("registries:")
         for registry in registries {

@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import Glibc
 import LinuxSystem
 import NIOCore
@@ -159,11 +160,6 @@ final class Node: Sendable {
     let shop: Shop
     let server: TestServer
     let exchange: PeerExchangeServer
-    private static let pool: NIOThreadPool = {
-        let pool = NIOThreadPool(numberOfThreads: 2)
-        pool.start()
-        return pool
-    }()
 
     init(
         _ store: IdentityStore, shop: Shop, uploads: UploadLimits = UploadLimits(),
@@ -173,7 +169,8 @@ final class Node: Sendable {
         let told = Told()
         exchange = PeerExchangeServer(
             .init(chunks: shop, gossip: shop, mount: shop, complaints: shop),
-            uploads: UploadThrottle(uploads, loop: MultiThreadedEventLoopGroup.singleton.next()), pool: Self.pool,
+            uploads: UploadThrottle(uploads, loop: MultiThreadedEventLoopGroup.singleton.next()),
+            disk: try WorkQueue("disk", threads: 2),
             observer: { told.add($0) })
         self.told = told
         server = try await TestServer(store, handler: exchange, limits: limits, observer: observer)

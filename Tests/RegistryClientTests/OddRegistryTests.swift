@@ -167,6 +167,14 @@ import Testing
         #expect((12...13).contains(requests("/v2/503/") - before))
     }
 
+    @Test func theCallerLearnsOfThrottlingThatRetriesHide() async throws {
+        let count = Mutex(0)
+        try await RegistryClient.$onThrottled.withValue({ count.withLock { $0 += 1 } }) {
+            _ = try await read("503-twice")
+        }
+        #expect(count.withLock { $0 } == 2)
+    }
+
     @Test func retryAfterIsWaitedForAndClamped() async throws {
         let clock = ContinuousClock()
         var start = clock.now

@@ -77,6 +77,55 @@ import Testing
         #expect(DistributionSimulation.run(options) != DistributionSimulation.run(other))
     }
 
+    // MARK: - Latency and limits per connection
+
+    /// 512 MiB from a bucket that answers after 50 ms and gives each connection 90 MB/s, over links of 100 Gbit/s.
+    private func distant(_ nodes: Int) -> DistributionOptions {
+        var options = options(nodes, mebibytes: 512)
+        (options.registryLatency, options.connectionRate) = (.milliseconds(50), 90e6)
+        (options.registryRate, options.nodeRate, options.prefetches) = (12.5e9, 12.5e9, true)
+        options.seed = 1
+        return options
+    }
+
+    @Test func aDistantRegistryIsReadAboutAsFastAsBy32Connections() throws {
+        var options = distant(1)
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        #expect(try #require(report["32 connections ÷ alone"]) >= 0.8, "\(report.text)")
+        #expect(try #require(report["most requests at the registry"]) <= 64, "\(report.text)")
+        options.fetching.adapts = false
+        #expect(try #require(DistributionSimulation.run(options)["32 connections ÷ alone"]) < 0.15)
+    }
+
+    /// The slow registry's queue looks like latency, which must not widen the nodes' windows.
+    @Test(arguments: [false, true], [false, true])
+    func eightNodesCostTheRegistryAboutOneCopy(isSlow: Bool, prefetches: Bool) throws {
+        var options = isSlow ? options(8, mebibytes: 512) : distant(8)
+        (options.nodeRate, options.prefetches, options.seed) = (125e6, prefetches, 1)
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        // A prefetch requests a whole window before the first nodes know of the others.
+        #expect(try #require(report["registry copies"]) <= (prefetches ? 1.4 : 1.1), "\(report.text)")
+    }
+
+    @Test func aSlowNearLinkIsFilledByThreeRequests() throws {
+        var options = options(1, mebibytes: 128)
+        (options.registryLatency, options.prefetches, options.seed) = (.milliseconds(1), true, 1)
+        let report = DistributionSimulation.run(options)
+        #expect(report["most requests at the registry"] == 3, "\(report.text)")
+        #expect(try #require(report["time of one node alone"]) < 1.02 * Double(128 << 20) / options.registryRate)
+    }
+
+    @Test func aRegistryThatLimitsRequestsRefusesFew() throws {
+        var options = distant(1)
+        (options.registryRequests, options.imageBytes) = (10, 2 << 30)
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        let refused = try #require(report["refused by the registry (429)"])
+        #expect(refused > 0 && refused < 30, "\(report.text)")
+    }
+
     // MARK: - Metadata and whole layers
 
     @Test(arguments: [PeerSearch.Kind.blob, .piece])

@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import Dispatch
 import Glibc
 import HTTPTransfer
@@ -53,11 +54,9 @@ import Synchronization
         let files = try Files(files)
         // One event loop, because nginx has one worker.
         let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
-        let pool = NIOThreadPool(numberOfThreads: 2)
-        pool.start()
         let exchange = PeerExchangeServer(
             .init(chunks: files, gossip: files, mount: files, complaints: files),
-            uploads: UploadThrottle(UploadLimits(), loop: group.next()), pool: pool)
+            uploads: UploadThrottle(UploadLimits(), loop: group.next()), disk: try WorkQueue("disk", threads: 2))
         let server = try await PeerServer.start(
             host: "127.0.0.1", port: 0, group: group, store: try store(directory, name), handler: exchange)
         print(server.port)

@@ -14,9 +14,10 @@ package struct FetchLimits: Sendable, Equatable {
 
     // MARK: Sizes
 
-    /// Stored bytes of one registry range. It is long, since a request costs a registry more than a few megabytes of
-    /// body do. Bytes without room in the arena wait on the wire, see `SlotPool`.
+    /// Bounds of `LinkEstimate.requestBytes`, the stored bytes of one registry range. A request costs a registry more
+    /// than a few megabytes of body do. Bytes without room in the arena wait on the wire, see `SlotPool`.
     package var rangeBytes = 32 << 20
+    package var minRangeBytes: Int = 4 << 20
     /// Raw bytes of one range from a peer: one segment of the rendezvous (`Rendezvous.segmentBytes`). Registry ranges
     /// of access traces are as short, so that they soon make way for readers.
     package var peerRangeBytes = 8 << 20
@@ -26,6 +27,8 @@ package struct FetchLimits: Sendable, Equatable {
 
     // MARK: Requests in flight
 
+    /// Whether sources are measured. The next four limits are those of a source that is slow or was not measured.
+    package var adapts: Bool = true
     /// Ranges per repository for blocked readers, and as many for other nodes. A registry has twice as many.
     package var demandRanges = 8
     /// Ranges per repository for read-ahead, traces and background together. There are several so that their latencies
@@ -33,6 +36,17 @@ package struct FetchLimits: Sendable, Equatable {
     package var speculativeRanges = 3
     /// Ranges from all peers for readers, as many for other nodes, and as many for everything else.
     package var peerRanges = 16
+    /// Ranges from one peer that has the chunks, for read-ahead, traces and background together.
+    package var holderRanges: Int = 4
+    /// These limits grow with `LinkEstimate.requests` while the node has fewer ranges than this, and fewer bytes in
+    /// them than `bytesInFlight`. Readers' ranges are counted separately.
+    package var maxRanges: Int = 64
+    package var bytesInFlight: Int { maxRanges * (8 << 20) }
+    /// The limits of a repository do not grow beyond this.
+    package var maxRegistryRanges: Int = .max
+    /// Limit of ranges from one peer that are not for readers. A peer serves 12 per node (`UploadDesk.Limits.perPeer`),
+    /// which leaves two for readers.
+    package var maxPeerRanges: Int = 10
     /// Copies within the node.
     package var copies = 32
     /// Bytes that may be requested twice, in percent of the bytes that readers get from peers.
@@ -43,7 +57,7 @@ package struct FetchLimits: Sendable, Equatable {
     /// Chunks that readers wait for: 32,768 × about 200 bytes = 6.5 MB.
     package var demandChunks = 32_768
     /// Chunks that other nodes wait for, and as many for read-ahead and background.
-    package var otherChunks = 8192
+    package var otherChunks = 32_768
 
     // MARK: Time
 

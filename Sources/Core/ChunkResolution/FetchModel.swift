@@ -63,6 +63,9 @@ package enum FetchSource: Hashable, Sendable, CustomStringConvertible {
     /// The repository; nil for other sources.
     package var origin: Origin? { if case .registry(let origin) = self { origin } else { nil } }
 
+    /// Whether it is a peer that may have to download the chunks first.
+    var isParent: Bool { if case .peer(_, fetch: true) = self { true } else { false } }
+
     /// The peer; nil for other sources.
     package var peer: NodeName? { if case .peer(let name, _) = self { name } else { nil } }
 }
@@ -298,4 +301,6 @@ package struct RangePlan: Equatable, Sendable {
     package let wait: Duration
     /// Bytes at the end of a long range that are not charged to the download limits yet: see `FetchScheduler.pay`.
     package var unpaid = 0
+    /// Whether it pauses while readers are blocked: background work on a link without spare capacity.
+    package var yieldsToReaders: Bool = false
 }

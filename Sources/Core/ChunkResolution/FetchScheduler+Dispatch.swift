@@ -2,20 +2,18 @@ import ChunkModel
 import DequeModule
 
 extension FetchScheduler {
-    /// Places of a registry, as a multiple of the places of one repository. A repository that hangs leaves half of them
-    /// to the others.
-    private static var repositoriesAtOnce: Int { 2 }
-
     /// Starts every chunk that may start: first those of readers, then of other nodes, read-ahead and background. A
     /// limit that all lanes share serves the highest rank in any lane first, and peers and each repository in turn.
     mutating func dispatch(_ now: Duration) {
         rateOpensAt = nil
         var held: Set<SourceLane> = []
-        for rank in FetchRank.allCases where !queues[rank.rawValue].isEmpty {
+        for rank in FetchRank.allCases where !queues[rank.rawValue].isEmpty || !parked[rank.rawValue].isEmpty {
+            // An empty queue gives the parked chunks their lane's turn.
+            if !parked[rank.rawValue].isEmpty, queues[rank.rawValue][.peer] == nil { queues[rank.rawValue][.peer] = [] }
             let lanes = SourceLane.order(
                 queues[rank.rawValue].keys, registriesFirst: registryIsNext, after: lastLane)
             for lane in lanes where !held.contains(lane) {
-                while let key = head(of: rank, lane) {
+                while let key = lane == .peer ? nextFromPeers(rank) : head(of: rank, lane) {
                     guard start(key, rank, now) else {
                         // No lower rank may take the place for which this chunk waits.
                         held.insert(lane)
@@ -75,6 +73,37 @@ extension FetchScheduler {
         return nil
     }
 
+    /// The first chunk whose peer has a place. The chunks before it are parked.
+    private mutating func nextFromPeers(_ rank: FetchRank) -> ChunkKey? {
+        for name in parked[rank.rawValue].keys.sorted() {
+            guard let (key, source) = head(of: rank, parkedFor: name) else { continue }
+            if freePlaces(for: rank, atPeer: source) > 0 { return key }
+        }
+        var full: FetchSource?
+        while let key = head(of: rank, .peer) {
+            guard let state: State = states[key], let source: FetchSource = state.sources.first,
+                let name: NodeName = source.peer, source == full || freePlaces(for: rank, atPeer: source) <= 0
+            else { return key }
+            full = source
+            queues[rank.rawValue][.peer]?.removeFirst()
+            parked[rank.rawValue][name, default: []].append((key, state.serial))
+        }
+        return nil
+    }
+
+    private mutating func head(of rank: FetchRank, parkedFor name: NodeName) -> (ChunkKey, FetchSource)? {
+        while let entry = parked[rank.rawValue][name]?.first {
+            if let state: State = states[entry.key], state.serial == entry.serial, state.phase == .queued,
+                state.rank == rank, let source: FetchSource = state.sources.first, source.peer == name
+            {
+                return (entry.key, source)
+            }
+            parked[rank.rawValue][name]?.removeFirst()
+        }
+        parked[rank.rawValue][name] = nil
+        return nil
+    }
+
     /// Starts the chunk at the head of a queue, with the chunks that can travel along. False when it has to wait.
     private mutating func start(_ key: ChunkKey, _ rank: FetchRank, _ now: Duration) -> Bool {
         guard let state = states[key], let source = state.sources.first else {
@@ -115,13 +144,16 @@ extension FetchScheduler {
             return true
         }
         let lane = SourceLane(source)
-        guard hasRoom(for: state.rank, lane) || state.rank == .demand && makePlace(in: lane) else { return false }
+        let link: LinkEstimate = estimate(of: source, for: key.blob)
+        let places: Int = freePlaces(for: state.rank, at: source, link)
+        guard places > 0 || state.rank == .demand && makePlace(in: lane) else { return false }
         if let opens = heldUntil(state.rank, lane, now) {
             rateOpensAt = min(opens, rateOpensAt ?? opens)
             return false
         }
-        let run = key.chunk..<key.chunk + run(from: key, state, source, layout)
+        let run = key.chunk..<key.chunk + run(from: key, state, source, layout, link, places: max(1, places))
         let chunks = source.peer == nil ? layout.comingAlong(with: run) : run
+        routes[key.blob, default: BlobRoute()].noteRequest(to: source, now: now)
         if lane == .peer { for chunk in chunks { startPatience(ChunkKey(key.blob, chunk), now) } }
         let id = emitRange(key, states[key] ?? state, source, chunks, layout, now)
         for chunk in chunks {
@@ -179,34 +211,6 @@ extension FetchScheduler {
         return front < begin && layout.storedRange(of: front..<begin).count > limits.joinBytes
     }
 
-    /// Whether one more range may start in this lane for this rank.
-    func hasRoom(for rank: FetchRank, _ lane: SourceLane) -> Bool {
-        // A trace goes on beside blocked readers, who need most of its chunks as well, but does not crowd them out.
-        if rank == .replay, urgentDemand > 0 {
-            if ranges.values.contains(where: { $0.rank == .replay && !$0.isCancelled }) { return false }
-        }
-        let free = freePlaces(for: rank, lane)
-        return free.lane > 0 && free.server > 0
-    }
-
-    /// The number of ranges of this rank that may still start in this lane, and at the server behind it.
-    func freePlaces(for rank: FetchRank, _ lane: SourceLane) -> (lane: Int, server: Int) {
-        // Read-ahead, replay and background share their limit.
-        let rank = min(rank, .readAhead)
-        let limit =
-            switch (lane, rank) {
-            case (.peer, _): limits.peerRanges
-            case (_, .demand), (_, .relayed): limits.demandRanges
-            case (_, _): limits.speculativeRanges
-            }
-        var free = (lane: limit, server: lane.registry == nil ? limit : limit * Self.repositoriesAtOnce)
-        for range in ranges.values where !range.isCancelled && min(range.rank, .readAhead) == rank {
-            if range.lane == lane { free.lane -= 1 }
-            if range.lane.sharesServer(with: lane) { free.server -= 1 }
-        }
-        return free
-    }
-
     /// Orders a range to be fetched. Returns its number.
     mutating func emitRange(
         _ key: ChunkKey, _ state: State, _ source: FetchSource, _ chunks: Swift.Range<Int>, _ layout: BlobLayout,
@@ -222,7 +226,8 @@ extension FetchScheduler {
             !isPeer && layout.isStream ? min(bytes.count, rates.longestRequestBytes(kind) ?? .max) : bytes.count
         ranges[id] = Range(
             blob: key.blob, chunks: chunks, rank: state.rank, source: source, charged: charged,
-            begun: now, isPastCaches: !isPeer && state.bypassCaches, isOfArchive: !isPeer && layout.hasGroups)
+            begun: now, bytes: bytes.count, wasAlone: ranges.isEmpty,
+            isPastCaches: !isPeer && state.bypassCaches, isOfArchive: !isPeer && layout.hasGroups)
         rates.charge(charged, kind, now: now)
         if rates.hasTotal { registryIsNext = isPeer }
         if !isPeer { lastLane = SourceLane(source) }
@@ -234,7 +239,8 @@ extension FetchScheduler {
                 RangePlan(
                     id: id, blob: key.blob, source: source, chunks: chunks, stored: bytes, rank: state.rank,
                     bypassCaches: !isPeer && state.bypassCaches, repair: state.repair,
-                    wait: wait(for: source, state, now), unpaid: bytes.count - charged)))
+                    wait: wait(for: source, state, now), unpaid: bytes.count - charged,
+                    yieldsToReaders: state.rank == .background && !estimate(of: source, for: key.blob).isFar)))
         return id
     }
 
@@ -246,13 +252,25 @@ extension FetchScheduler {
     }
 
     /// The number of chunks from `key` on that are queued for the same source and fit one range. The first never waits
-    /// for the others: they travel along only if they are wanted already.
-    private func run(from key: ChunkKey, _ state: State, _ source: FetchSource, _ layout: BlobLayout) -> Int {
+    /// for the others: they travel along only if they are wanted already. A short queue is split among the free
+    /// `places`, since a source may limit the rate of each connection.
+    private func run(
+        from key: ChunkKey, _ state: State, _ source: FetchSource, _ layout: BlobLayout, _ link: LinkEstimate,
+        places: Int
+    ) -> Int {
         if state.bypassCaches || state.repair { return 1 }
         let isPeer = source.peer != nil
         let longest = min(
             isPeer || state.rank == .replay ? limits.peerRangeBytes : limits.rangeBytes,
             rates.longestRequestBytes(DownloadRates.Kind(rank: state.rank, isRegistry: !isPeer)) ?? .max)
+        let queued: Int = queues[state.rank.rawValue][SourceLane(source)]?.count ?? 0
+        let waiting: Int = source.peer.flatMap { parked[state.rank.rawValue][$0]?.count } ?? 0
+        let share: Int = (queued + waiting + places - 1) / places
+        // A parent answers with the chunks that it has so far, and splits its own download.
+        let isSplit: Bool = !source.isParent
+        // Other nodes wait for a shared segment. Over more connections, each would be slower to send its first chunk.
+        let isShared: Bool = !isPeer && (state.rank == .relayed || routes[key.blob]?.peers != nil)
+        let shortest: Int = max(limits.minRangeBytes, isShared ? limits.peerRangeBytes : 0)
         var count = 1
         while key.chunk + count < layout.index.count {
             let chunks = key.chunk..<key.chunk + count + 1
@@ -260,6 +278,13 @@ extension FetchScheduler {
             guard bytes.count <= longest, let other = states[ChunkKey(key.blob, key.chunk + count)],
                 other.phase == .queued, other.sources.first == source, !other.bypassCaches, !other.repair
             else { break }
+            // A cut within a group of an archive would download the group's beginning twice.
+            let next: Int = chunks.upperBound - 1
+            if isSplit, bytes.count > max(shortest, count < share ? link.requestBytes : 0),
+                isPeer || layout.comingAlong(with: next..<next + 1).lowerBound == next
+            {
+                break
+            }
             count += 1
         }
         return count

@@ -103,6 +103,7 @@ extension FetchScheduler {
         if status == .writeFailed { endStream(bringing: key, from, errno) }
         noteJudged(key, status, from, now)
         if status == .resident { losses.noteArrived(key, from: from) }
+        if status == .resident, from?.origin != nil { noteArrived(key, now) }
         guard let state = states[key] else { return }
         switch state.phase {
         case .copying:
@@ -339,7 +340,7 @@ extension FetchScheduler {
             out.append(.settled(key, state.rank, resident: false, source: nil))
         }
         states.removeAll()
-        for rank in queues.indices { queues[rank].removeAll() }
+        for rank in queues.indices { (queues[rank], parked[rank]) = ([:], [:]) }
         while let next: Duration = timers.next, let timer: Timer = timers.popDue(next) {
             if case .release(let key) = timer { noteGood(key) }
         }
@@ -361,6 +362,7 @@ extension FetchScheduler {
         losses.forget(blob)
         inGate = inGate.filter { $0.key.blob != blob }
         layouts[blob] = nil
+        routes[blob] = nil
         layoutsByOrigin[blob] = nil
         origins.forget(blob)
     }

@@ -123,7 +123,7 @@ extension FetchScheduler {
     /// Ends a range whose readers have all been told that their time is over, so that a new one may start in this lane.
     /// False when there is none.
     mutating func makePlace(in lane: SourceLane) -> Bool {
-        let isLaneFull = freePlaces(for: .demand, lane).lane <= 0
+        let isLaneFull = freePlaces(for: .demand, lane, estimate(of: lane)).lane <= 0
         for id in ranges.keys.sorted() {
             guard let range = ranges[id], range.isLate, !range.isCancelled, range.rank == .demand,
                 isLaneFull ? range.lane == lane : range.lane.sharesServer(with: lane),

@@ -121,6 +121,20 @@ extension FetchScheduler {
         enqueue(key, atFront: false)
     }
 
+    /// Looks up the sources of chunks that are queued for a registry again, because other nodes use the blob. A wide
+    /// window may have been planned before they were known. The pauses double, as the nodes of one start get to know
+    /// each other. A trace is left alone, since it would lose its order.
+    mutating func relocateQueued(of blob: BlobID, _ now: Duration) {
+        guard let (time, pause) = routes[blob]?.relocation, now >= time else { return }
+        routes[blob]?.relocation = (now + pause, min(pause * 2, .seconds(10)))
+        let keys: [ChunkKey] = states.compactMap { key, state in
+            let isUntried: Bool = state.phase == .queued && state.attempts == 0 && state.refused.isEmpty
+            let isAhead: Bool = state.rank == .readAhead || state.rank == .background && !state.repair
+            return key.blob == blob && isUntried && isAhead && state.sources.first?.origin != nil ? key : nil
+        }
+        for key in keys.sorted() { locateAgain(key) }
+    }
+
     // MARK: - Helpers
 
     /// Puts a chunk into the queue of its rank.

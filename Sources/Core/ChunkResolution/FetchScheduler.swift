@@ -20,6 +20,11 @@ package struct FetchScheduler {
         /// Answers to `locate`. Chunks that are wanted together should be located in one event: only then do they
         /// travel together.
         case located([LocatedChunk])
+        /// The progress of all ranges that have received a byte. Report it every few milliseconds while bytes arrive,
+        /// and before a range ends.
+        case progress([RangeSample])
+        /// The source answered this range with status 429 or 503. The range may go on, if it is retried.
+        case throttled(range: UInt64)
         /// A range is over. Its first `delivered` chunks were handed to the gate (or reported `undecodable`).
         case rangeEnded(id: UInt64, delivered: Int, failure: FetchFailure?)
         /// The stored bytes of this chunk, which was being fetched, are damaged. `from` nil is the chunk's current
@@ -163,6 +168,11 @@ package struct FetchScheduler {
         /// Bytes that were charged to the limits for it.
         var charged: Int
         let begun: Duration
+        /// Its length on the wire.
+        let bytes: Int
+        /// Whether no other range was open when it began.
+        let wasAlone: Bool
+        var hasAnswered: Bool = false
         var isPastCaches = false
         /// Whether it reads an archive. Other sources may have the same blob in chunks.
         var isOfArchive = false
@@ -193,6 +203,9 @@ package struct FetchScheduler {
     var states: [ChunkKey: State] = [:]
     /// The queues of each rank. A lane without entries has none.
     var queues = [[SourceLane: Queue]](repeating: [:], count: FetchRank.allCases.count)
+    /// For each rank, the chunks that reached the head of the peers' queue while their own peer had no place. They
+    /// wait here, so that a slow peer holds up no other.
+    var parked: [[NodeName: Queue]] = [[NodeName: Queue]](repeating: [:], count: FetchRank.allCases.count)
     var origins = OriginBook()
     var timers = TimerQueue<Timer>()
     var ranges: [UInt64: Range] = [:]
@@ -210,6 +223,8 @@ package struct FetchScheduler {
     var hedgeTokens: Int
     var random: UInt64
     var rates = DownloadRates()
+    var meters: [MeteredLink: LinkMeter] = [:]
+    var routes: [BlobID: BlobRoute] = [:]
     /// The earliest start of a range that only a limit holds up.
     var rateOpensAt: Duration?
     /// Whether peers have had their turn under the common limit of both.
@@ -306,7 +321,15 @@ package struct FetchScheduler {
         case .miss(let key): noteMiss(key, now)
         case .want(let keys, let rank, let repair):
             for key in keys { noteWanted(key, max(rank, .relayed), repair: repair, now) }
-        case .located(let list): for located in list { noteLocated(located, now) }
+            if rank == .relayed, let blob: BlobID = keys.first?.blob { relocateQueued(of: blob, now) }
+        case .located(let list):
+            // Before the list is queued, so that its own chunks are not looked up twice.
+            if let shared: LocatedChunk = list.first(where: { $0.sources.first?.peer != nil }) {
+                relocateQueued(of: shared.key.blob, now)
+            }
+            for located in list { noteLocated(located, now) }
+        case .progress(let list): noteProgress(list, now)
+        case .throttled(let id): noteThrottled(id, now)
         case .rangeEnded(let id, let delivered, let failure): noteRangeEnded(id, delivered, failure, now)
         case .undecodable(let key, let from, let isPastCaches): noteMismatch(key, from, isPastCaches, now)
         case .filled(let key, let status, let errno, let from): noteFilled(key, status, errno, from, now)

@@ -1,4 +1,4 @@
-/// Lets background fetches through at a limited rate, and not at all while a reader waits. A token bucket in bytes.
+/// Lets background fetches through at a limited rate, and not at all while readers need the link. A token bucket in bytes.
 ///
 /// A value that asks no clock; one user at a time.
 package struct HydrationPacer: Sendable {

@@ -17,6 +17,8 @@ extension PeerSelector {
         /// Whether there are nodes above this one that are not asked to fetch, because they are busy or are asked for
         /// chunks that they have. They come between the peers to ask and the registry.
         var isBelowOthers = false
+        /// Replaces `again` for chunks without a reader: the time until a peer that has them may be asked again.
+        var holderReturns: Duration?
 
         /// Makes a plan without peers.
         package init() {}
@@ -97,6 +99,7 @@ extension PeerSelector {
         plan.sources = chosen.map { .peer($0, fetch: false) }
         plan.sources += climbs.prefix(limits.candidates).map { .peer($0, fetch: true) }
         if plan.sources.isEmpty, !above.isEmpty, let next = known.nextFree(now) { plan.again = next - now }
+        if plan.sources.isEmpty, plan.again == nil { plan.holderReturns = holderReturns(run, known, index, now) }
         if !free.isEmpty { plan.wait = limits.wait }
         plan.isBelowOthers = climbs.count < above.count
         let trickling = plan.sources.filter { source in source.peer.map { trickles($0, now) } == true }
@@ -104,6 +107,22 @@ extension PeerSelector {
         plan.lastResort += trickling
         addReserves(to: &plan, run, known, index, now, chosen: chosen)
         return plan
+    }
+
+    /// The time until a peer with the chunk is back from a short interruption: it is busy, or has failed once. Without
+    /// this wait, one refused request would send the whole read-ahead window to the registry.
+    private func holderReturns(_ run: Item, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration) -> Duration?
+    {
+        func end(_ name: NodeName) -> Duration? {
+            guard let record = peers[name], !record.isQuarantined(now), now >= record.tricklesUntil else { return nil }
+            if now < record.backOffUntil {
+                return record.backOffSpan <= limits.firstBackOff ? record.backOffUntil : nil
+            }
+            return isProven(name) ? known.endOfBusy(name, patience: limits.busyPatience, now) : nil
+        }
+        let holders: [ContentIndex.Holder] = index.holders(
+            ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: { end($0) != nil })
+        return holders.filter { $0.probability >= limits.certain }.compactMap { end($0.node) }.min().map { $0 - now }
     }
 
     /// Adds the peers that may have the chunk although they were not chosen, and says whether one is worth waiting for.
@@ -210,19 +229,20 @@ extension PeerSelector {
         return UInt64.bitWidth - micros.leadingZeroBitCount
     }
 
-    /// Adds the time after which the next source is asked as well for a reader's chunk. `before` bytes come first.
+    /// Adds the times that depend on the rank: the wait for a holder, or for a reader's chunk the time after which the
+    /// next source is asked as well. `before` bytes come first.
     private func timed(_ plan: Plan, _ rank: FetchRank, _ before: Int) -> Plan {
+        var plan = plan
+        if rank > .relayed { plan.again = plan.again ?? plan.holderReturns }
         guard rank == .demand, case .peer(let name, let fetch) = plan.sources.first else { return plan }
         // The second source would be the registry, and all nodes below a slow one would ask it.
         if plan.sources.count == 1, plan.isBelowOthers { return plan }
         let record = peers[name] ?? PeerRecord(limits)
         let first = Duration.seconds(fetch ? climb.p95 : record.firstByte.p95)
         let transfer = Duration.seconds(2 * Double(before + record.inFlight) / max(1, record.throughput))
-        var plan = plan
-        plan.hedgeAfter =
-            fetch
-            ? min(max(first, limits.minFetchHedge), limits.maxHedge)
-            : min(max(first, limits.minHedge), limits.maxHedge)
+        let least: Duration =
+            fetch ? limits.minFetchHedge : plan.sources.count == 1 ? limits.minRegistryHedge : limits.minHedge
+        plan.hedgeAfter = min(max(first, least), limits.maxHedge)
         plan.hedgeAfter? += min(transfer, limits.maxHedge)
         return plan
     }

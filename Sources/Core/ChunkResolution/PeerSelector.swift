@@ -81,6 +81,8 @@ package struct PeerSelector: Sendable {
         package var maxHedge = Duration.seconds(2)
         /// Replaces `minHedge` for a parent that has to fetch the chunk.
         package var minFetchHedge = Duration.seconds(1)
+        /// Replaces `minHedge` when the second source is the registry. A node whose CPUs are busy often needs 100 ms.
+        package var minRegistryHedge: Duration = .milliseconds(250)
 
         package init() {}
     }
@@ -199,6 +201,13 @@ package struct PeerSelector: Sendable {
             change(peer, now) { $0.isRefusing = true }
             backOff(peer, from: limits.stallBackOff, now)
         case .failed: backOff(peer, from: limits.firstBackOff, now)
+        case .stalled where peers[peer]?.lastServed.map({ now - $0 < limits.patience }) == true:
+            // The peer completed another request while this one waited, so it is overloaded and not hung. Only this
+            // segment goes elsewhere.
+            note(blob, segment, now) { notes in
+                notes.notePassed(peer, until: now + limits.passedFor)
+                notes.noteAbsent(peer, until: now + limits.stallBackOff)
+            }
         case .stalled: noteStalled(peer, blob, segment, now)
         case .trickled(let lag):
             // The span is longer than the wait was. Otherwise two such peers would take turns at holding a reader up.

@@ -80,6 +80,9 @@ struct DownloadRates: Sendable {
         limits(kind).compactMap { self[keyPath: $0].opensAt(forReader: kind.rank == .demand) }.max()
     }
 
+    /// The lowest limit that applies; nil is no limit.
+    func bytesPerSecond(_ kind: Kind) -> UInt64? { limits(kind).compactMap { self[keyPath: $0].bytesPerSecond }.min() }
+
     /// The most bytes of one request; nil is no limit.
     func longestRequestBytes(_ kind: Kind) -> Int? {
         limits(kind).compactMap { self[keyPath: $0].longestRequestBytes }.min()

@@ -73,6 +73,11 @@ struct SegmentNotes: Sendable {
         busy.contains { $0.peer == peer && now < $0.until }
     }
 
+    /// The end of a peer's pause, if it has been busy for less than `patience`. Nil for a peer that lacks the segment.
+    func endOfBusy(_ peer: NodeName, patience: Duration, _ now: Duration) -> Duration? {
+        busy.first { $0.peer == peer && now < $0.until && $0.since <= now && now - $0.since < patience }?.until
+    }
+
     /// The time when the first of the busy peers is free again.
     func nextFree(_ now: Duration) -> Duration? { busy.map(\.until).filter { $0 > now }.min() }
 

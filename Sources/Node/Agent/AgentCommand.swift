@@ -82,6 +82,7 @@ package struct AgentCommand: ParsableCommand {
         try becomeUser(user ?? configuration.settings.gate.agentUser, configuration.settings)
         signal(SIGPIPE, SIG_IGN)
         DescriptorLimit.raise()
+        Heap.limitArenas()
         // These signals are blocked before the first thread starts, so that all threads inherit it.
         let signals = try Signals(blocking: [SIGTERM, SIGINT, SIGHUP])
         let settings = configuration.settings

@@ -51,13 +51,21 @@ extension FetchEngine.Settings {
         limits.rangeBytes = Int(clamping: settings.fetch.rangeMaxBytes)
         limits.deadline = settings.fetch.deadline
         limits.outage = OutageLimit.outage(settings, hungTaskPanic: OutageLimit.hungTaskPanic())
-        // Half of the requests are for readers, which come first. Background fetches get up to three: few, so that
-        // their ranges are long, but enough for their latencies to overlap.
+        // Half of the requests are for readers, which come first. Background fetches start with up to three.
         limits.demandRanges = max(1, settings.fetch.parallel / 2)
         limits.speculativeRanges = max(1, min(3, settings.fetch.parallel / 4))
+        limits.maxRanges = settings.fetch.maxRequests
+        if !settings.fetch.isParallelAutomatic { limits.maxRegistryRanges = max(1, settings.fetch.parallel / 4) }
+        slots = SlotPool.Limits(memory: Int(clamping: settings.fetch.memoryBytes), processors: Processors.usable)
         hydrationRate = settings.hydrate.rateBytesPerSecond
         guard settings.readAheadWindowMaxBytes > 0 else { return }
-        readAhead = ReadAheadDetector.Limits()
-        readAhead?.maxWindowBytes = Int(clamping: settings.readAheadWindowMaxBytes)
+        var ahead: ReadAheadDetector.Limits = ReadAheadDetector.Limits()
+        ahead.isAdaptive = settings.isReadAheadAdaptive
+        ahead.maxWindowBytes = Int(clamping: settings.readAheadWindowMaxBytes)
+        if !settings.isReadAheadWindowAutomatic {
+            ahead.maxDistantWindowBytes = ahead.maxWindowBytes
+            ahead.maxAroundBytes = min(ahead.maxAroundBytes, ahead.maxWindowBytes)
+        }
+        readAhead = ahead
     }
 }

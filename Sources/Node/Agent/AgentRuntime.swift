@@ -39,8 +39,8 @@ package final class AgentRuntime: Sendable {
 
     /// How often the gate's counters are read, uses are noted and the quota is checked.
     private static let maintenanceInterval = Duration.seconds(2)
-    /// Numbers of threads that decompress, and that do blocking file work.
-    private static let decodeThreads = 2
+    /// Limits of threads that decompress, and that do blocking file work. They start on demand.
+    private static let decodeThreads = max(2, Processors.usable)
     private static let diskThreads = 2
 
     package let service: AgentService
@@ -81,9 +81,10 @@ package final class AgentRuntime: Sendable {
         try Directory.create(directory, mode: 0o700)
         let content = try ContentStore(directory: directory + "/content")
         let catalogue = try Self.catalogue(directory, logger)
+        let fetching: FetchEngine.Settings = FetchEngine.Settings(settings)
         // Each slot fits the largest possible chunk. Unused slots take no memory, since a page exists only from its
         // first use.
-        let arena = try Arena(slotSize: Limits.maxChunkSize, slotCount: SlotPool.Limits().slots)
+        let arena = try Arena(slotSize: Limits.maxChunkSize, slotCount: fetching.slots.slots)
         disk = try WorkQueue("disk", threads: Self.diskThreads)
         let layerWork = try WorkQueue("layers", threads: Self.decodeThreads)
         decoders = try DecodePool(threads: Self.decodeThreads)
@@ -150,7 +151,6 @@ package final class AgentRuntime: Sendable {
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
             spans: spans)
-        let fetching: FetchEngine.Settings = FetchEngine.Settings(settings)
         try Thread.start("fetch", stackSize: 512 << 10) { [decoders] in
             FetchEngine(
                 fetching, pipeline: pipeline, sources: sources, catalogue: catalogue, arena: arena,

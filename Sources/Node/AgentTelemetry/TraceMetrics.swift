@@ -12,6 +12,8 @@ package struct TraceMetrics: Sendable {
         case absent
         /// The search failed, or the trace is not valid.
         case failed
+        /// The image has no usable published trace, and all chunks of a learned one were requested.
+        case learned
     }
 
     package let replays: MetricFamily<Counter>

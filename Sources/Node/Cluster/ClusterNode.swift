@@ -85,7 +85,6 @@ package final class ClusterNode: Sendable {
     private let trackers: Trackers
     private let client: PeerClient
     private let server = Mutex<PeerServer?>(nil)
-    private let pool = NIOThreadPool(numberOfThreads: 2)
 
     /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
     /// not fit together, since that is an error of the installation. A wrong clock or a late renewal is not, and readers
@@ -132,7 +131,8 @@ package final class ClusterNode: Sendable {
             policy: SharingPolicy(unshared: settings.unsharedImages))
         images = ImageSharing(
             view, client: client, trackers: trackers, blobs: blobs, metadata: metadata, waiting: waiting)
-        wholes = WholeSharing(view, client: PeerClient(store: store, observer: observer), trackers: trackers)
+        wholes = WholeSharing(
+            view, client: PeerClient(store: store, observer: observer), trackers: trackers)
         responder = PeerResponder(
             view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, wholes: wholes, parts: parts)
     }
@@ -182,12 +182,13 @@ package final class ClusterNode: Sendable {
     /// Serves peers and joins the cluster. `onShortage` is called on an event loop when no descriptors are left.
     package func run(_ group: MultiThreadedEventLoopGroup, onShortage: @escaping @Sendable () -> Void = {}) async throws
     {
-        pool.start()
+        // These threads only wait for the disk, which is fastest with several requests at once.
+        let disk: WorkQueue = try WorkQueue("peer-disk", threads: max(8, Processors.usable))
         let uploads = UploadThrottle(Self.uploadLimits(parts.settings), loop: group.next())
         let exchange = PeerExchangeServer(
             PeerExchangeServer.Dependencies(chunks: responder, gossip: gossip, mount: trackers, complaints: responder),
             uploads: uploads,
-            pool: pool, spanIDs: { [spans = parts.spans] in spans.spanID() },
+            disk: disk, spanIDs: { [spans = parts.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })
         gossip.exchange.withLock { $0 = exchange }
         let limits = PeerServerLimits(descriptors: DescriptorLimit.current)
@@ -278,6 +279,5 @@ package final class ClusterNode: Sendable {
         seeds.stop()
         await client.shutDown()
         await wholes.client.shutDown()
-        try? await pool.shutdownGracefully()
     }
 }

@@ -76,7 +76,9 @@ package struct ImageService: Sendable {
         queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
         hydrator = Hydrator(parts.pipeline, table, settings.hydrate)
         let traces: TraceFinder = TraceFinder(parts: parts, exchange: sources.exchange, lookups: sources.lookups)
-        replayer = TraceReplayer(parts, traces, isEnabled: settings.trace.replay)
+        let learner: TraceLearner = TraceLearner(
+            parts, table, sources.exchange, policy: sharing, isEnabled: settings.trace.isLearning)
+        replayer = TraceReplayer(parts, traces, learner, isEnabled: settings.trace.replay)
         evictor = Evictor(
             parts: parts, table: table, locks: locks, recorder: recorder, hydrator: hydrator, replayer: replayer)
         space = SpaceManager(parts, evictor, hydrator, exchange, settings)
@@ -96,6 +98,7 @@ package struct ImageService: Sendable {
     package func take(_ settings: AgentSettings) {
         hydrator.settings = settings.hydrate
         replayer.isEnabled = settings.trace.replay
+        replayer.learner.setEnabled(settings.trace.isLearning)
         space.quota = settings.quota
         containers.settings = settings.snapshotter
     }

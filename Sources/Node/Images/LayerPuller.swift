@@ -14,11 +14,14 @@ import RegistryClient
 /// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
 /// files and checked there.
 package struct LayerPuller: Sendable {
-    /// Compressed bytes per request, and requests that are under way at once per layer: 32 MiB of memory.
+    /// Compressed bytes per request. `PieceWindow` decides how many are under way per layer.
     private static let rangeSize = LayerPieces.size
-    private static let rangesAhead = 4
-    /// Layers that are fetched at once: of one image, as many as containerd fetches; of one registry; and of all.
-    private static let (layersAtOnce, layersPerRegistry, allLayersAtOnce) = (3, 4, 16)
+    /// Requests beyond the smallest window of each layer, all layers together: 96 MiB of memory.
+    private static let maxExtraRanges: Int = 24
+    /// Layers that are fetched at once: of one image, of one registry, and of all. A layer keeps two CPUs busy, one here
+    /// and one in the gate. With few CPUs, an image has as many as containerd fetches.
+    private static let layersAtOnce: Int = min(8, max(3, Processors.usable / 2))
+    private static let (layersPerRegistry, allLayersAtOnce) = (layersAtOnce + 1, 16)
     /// Files with decompressed bytes per layer. While the gate reads one, the next is filled.
     private static let files = 2
     /// Bytes in one file, about. The gate takes at most 16 MiB.
@@ -30,6 +33,12 @@ package struct LayerPuller: Sendable {
     private struct TooLong: Error {}
     private struct WrongStart: Error {}
 
+    private struct Piece: Sendable {
+        let bytes: [UInt8]
+        let begun: ContinuousClock.Instant
+        let ended: ContinuousClock.Instant
+    }
+
     let fetcher: LayerFetcher
     let gate: GateClient
     /// Threads that decompress.
@@ -38,6 +47,7 @@ package struct LayerPuller: Sendable {
     let metrics: AgentMetrics
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     private let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
+    private let extraRanges: SharedAllowance = SharedAllowance(Self.maxExtraRanges)
 
     package init(
         registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics,
@@ -153,24 +163,37 @@ package struct LayerPuller: Sendable {
     ) async throws -> LayerPlaces.Notes? {
         let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing))
         let size = layer.descriptor.size
-        var fetches: [Task<[UInt8], any Error>] = []
+        var fetches: [Task<Piece, any Error>] = []
+        var window: PieceWindow = PieceWindow()
+        var extra: Int = 0
+        defer { _ = extraRanges.resize(extra, to: 0) }
         var asked: UInt64 = 0
         let files = try (0..<Self.files).map { _ in try File.memory(name: "layer") }
         var (turn, written) = (0, UInt64(0))
         var isFirst: Bool = true
         defer { for fetch in fetches { fetch.cancel() } }
         while asked < size || !fetches.isEmpty {
-            while asked < size, fetches.count < Self.rangesAhead {
+            let least: Int = PieceWindow.bounds.lowerBound
+            extra = extraRanges.resize(extra, to: max(least, asked < size ? window.pieces : 0, fetches.count) - least)
+            while asked < size, fetches.count < min(window.pieces, least + extra) {
                 let range = asked..<min(size, asked + Self.rangeSize)
-                fetches.append(Task { try await fetch(layer, range, reference, shared, isPastCaches) })
+                fetches.append(
+                    Task {
+                        let begun: ContinuousClock.Instant = .now
+                        let bytes: [UInt8] = try await fetch(layer, range, reference, shared, isPastCaches)
+                        return Piece(bytes: bytes, begun: begun, ended: .now)
+                    })
                 asked = range.upperBound
             }
-            let bytes = try await withTaskCancellationHandler { [fetches] in
+            let needed: ContinuousClock.Instant = .now
+            let piece: Piece = try await withTaskCancellationHandler { [fetches] in
                 try await fetches[0].value
             } onCancel: { [fetches] in
                 for fetch in fetches { fetch.cancel() }
             }
             fetches.removeFirst()
+            window.note(piece.ended - piece.begun, wasAwaited: piece.ended > needed)
+            let bytes: [UInt8] = piece.bytes
             progress(UInt64(bytes.count))
             // A mislabelled layer is decoded as what its bytes say, so a peer's garbage would pass for a plain archive.
             if isFirst, layer.compression.corrected(by: bytes) != layer.compression,

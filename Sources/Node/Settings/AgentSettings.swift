@@ -56,11 +56,18 @@ package struct AgentSettings: Equatable, Sendable {
     /// Access traces.
     package struct Trace: Equatable, Sendable {
         package var replay = false
+        package var learn: Bool = false
+
+        package var isLearning: Bool { replay && learn }
     }
 
     package struct Fetch: Equatable, Sendable {
         /// Requests in flight at once, over all images.
         package var parallel = 0
+        package var isParallelAutomatic: Bool = false
+        package var memoryBytes: UInt64 = 0
+        /// The number of concurrent requests that `memoryBytes` has room for: each may be receiving the largest chunk.
+        package var maxRequests: Int { Int(memoryBytes >> 22) }
         /// URLs of web servers and buckets that have blobs as files.
         package var stores: [String] = []
         package var rangeMaxBytes: UInt64 = 0
@@ -228,6 +235,9 @@ package struct AgentSettings: Equatable, Sendable {
     package var hydrate = Hydrate()
     package var trace = Trace()
     package var readAheadWindowMaxBytes: UInt64 = 0
+    /// Whether `readAhead.windowMax` was left at `auto`.
+    package var isReadAheadWindowAutomatic: Bool = false
+    package var isReadAheadAdaptive: Bool = false
     package var fetch = Fetch()
     package var limits = Limits()
     package var quota = Quota()

@@ -64,11 +64,13 @@ extension AgentSettings {
         var result: RegistryConfiguration = RegistryConfiguration(
             hosts: hosts, loginFiles: dockerConfig.isEmpty ? [] : [dockerConfig],
             registriesDirectory: registriesDirectory.isEmpty ? nil : registriesDirectory, userAgent: userAgent,
-            // The eight additional connections are for manifests, while readers use all of theirs. Readers of other nodes
-            // and reading ahead have as many.
+            // The scheduler limits its own range requests, so the first two limits only have to stay above what it allows
+            // two repositories. Eight additional connections are for manifests, while readers use all of theirs.
             limits: TransferLimits(
-                onDemandPerOrigin: fetch.parallel + 8, prefetchPerOrigin: fetch.parallel + 8,
-                bulkPerOrigin: max(1, fetch.parallel / 2)),
+                onDemandPerOrigin: (fetch.isParallelAutomatic ? 2 * fetch.maxRequests : 0) + fetch.parallel + 8,
+                prefetchPerOrigin: (fetch.isParallelAutomatic ? 2 * fetch.maxRequests : 0) + fetch.parallel + 8,
+                bulkPerOrigin: fetch.isParallelAutomatic ? 2 * fetch.parallel : max(1, fetch.parallel / 2),
+                maxIdleConnections: max(32, 2 * fetch.maxRequests)),
             proxy: ProxySettings(
                 http: proxy.http.isEmpty ? nil : proxy.http, https: proxy.https.isEmpty ? nil : proxy.https,
                 noProxy: proxy.noProxy.split { $0 == "," || $0.isWhitespace }.map(String.init)))

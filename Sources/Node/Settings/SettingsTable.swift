@@ -43,9 +43,14 @@ package enum SettingsTable {
             "proxy.noProxy", \.proxy.noProxy,
             "Hosts to reach without a proxy. Empty: the variable NO_PROXY."
         ).asList().reloaded(),
-        .number(
-            "fetch.parallel", \.fetch.parallel, 16, 1...256,
-            "Maximum number of concurrent requests to one registry for readers. One repository may use half of them."),
+        .automaticNumber(
+            "fetch.parallel", \.fetch.parallel, \.fetch.isParallelAutomatic, 16, 1...256,
+            "Maximum number of concurrent requests to one registry for readers. One repository may use half of them, and a quarter as many for read-ahead and prefetch. `auto`: 16, and more as the measured bandwidth and latency call for."
+        ),
+        .size(
+            "fetch.memory", \.fetch.memoryBytes, "256MiB", mebibytes(64)...mebibytes(2048),
+            "Maximum memory for chunks between the network and the disk; used only while downloading. Concurrency grows to one request per 4MiB of it."
+        ),
         .directories(
             "fetch.stores", \.fetch.stores,
             "Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout."),
@@ -75,9 +80,15 @@ package enum SettingsTable {
             "limits.prefetch", \.limits.prefetchBytesPerSecond, "unlimited",
             "Maximum rate of background downloads (traces, prefetch, hydration, repair)."
         ).reloaded(),
-        .size(
-            "readAhead.windowMax", \.readAheadWindowMaxBytes, "128MiB", 0...mebibytes(1024),
-            "How far ahead of a sequential reader to fetch. 0: no read-ahead."),
+        .automaticSize(
+            "readAhead.windowMax", \.readAheadWindowMaxBytes, \.isReadAheadWindowAutomatic, "128MiB",
+            0...mebibytes(1024),
+            "How far ahead of a reader to fetch. `auto`: 128MiB, and up to 1GiB from a fast, distant source. 0: no read-ahead."
+        ),
+        .bool(
+            "readAhead.adaptive", \.isReadAheadAdaptive, true,
+            "With a source 10 ms or more away, also fetch around each miss and widen read-ahead sooner. Faster, but downloads more that is never read."
+        ),
         .bool("hydrate.enabled", \.hydrate.enabled, true, "Fetch the rest of mounted images in the background.")
             .reloaded(),
         .rate(
@@ -94,6 +105,10 @@ package enum SettingsTable {
         .bool(
             "trace.replay", \.trace.replay, true,
             "After a mount, fetch the chunks of the image's access trace first, in its order."
+        ).reloaded(),
+        .bool(
+            "trace.learn", \.trace.learn, true,
+            "Record the start of an image that has no access trace, and exchange the result with peers. Needs trace.replay."
         ).reloaded(),
         .size(
             "quota.highWater", \.quota.highWaterBytes, "0", 0...(1 << 50),

@@ -30,6 +30,15 @@ struct DistributionCommand: ParsableCommand {
     @Option(help: "The registry's link, in Mbit/s.")
     var registry = 200.0
 
+    @Option(help: "The registry's time to the first byte, in ms.")
+    var latency: Double = 10
+
+    @Option(help: "Limit of each connection to the registry, in Mbit/s. Default: none.")
+    var connection: Double?
+
+    @Flag(help: "Prefetch the image instead of reading it.")
+    var prefetch: Bool = false
+
     @Option(help: "Each node's link, in Mbit/s.")
     var link = 1000.0
 
@@ -48,6 +57,8 @@ struct DistributionCommand: ParsableCommand {
         guard (4...4096).contains(chunk), chunk % 4 == 0 else {
             throw ValidationError("--chunk: 4...4096 KiB in steps of 4, not \(chunk)")
         }
+        guard (0...10_000).contains(latency) else { throw ValidationError("--latency: 0...10000 ms, not \(latency)") }
+        guard connection ?? 1 >= 1 else { throw ValidationError("--connection: at least 1 Mbit/s") }
         guard descriptors >= 64 else { throw ValidationError("--descriptors: at least 64, not \(descriptors)") }
         guard registry > 0, link > 0, spread >= 0, zones > 0, crashes >= 0, crashes < common.nodes else {
             throw ValidationError("rates and zones are above zero, spread and crashes not below it")
@@ -62,6 +73,9 @@ struct DistributionCommand: ParsableCommand {
         options.objects = objects
         options.zones = zones
         options.registryRate = registry * 1e6 / 8
+        options.registryLatency = .seconds(latency / 1000)
+        options.connectionRate = connection.map { $0 * 1e6 / 8 }
+        options.prefetches = prefetch
         options.nodeRate = link * 1e6 / 8
         options.spread = spread
         options.descriptors = descriptors

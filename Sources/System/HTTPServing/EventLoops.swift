@@ -11,11 +11,13 @@ package enum EventLoops {
     package static let mirror = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     /// Accepts peers' connections. A ping must not wait in the kernel's queue while many peers shake hands.
     package static let accepting = MultiThreadedEventLoopGroup(numberOfThreads: 1)
-    /// Serves peers. One core encrypts about 25 Gbit/s for them. Readers on this node come first, so peers never have more
-    /// than half of its cores: a reader that wakes finds one that is free.
+    /// Serves peers, at the usual priority: on a busy node, niced threads get so little time that peers turn to the
+    /// registry. NIO cannot add threads to a group, so all of them exist while the node is idle.
     package static let peers = {
-        let group = MultiThreadedEventLoopGroup(numberOfThreads: min(4, max(1, System.coreCount / 2)))
-        for loop in group.makeIterator() { loop.execute { Thread.setCurrentNiceness(10) } }
+        let group = MultiThreadedEventLoopGroup(numberOfThreads: min(maxPeerLoops, Processors.usable))
+        for loop in group.makeIterator() { loop.execute { Thread.nameCurrent("serving") } }
         return group
     }()
+    /// A slow core encrypts and sends 3.5 Gbit/s, so this many fill a link of 100 Gbit/s.
+    private static let maxPeerLoops: Int = 32
 }

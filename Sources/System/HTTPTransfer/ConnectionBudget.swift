@@ -4,10 +4,10 @@ import DequeModule
 /// order.
 ///
 /// The priorities of an origin have separate budgets, so on-demand exchanges never wait for others. Pure
-/// value; the transfer thread owns it. Work per call is O(1), except for `remove`, which is O(waiting in the lane).
+/// value; `TransferDispatcher` owns it. Work per call is O(1), except for `remove`, which is O(waiting in the lane).
 package struct ConnectionBudget {
     /// One origin at one priority.
-    package struct Lane: Hashable {
+    package struct Lane: Hashable, Sendable {
         let origin: String
         let priority: TransferPriority
 

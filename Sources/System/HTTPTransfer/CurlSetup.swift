@@ -15,7 +15,7 @@ struct CurlSetup {
         var setup = CurlSetup(easy)
         setup.fixed(exchange)
         try setup.destination(exchange)
-        if request.tls == nil { setup.security(request.security) } else { setup.ownTLS(exchange) }
+        if request.tls == nil { setup.security(exchange) } else { setup.ownTLS(exchange) }
         try setup.message(exchange)
         guard setup.failure == CURLE_OK else {
             throw TransferError(.invalidRequest, "libcurl rejects the request: \(describe(setup.failure))")
@@ -114,7 +114,12 @@ struct CurlSetup {
         pointer(CURLOPT_SSL_CTX_DATA, Unmanaged.passUnretained(exchange).toOpaque())
     }
 
-    private mutating func security(_ security: TransferSecurity) {
+    private mutating func security(_ exchange: Exchange) {
+        let security: TransferSecurity = exchange.request.security
+        if exchange.request.usesSystemAuthorities, !exchange.searchesCADirectory {
+            pointer(CURLOPT_CAPATH, nil)
+            keep(ccurl_set_ca_cache_seconds(easy, SystemAuthorities.cacheSeconds))
+        }
         long(CURLOPT_SSLVERSION, Int(CURL_SSLVERSION_TLSv1_2))
         long(CURLOPT_SSL_VERIFYPEER, security.isVerified ? 1 : 0)
         long(CURLOPT_SSL_VERIFYHOST, security.isVerified ? 2 : 0)

@@ -8,6 +8,11 @@ final class DeadlineHint {
     func lower(to candidate: UInt64) { next = min(next, candidate) }
 }
 
+/// Whether any exchange has received bytes of a body since the flag was cleared. Transfer thread only.
+final class BodyActivity {
+    var hasReceived: Bool = false
+}
+
 /// One exchange on the transfer thread: its state, and the work of libcurl's callbacks.
 ///
 /// Not Sendable: made, called back and dropped on the transfer thread only.
@@ -18,6 +23,7 @@ final class Exchange {
     let submission: Submission
     private let limits: TransferLimits
     private let hint: DeadlineHint
+    private let activity: BodyActivity
     private(set) var clock: ExchangeClock
 
     /// The host whose address has to be known before libcurl connects.
@@ -26,6 +32,9 @@ final class Exchange {
     private(set) var addresses: [String] = []
     /// The time when the look-up of the name began, or the connection if there is no look-up.
     private var begun: UInt64 = 0
+
+    /// Whether the system's directory of CAs is searched besides its bundle; see `SystemAuthorities`.
+    var searchesCADirectory: Bool = false
 
     /// The easy handle, while libcurl has the exchange.
     var easy: UnsafeMutableRawPointer?
@@ -48,32 +57,21 @@ final class Exchange {
 
     enum Ending { case stopped, failed(TransferError.Code, String) }
 
-    init(_ submission: Submission, limits: TransferLimits, hint: DeadlineHint) {
+    init(_ submission: Submission, limits: TransferLimits, hint: DeadlineHint, activity: BodyActivity) {
         id = submission.id
         request = submission.request
-        lane = ConnectionBudget.Lane(origin: Self.origin(submission.request), priority: submission.request.priority)
+        lane = submission.lane
         host = HostName(of: submission.request)
         self.submission = submission
         self.limits = limits
         self.hint = hint
+        self.activity = activity
         clock = ExchangeClock(timeouts: submission.request.timeouts, now: submission.submitted)
         errorBuffer.initialize(repeating: 0, count: Int(CURL_ERROR_SIZE))
         hint.lower(to: clock.nextCheck)
     }
 
     deinit { errorBuffer.deallocate() }
-
-    /// Scheme, host and port, or the unix socket. Exchanges with the same origin share a connection budget.
-    private static func origin(_ request: TransferRequest) -> String {
-        if let path = request.unixSocketPath { return "unix:" + path }
-        // The origin ends at the third slash, since the first two stand between the scheme and the authority.
-        var slashes = 0
-        return String(
-            request.url.prefix { character in
-                if character == "/" { slashes += 1 }
-                return slashes < 3 && character != "?"
-            })
-    }
 
     // MARK: Time
 
@@ -179,6 +177,7 @@ final class Exchange {
         let count = UInt64(bytes.count)
         clock.responseProgressed(bytes: count, now: Monotonic.now.nanoseconds)
         guard !bytes.isEmpty else { return 0 }
+        activity.hasReceived = true
         switch decision {
         case .stop:
             ending = .stopped

@@ -1,4 +1,4 @@
-import CCurl
+import LinuxSystem
 import Synchronization
 
 /// A command of another thread to the transfer thread.
@@ -16,8 +16,14 @@ struct Submission: Sendable {
     let request: TransferRequest
     let sink: TransferSink
     let submitted: UInt64
-    /// Called exactly once, on the transfer thread or, when that has ended, on the caller's.
+    let lane: ConnectionBudget.Lane
+    /// Called exactly once, on any thread.
     let complete: @Sendable (Result<TransferResult, TransferError>) -> Void
+
+    /// Completes an exchange that has not reached a transfer thread.
+    func fail(_ code: TransferError.Code, _ why: String) {
+        complete(.failure(TransferError(code, "\(request.method.rawValue) \(lane.origin): \(why)")))
+    }
 }
 
 /// Commands for the transfer thread, and the means to wake it. Safe from any thread.
@@ -25,26 +31,23 @@ final class Mailbox: Sendable {
     private struct State {
         var commands: [TransferCommand] = []
         var isStopping = false
-        /// False once the thread has taken its last commands and frees the multi handle.
+        /// False once the thread has answered its last exchange.
         var isOpen = true
         var stopWaiters: [CheckedContinuation<Void, Never>] = []
     }
 
     private let state = Mutex(State())
-    /// Unsafe in name only: other threads only call curl_multi_wakeup(3), which is documented as thread-safe, and only under
-    /// the lock while `isOpen` says that the handle exists.
-    nonisolated(unsafe) let multi: UnsafeMutableRawPointer
+    let wakeUp: WakeUp
 
-    init(multi: UnsafeMutableRawPointer) { self.multi = multi }
+    init() throws(SystemError) { wakeUp = try WakeUp() }
 
-    /// Gives the thread a command; false when the thread has ended.
-    func post(_ command: TransferCommand) -> Bool {
+    /// Gives the thread a command, unless it is ending.
+    func post(_ command: TransferCommand) {
         state.withLock { state in
-            guard state.isOpen, !state.isStopping else { return false }
+            guard state.isOpen, !state.isStopping else { return }
             state.commands.append(command)
             // One wake-up is enough for any number of commands taken together.
-            if state.commands.count == 1 { curl_multi_wakeup(multi) }
-            return true
+            if state.commands.count == 1 { wakeUp.signal() }
         }
     }
 
@@ -53,7 +56,7 @@ final class Mailbox: Sendable {
         state.withLock { state in
             guard state.isOpen, !state.isStopping else { return }
             state.isStopping = true
-            curl_multi_wakeup(multi)
+            wakeUp.signal()
         }
     }
 
@@ -71,12 +74,13 @@ final class Mailbox: Sendable {
     /// Takes all commands. Transfer thread only.
     func take() -> (commands: [TransferCommand], isStopping: Bool) {
         state.withLock { state in
+            if !state.commands.isEmpty { wakeUp.clear() }
             defer { state.commands = [] }
             return (state.commands, state.isStopping)
         }
     }
 
-    /// Closes the mailbox: from now on `post` returns false, and the multi handle may be freed. Transfer thread only.
+    /// Closes the mailbox: further commands are dropped. Transfer thread only.
     func close() {
         let waiters = state.withLock { state in
             state.isOpen = false

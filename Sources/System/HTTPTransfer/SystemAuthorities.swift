@@ -3,7 +3,12 @@ import LinuxSystem
 
 /// Finds the file with the authorities that the system trusts. libcurl knows the file's path only for the distribution
 /// that it was built for, and packages of chunkd for other distributions contain the same libcurl.
+///
+/// Parsing that bundle takes 50 ms and 800 KiB, and libcurl shares the result between connections only if it has no
+/// directory of CAs. The directory is therefore searched only after the bundle has failed to verify a server.
 enum SystemAuthorities {
+    /// The time for which the parsed bundle is used, and so the delay until a CA that was removed is distrusted.
+    static let cacheSeconds: Int = 60
     /// The path that is built into libcurl.
     static let defaultFile: String = "/etc/ssl/certs/ca-certificates.crt"
     /// libcurl itself ignores this variable.

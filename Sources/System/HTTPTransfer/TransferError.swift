@@ -67,7 +67,7 @@ package struct TransferLimits: Sendable, Equatable {
     package var bulkPerOrigin: Int
     /// Exchanges waiting for a connection, all origins together. Further ones fail with `tooManyRequests`.
     package var maxQueued: Int
-    /// Idle connections kept open, all origins together.
+    /// Idle connections kept open, all origins together. Threads share them equally, but each may keep eight.
     package var maxIdleConnections: Int
     /// Header fields, and bytes of all header lines, in one response.
     package var maxHeaderCount: Int

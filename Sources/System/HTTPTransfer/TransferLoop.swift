@@ -1,73 +1,117 @@
 import CCurl
+import Glibc
 import LinuxSystem
 
-/// The transfer thread: takes commands, drives libcurl's multi handle, answers.
+/// A transfer thread: takes commands, drives its libcurl multi handle, answers.
 ///
 /// Not Sendable: made and used on its own thread only.
 final class TransferLoop {
+    private let number: Int
+    private let dispatcher: TransferDispatcher
     private let mailbox: Mailbox
+    private let multi: UnsafeMutableRawPointer
+    private let sockets: SocketSet
     private let limits: TransferLimits
     private let names: NameResolver
     private let hint = DeadlineHint()
-    private var budget: ConnectionBudget
-    /// Waiting and running exchanges.
+    private let activity: BodyActivity = BodyActivity()
     private var exchanges: [UInt64: Exchange] = [:]
+    /// The time when the last exchange ended.
+    private var lastUse: Monotonic = .now
+    /// Origins whose certificates the system's bundle does not verify; see `SystemAuthorities`.
+    private var directoryOrigins: Set<String> = []
+    private static let maxDirectoryOrigins: Int = 256
     /// Easy handles to be used again: each keeps its TLS sessions.
     private var idleHandles: [UnsafeMutableRawPointer] = []
     private static let maxIdleHandles = 32
-    /// The longest sleep without any exchange. libcurl closes idle connections when the thread wakes.
+    private static let minIdleConnections: Int = 8
+    /// The longest sleep.
     private static let idlePoll = Duration.seconds(60)
+    /// Reads from one socket before the others have their turn. With TLS, a read is one record of 16 KiB.
+    private static let readsPerTurn: Int = 16
 
-    init(mailbox: Mailbox, limits: TransferLimits, names: NameResolver) {
-        self.mailbox = mailbox
-        self.limits = limits
-        self.names = names
-        budget = ConnectionBudget(limits: limits)
-        ccurl_multi_set_long(mailbox.multi, CURLMOPT_MAXCONNECTS, limits.maxIdleConnections)
+    private init(_ number: Int, _ dispatcher: TransferDispatcher, _ mailbox: Mailbox, _ multi: UnsafeMutableRawPointer)
+    {
+        (self.number, self.dispatcher, self.mailbox, self.multi) = (number, dispatcher, mailbox, multi)
+        (limits, names) = (dispatcher.setup.limits, dispatcher.setup.names)
+        sockets = SocketSet(of: multi)
         // HTTP/1.1 only; without this libcurl would wait for a connection to turn out to be multiplexed.
-        ccurl_multi_set_long(mailbox.multi, CURLMOPT_PIPELINING, 0)
+        ccurl_multi_set_long(multi, CURLMOPT_PIPELINING, 0)
     }
 
-    /// Starts the transfer thread with all signals blocked: a SIGPIPE raised by OpenSSL's write(2) then stays pending
+    /// Starts a transfer thread with all signals blocked: a SIGPIPE raised by OpenSSL's write(2) then stays pending
     /// there, and the write fails with EPIPE.
-    static func start(mailbox: Mailbox, limits: TransferLimits, names: NameResolver) {
+    static func start(_ number: Int, _ dispatcher: TransferDispatcher) throws(SystemError) -> Mailbox {
+        let mailbox: Mailbox = try Mailbox()
+        guard let handle = curl_multi_init() else { throw SystemError(ENOMEM, "curl_multi_init") }
+        // Only the new thread uses the handle.
+        nonisolated(unsafe) let multi: UnsafeMutableRawPointer = handle
         do throws(SystemError) {
             // 512 KiB: libcurl and OpenSSL need less than 100 KiB of stack.
             try Thread.start("transfers", stackSize: 512 << 10) {
                 Signals.blockAll()
-                TransferLoop(mailbox: mailbox, limits: limits, names: names).run()
+                TransferLoop(number, dispatcher, mailbox, multi).run()
             }.detach()
-        } catch { fatalError("no thread for HTTP transfers: \(error)") }
+        } catch {
+            curl_multi_cleanup(multi)
+            throw error
+        }
+        return mailbox
     }
 
-    /// Runs until the mailbox says stop; then every exchange has been answered and libcurl's handles are freed.
-    func run() {
-        while true {
+    /// Runs until the mailbox says stop or the thread is not needed; then every exchange has been answered and libcurl's
+    /// handles are freed.
+    private func run() {
+        var isRetired: Bool = false
+        while !isRetired {
+            let ready: [pollfd] = sockets.wait(milliseconds: pollMilliseconds(), wakeUp: mailbox.wakeUp.descriptor)
             let (commands, isStopping) = mailbox.take()
             for command in commands { handle(command) }
             if isStopping { break }
+            for socket in ready { serve(socket) }
             var running: Int32 = 0
-            curl_multi_perform(mailbox.multi, &running)
-            let hasEnded = reap()
+            if curlMilliseconds == 0 { curl_multi_socket_action(multi, CURL_SOCKET_TIMEOUT, 0, &running) }
+            reap()
             expire()
-            if hasEnded { continue }
-            curl_multi_poll(mailbox.multi, nil, 0, pollMilliseconds(), nil)
+            isRetired = isRested && dispatcher.retire(number)
         }
         // The ids are sorted, so that the answers come in order of submission.
         for id in exchanges.keys.sorted() { fail(id, .shutDown, "HTTP client is shut down") }
         for easy in idleHandles { curl_easy_cleanup(easy) }
         mailbox.close()
-        for case .submit(let submission) in mailbox.take().commands {
-            submission.complete(.failure(TransferError(.shutDown, "HTTP client is shut down")))
+        withExtendedLifetime(sockets) { _ = curl_multi_cleanup(multi) }
+        if isRetired { Heap.trim() }
+    }
+
+    /// Lets libcurl use a socket that is ready, and again for as long as that brings bytes of a body.
+    private func serve(_ socket: pollfd) {
+        var running: Int32 = 0
+        for _ in 0..<Self.readsPerTurn {
+            guard let action = sockets.action(for: socket) else { return }
+            activity.hasReceived = false
+            curl_multi_socket_action(multi, socket.fd, action, &running)
+            guard activity.hasReceived else { return }
         }
-        curl_multi_cleanup(mailbox.multi)
+    }
+
+    private var isRested: Bool {
+        exchanges.isEmpty
+            && Monotonic.now.milliseconds(since: lastUse) >= dispatcher.setup.threadRest.clampedMilliseconds
+    }
+
+    /// The time until libcurl's next timer; negative without one.
+    private var curlMilliseconds: Int {
+        var milliseconds: Int = -1
+        curl_multi_timeout(multi, &milliseconds)
+        return milliseconds
     }
 
     private func pollMilliseconds() -> Int32 {
+        var wait: Int = min(Self.idlePoll, dispatcher.setup.threadRest).clampedMilliseconds
+        if case let timer = curlMilliseconds, timer >= 0 { wait = min(wait, timer) }
         let now = Monotonic.now.nanoseconds
-        guard hint.next != .max else { return Int32(Self.idlePoll.clampedMilliseconds) }
-        let wait = hint.next > now ? hint.next - now : 0
-        return Int32(min((wait + 999_999) / 1_000_000, UInt64(Self.idlePoll.clampedMilliseconds)))
+        guard hint.next > now else { return 0 }
+        return Int32(min((hint.next - now - 1) / 1_000_000 + 1, UInt64(wait)))
     }
 
     // MARK: Commands
@@ -75,18 +119,11 @@ final class TransferLoop {
     private func handle(_ command: TransferCommand) {
         switch command {
         case .submit(let submission):
-            guard exchanges[submission.id] == nil else {
-                submission.complete(.failure(TransferError(.invalidRequest, "this control already has an exchange")))
-                return
-            }
-            let exchange = Exchange(submission, limits: limits, hint: hint)
-            guard budget.enqueue(exchange.id, exchange.lane) else {
-                submission.complete(
-                    .failure(TransferError(.tooManyRequests, "\(limits.maxQueued) requests are already queued")))
-                return
-            }
+            let exchange = Exchange(submission, limits: limits, hint: hint, activity: activity)
+            exchange.searchesCADirectory = directoryOrigins.contains(exchange.lane.origin)
             exchanges[exchange.id] = exchange
-            startWaiting(in: exchange.lane)
+            limitConnections()
+            findHost(of: exchange)
         case .resume(let id):
             guard let exchange = exchanges[id], let easy = exchange.easy else { return }
             exchange.resumed()
@@ -106,21 +143,18 @@ final class TransferLoop {
         }
     }
 
-    private func startWaiting(in lane: ConnectionBudget.Lane) {
-        while let id = budget.start(lane) {
-            guard let exchange = exchanges[id] else {
-                budget.finish(lane)
-                continue
-            }
-            findHost(of: exchange)
-        }
+    /// libcurl counts running connections against its limit too, and would close each that ends while many others run.
+    private func limitConnections() {
+        let share: Int = max(Self.minIdleConnections, limits.maxIdleConnections / dispatcher.threads)
+        let idle: Int = min(limits.maxIdleConnections, share)
+        ccurl_multi_set_long(multi, CURLMOPT_MAXCONNECTS, idle + max(0, exchanges.count - 1))
     }
 
     /// Gives an exchange to libcurl once the address of its host is known.
     private func findHost(of exchange: Exchange) {
         guard let name = exchange.host?.name else { return begin(exchange, at: []) }
         let (id, mailbox) = (exchange.id, mailbox)
-        switch names.find(name, then: { _ = mailbox.post(.named(id, name, $0)) }) {
+        switch names.find(name, then: { mailbox.post(.named(id, name, $0)) }) {
         case .known(let addresses): begin(exchange, at: addresses)
         case .wait(let old): exchange.waitsForName(old: old)
         }
@@ -142,7 +176,7 @@ final class TransferLoop {
         }
         exchange.easy = easy
         try CurlSetup.apply(exchange, to: easy)
-        let code = curl_multi_add_handle(mailbox.multi, easy)
+        let code = curl_multi_add_handle(multi, easy)
         guard code == CURLM_OK else {
             throw TransferError(.other, "curl_multi_add_handle: \(String(cString: curl_multi_strerror(code)))")
         }
@@ -150,24 +184,24 @@ final class TransferLoop {
 
     // MARK: Ends
 
-    /// Answers the exchanges that libcurl has finished. True when there were any, since others may start now.
-    private func reap() -> Bool {
-        var hasEnded = false
+    /// Answers the exchanges that libcurl has finished.
+    private func reap() {
         var left: Int32 = 0
-        while let message = curl_multi_info_read(mailbox.multi, &left) {
+        while let message = curl_multi_info_read(multi, &left) {
             guard message.pointee.msg == CURLMSG_DONE, let easy = message.pointee.easy_handle,
                 let exchange = exchange(of: easy)
             else { continue }
-            hasEnded = true
             let outcome = outcome(exchange, easy, ccurl_message_result(message))
             if case .failure(let error) = outcome, [.connect, .connectTimeout].contains(error.code),
                 let name = exchange.host?.name
             {
                 names.doubt(name)
             }
+            if case .failure(let error) = outcome, error.code == .certificate, retryWithCADirectory(exchange) {
+                continue
+            }
             end(exchange, outcome)
         }
-        return hasEnded
     }
 
     private func exchange(of easy: UnsafeMutableRawPointer) -> Exchange? {
@@ -216,15 +250,28 @@ final class TransferLoop {
             bytesDelivered: exchange.bytesReceived)
     }
 
-    /// Frees the exchange's handle and place, answers it, and lets the next of its lane start.
+    /// Frees the exchange's handle and place, and answers it.
     private func end(_ exchange: Exchange, _ result: Result<TransferResult, TransferError>) {
         exchanges[exchange.id] = nil
+        lastUse = .now
+        // A handle that failed early may still hold its receive buffer, and then refuses another size.
+        if case .success = result {
+            release(exchange, keepsHandle: true)
+        } else {
+            release(exchange, keepsHandle: false)
+        }
+        limitConnections()
+        dispatcher.noteEnded(exchange.id)
+        exchange.submission.complete(result)
+    }
+
+    /// Takes an exchange away from libcurl.
+    private func release(_ exchange: Exchange, keepsHandle: Bool) {
         if let easy = exchange.easy {
             // This has no effect on a handle that was never added.
-            curl_multi_remove_handle(mailbox.multi, easy)
+            curl_multi_remove_handle(multi, easy)
             exchange.easy = nil
-            // A handle that failed early may still hold its receive buffer, and then refuses another size.
-            if case .success = result, idleHandles.count < Self.maxIdleHandles {
+            if keepsHandle, idleHandles.count < Self.maxIdleHandles {
                 curl_easy_reset(easy)
                 idleHandles.append(easy)
             } else {
@@ -237,10 +284,21 @@ final class TransferLoop {
         exchange.nameList = nil
         exchange.headerList = nil
         exchange.connectList = nil
-        let wasWaiting = budget.remove(exchange.id, exchange.lane)
-        if !wasWaiting { budget.finish(exchange.lane) }
-        exchange.submission.complete(result)
-        if !wasWaiting { startWaiting(in: exchange.lane) }
+    }
+
+    /// Connects again with the system's directory of CAs, after its bundle has failed to verify a server. No byte of the
+    /// request has been sent. False if the directory does not apply or has failed too.
+    private func retryWithCADirectory(_ exchange: Exchange) -> Bool {
+        guard exchange.request.usesSystemAuthorities, !exchange.searchesCADirectory else {
+            directoryOrigins.remove(exchange.lane.origin)
+            return false
+        }
+        if directoryOrigins.count >= Self.maxDirectoryOrigins { directoryOrigins = [] }
+        directoryOrigins.insert(exchange.lane.origin)
+        exchange.searchesCADirectory = true
+        release(exchange, keepsHandle: false)
+        begin(exchange, at: exchange.addresses)
+        return true
     }
 
     private func outcome(

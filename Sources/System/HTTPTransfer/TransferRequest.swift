@@ -73,11 +73,29 @@ package struct TransferRequest: Sendable {
         self.bufferSize = bufferSize
     }
 
+    /// Scheme, host and port, or the unix socket. Exchanges with the same origin share a connection budget.
+    var origin: String {
+        if let unixSocketPath { return "unix:" + unixSocketPath }
+        // The origin ends at the third slash, since the first two stand between the scheme and the authority.
+        var slashes = 0
+        return String(
+            url.prefix { character in
+                if character == "/" { slashes += 1 }
+                return slashes < 3 && character != "?"
+            })
+    }
+
+    /// Whether the server's certificate is verified against the system's CAs alone.
+    var usesSystemAuthorities: Bool {
+        tls == nil && security.isVerified && security.caFile == nil && security.authorities == nil
+    }
+
     /// libcurl's receive buffer in bytes (CURLOPT_BUFFERSIZE), allocated while the exchange runs.
     package enum BufferSize: Int, Sendable {
         case document = 16_384
-        /// 512 KiB: a chunk in one to two reads. 24 exchanges × 512 KiB = 12 MiB.
-        case blob = 524_288
+        /// 256 KiB: 64 exchanges take 16 MiB, and as much again while they are paused. Such exchanges are spread over
+        /// the client's threads.
+        case blob = 262_144
     }
 }
 

@@ -15,6 +15,7 @@
 typedef size_t (*ccurl_data_callback)(char *data, size_t size, size_t count, void *user);
 typedef int (*ccurl_seek_callback)(void *user, curl_off_t offset, int origin);
 typedef CURLcode (*ccurl_tls_callback)(CURL *easy, void *context, void *user);
+typedef int (*ccurl_socket_callback)(CURL *easy, curl_socket_t socket, int what, void *user, void *socket_user);
 typedef int (*ccurl_prereq_callback)(void *user, char *remote_ip, char *local_ip, int remote_port, int local_port);
 
 static inline CURLcode ccurl_set_long(CURL *easy, CURLoption option, long value) {
@@ -52,6 +53,20 @@ static inline CURLcode ccurl_set_quick_exit(CURL *easy) {
     (void)easy;
     return CURLE_OK;
 #endif
+}
+// Limits the time for which parsed CA certificates are reused (7.87; older versions parse them for each connection).
+static inline CURLcode ccurl_set_ca_cache_seconds(CURL *easy, long seconds) {
+#if LIBCURL_VERSION_NUM >= 0x075700
+    return curl_easy_setopt(easy, CURLOPT_CA_CACHE_TIMEOUT, seconds);
+#else
+    (void)easy;
+    (void)seconds;
+    return CURLE_OK;
+#endif
+}
+static inline void ccurl_multi_set_socket_callback(CURLM *multi, ccurl_socket_callback value, void *user) {
+    curl_multi_setopt(multi, CURLMOPT_SOCKETFUNCTION, value);
+    curl_multi_setopt(multi, CURLMOPT_SOCKETDATA, user);
 }
 static inline CURLMcode ccurl_multi_set_long(CURLM *multi, CURLMoption option, long value) {
     return curl_multi_setopt(multi, option, value);

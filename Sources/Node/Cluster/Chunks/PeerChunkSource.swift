@@ -174,6 +174,8 @@ package final class PeerChunkSource: PeerFetcher {
         case .cancelled: pace.cancellation(now: now)
         case .timeout: .stalled
         case .crowded: .crowded
+        // The request never left this node.
+        case .overloaded: .cancelled(silence: .zero)
         default: .failed
         }
     }

@@ -73,6 +73,9 @@ package final class ImageSharing: Sendable {
         }
     }
 
+    /// Whether an image is shared with every node of the cluster.
+    package func isPublic(_ image: Digest) -> Bool { images.withLock { $0[image].map { $0.key == nil } ?? false } }
+
     func manifest(withBlob id: WireID) -> Digest? { images.withLock { $0.filter { $1.blobs.contains(id) }.keys.min() } }
 
     // MARK: - From peers

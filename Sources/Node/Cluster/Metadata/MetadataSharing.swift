@@ -74,6 +74,11 @@ package final class MetadataSharing: Sendable {
         if isHere, let lifetime { expireMetadata(of: manifest, after: lifetime) }
     }
 
+    /// Whether this node announces the document.
+    package func has(_ document: MetadataDocument, of manifest: Digest) -> Bool {
+        shared(manifest)?.present[document] != nil
+    }
+
     private func changeMetadata(of manifest: Digest, _ change: @Sendable (inout SharedMetadata) -> Void) {
         state.withLock { state in
             guard var shared = state.shared[manifest] else { return }
@@ -131,7 +136,7 @@ package final class MetadataSharing: Sendable {
         view.state.withLock { [now] state in
             let selector: PeerSelector = state.selector
             return !state.index.holders(
-                ofChunk: document.rawValue, of: SharedMetadata.chunkCount, in: shared.id, for: view.own, now: now
+                ofChunk: document.chunk, of: SharedMetadata.chunkCount, in: shared.id, for: view.own, now: now
             ) { !shared.avoided.contains($0) && selector.isUsable($0, now: now) }.isEmpty
         }
     }
@@ -225,7 +230,7 @@ package struct MetadataSearch {
         (self.sharing, self.document, self.manifest, self.limit) = (sharing, document, manifest, limit)
         guard let id = sharing.shared(manifest)?.id else { return }
         search = PeerSearch(
-            .document, mayWait ? .first : .last, number: document.rawValue, of: SharedMetadata.chunkCount, in: id,
+            .document, mayWait ? .first : .last, number: document.chunk, of: SharedMetadata.chunkCount, in: id,
             within: PeerSearch.documentTime)
     }
 

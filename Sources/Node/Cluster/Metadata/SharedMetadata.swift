@@ -3,10 +3,16 @@ import Gossip
 import Integrity
 import LinuxSystem
 
-/// The documents of an image's metadata that a node announces, by their numbers on the wire. Higher numbers are the
-/// parts that the index document names.
+/// The documents of an image's metadata that a node announces, by their numbers on the wire.
 package enum MetadataDocument: Int, Sendable, CaseIterable {
     case config, index, trace
+    case learnedTrace = 65_536
+
+    /// The numbers from here up to `learnedTrace` are the parts that the index document names.
+    package static let firstIndexPart: Int = 3
+
+    /// The chunk that stands for the document in a node's content record.
+    var chunk: Int { self == .learnedTrace ? 3 : rawValue }
 }
 
 /// The metadata of one image as peers know it: docs/internals/formats/lazy.md, "Metadata among peers". A value.
@@ -16,9 +22,8 @@ struct SharedMetadata {
     /// Opens a document; nil when it is not here.
     typealias Supplier = @Sendable (_ number: Int) async -> File?
 
-    /// One more than there are documents. So the record is never complete, and does not count among a node's complete
-    /// blobs, which scripts wait for.
-    static let chunkCount: Int = MetadataDocument.allCases.count + 1
+    /// Every release divides the record into this many chunks.
+    static let chunkCount: Int = 4
 
     let manifest: Digest
     let key: ManifestKey
@@ -40,10 +45,12 @@ struct SharedMetadata {
         id = WireID.metadata(manifest, key: key)
     }
 
+    /// Never complete, so that it does not count among a node's complete blobs, which scripts wait for.
     var record: ContentRecord {
-        let bits: UInt8 = present.keys.reduce(0) { $0 | 1 << UInt8($1.rawValue) }
+        let bits: UInt8 = present.keys.reduce(0) { $0 | 1 << UInt8($1.chunk) }
         return bits == 0
-            ? ContentRecord(.registered) : ContentRecord(residency: [bits], chunkCount: Self.chunkCount)
+            ? ContentRecord(.registered)
+            : ContentRecord(.partial, coverage: Coverage(residency: [bits], chunkCount: Self.chunkCount))
     }
 
     func digest(of number: Int) -> Digest { WireID.document(UInt32(clamping: number), of: manifest) }

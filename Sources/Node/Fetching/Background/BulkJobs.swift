@@ -30,7 +30,8 @@ struct BulkJobs {
             notBefore: now + request.delay, progress: request.progress, completion: request.completion)
         jobs.append(job)
         // The chunks of a trace start no read-ahead. The trace itself names the chunks that follow.
-        guard job.kind == .replay else { return }
+        // A learned trace comes from any peer, and must not be able to slow down a sequential reader.
+        guard job.kind == .replay, !request.isLearned else { return }
         for portion in job.portions { if let chunks = portion.chunks { book[portion.blob].setTraced(chunks) } }
     }
 
@@ -85,11 +86,15 @@ struct BulkJobs {
         let kind = jobs[number].kind
         // A recording must see everything that readers ask for, so nothing may be fetched before they do.
         if kind != .prefetch, jobs[number].portions.contains(where: { recordings.covers($0.blob) }) { return nil }
-        let room = BulkJob.window - jobs[number].outstanding.count
+        guard !jobs[number].isAtEnd else { return nil }
+        let blob: BlobID = jobs[number].portions[jobs[number].portion].blob
+        let link: LinkEstimate = scheduler.estimate(for: blob)
+        let window: Int = BulkJob.window(on: link)
+        let room: Int = window - jobs[number].outstanding.count
         // Chunks are asked for in batches, so that ranges are long.
-        guard !jobs[number].isAtEnd, room >= BulkJob.window / 2,
-            scheduler.pendingSpeculative + room <= scheduler.limits.otherChunks
-        else { return nil }
+        guard room >= window / 2, scheduler.pendingSpeculative + room <= scheduler.limits.otherChunks else {
+            return nil
+        }
         var bytes = Int.max
         if kind == .hydration {
             guard hydrationAllowed?.contains(jobs[number].id) ?? true else {
@@ -97,12 +102,18 @@ struct BulkJobs {
                 return nil
             }
             // Images are hydrated one after the other, rather than a little of each.
-            guard scheduler.pendingBackground < BulkJob.window else { return nil }
-            bytes = pacer.allowance(pendingDemand: scheduler.urgentDemand + scheduler.pendingReplay, now: now)
+            guard scheduler.pendingBackground < window else { return nil }
+            // A distant link is idle while readers wait, unless their read-ahead fills it.
+            let isReadingAhead: Bool =
+                scheduler.pendingSpeculative > scheduler.pendingReplay + scheduler.pendingBackground
+            let readers: Int = scheduler.pausesBackground(of: blob) || isReadingAhead ? scheduler.urgentDemand : 0
+            bytes = pacer.allowance(pendingDemand: readers + scheduler.pendingReplay, now: now)
             let inFlight: Int = jobs[number].outstanding.reduce(0) {
                 $0 + (book[$1.blob].description?.layout.index[$1.chunk].size ?? 0)
             }
-            bytes = min(bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, now: now))
+            let roundTrip: Int = link.isFar ? link.bandwidthDelayBytes : 0
+            bytes = min(
+                bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, roundTripBytes: roundTrip, now: now))
             guard bytes > 0 else { return nil }
         }
         let next = jobs[number].next(book, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })

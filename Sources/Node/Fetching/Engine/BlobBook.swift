@@ -51,6 +51,7 @@ struct BlobBook {
         /// The repositories that the scheduler knows.
         var knownOrigins: [BlobOrigin] = []
         var detector: ReadAheadDetector?
+        private var around: ReadAround?
         /// The chunks of each file that has several; nil when they are not known.
         var files: [Range<Int>]?
         /// Whether no description could be found. Readers then get an error at once.
@@ -62,6 +63,8 @@ struct BlobBook {
         var traced: [UInt8] = []
         /// Whether the blob was read since the last snapshot.
         var isUsed = false
+
+        init(id: BlobID, key: BlobKey) { (self.id, self.key) = (id, key) }
 
         func isResident(_ chunk: Int) -> Bool { Self.isSet(chunk, residency) }
         func isTraced(_ chunk: Int) -> Bool { Self.isSet(chunk, traced) }
@@ -132,16 +135,33 @@ struct BlobBook {
         }
 
         /// Notes an access, and returns the chunks that its reader will want next.
-        mutating func readAhead(after chunk: Int, _ limits: ReadAheadDetector.Limits) -> Range<Int> {
+        mutating func readAhead(after chunk: Int, _ limits: ReadAheadDetector.Limits, _ roundTrip: RoundTrip) -> Range<
+            Int
+        > {
             guard description != nil, !isTraced(chunk) else { return 0..<0 }
             if detector == nil {
                 detector = ReadAheadDetector(chunkCount: chunkCount, rawSize: rawSize, limits: limits)
                 detector?.files = files
             }
-            return detector?.access(chunk) ?? 0..<0
+            return detector?.access(chunk, roundTrip) ?? 0..<0
         }
 
-        fileprivate mutating func forgetHandle() { (handle, residency, traced, detector) = (nil, [], [], nil) }
+        /// Notes a miss, and returns the neighbors to fetch while its reader waits.
+        mutating func readAround(
+            _ chunk: Int, _ limits: ReadAheadDetector.Limits, _ roundTrip: RoundTrip, isPending: (ChunkKey) -> Bool
+        ) -> [Int] {
+            guard roundTrip != .negligible, !isTraced(chunk) else { return [] }
+            var policy: ReadAround =
+                around ?? ReadAround(chunkCount: chunkCount, rawSize: rawSize, maxBytes: limits.maxAroundBytes)
+            defer { around = policy }
+            return policy.miss(chunk, roundTrip) {
+                isResident($0) ? .resident : isPending(ChunkKey(id, $0)) ? .pending : .absent
+            }
+        }
+
+        fileprivate mutating func forgetHandle() {
+            (handle, residency, traced, detector, around) = (nil, [], [], nil, nil)
+        }
 
         mutating func setResident(_ chunk: Int) {
             if chunk >> 3 < residency.count { residency[chunk >> 3] |= 1 << UInt8(chunk & 7) }

@@ -15,6 +15,7 @@ import Telemetry
 package final class FetchEngine {
     package struct Settings: Sendable {
         package var limits: FetchLimits = FetchLimits()
+        package var slots: SlotPool.Limits = SlotPool.Limits()
         /// Nil turns read-ahead off.
         package var readAhead: ReadAheadDetector.Limits?
         package var hydrationRate: UInt64?
@@ -55,7 +56,9 @@ package final class FetchEngine {
         self.logger = logger
         scheduler = FetchScheduler(limits: settings.limits, seed: Monotonic.now.nanoseconds)
         locator = ChunkLocator(catalogue: catalogue, peers: sources.peers, metrics: metrics)
-        ranges = RangeRunner(arena: arena, decoders: decoders, results: pipeline, metrics: metrics, logger: logger)
+        ranges = RangeRunner(
+            arena: arena, limits: settings.slots, decoders: decoders, results: pipeline, metrics: metrics,
+            logger: logger)
         misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
         bulk = BulkJobs(hydrationRate: settings.hydrationRate, metrics: metrics)
     }
@@ -69,7 +72,9 @@ package final class FetchEngine {
             let deadline = nextWake().map { wake in
                 Monotonic(nanoseconds: start.nanoseconds + UInt64(max(0, wake / .nanoseconds(1))))
             }
-            for input in pipeline.take(until: deadline) {
+            let inputs: [FetchPipeline.Input] = pipeline.take(until: deadline)
+            for event in ranges.measurements(now: now) { perform(event) }
+            for input in inputs {
                 handle(input)
                 if case .stop = input { return }
             }
@@ -136,7 +141,8 @@ package final class FetchEngine {
         case .hasten(let id, let delay): bulk.hasten(id, to: now + delay)
         case .startBulk(let request): bulk.start(request, &book, now: now)
         case .stopBulk(let id): bulk.stop(id)
-        case .startRecording(let id, let keys): recordings.start(id, of: keys.map { book.id(of: $0) })
+        case .startRecording(let id, let keys, let isPassive):
+            recordings.start(id, of: keys.map { book.id(of: $0) }, isPassive: isPassive)
         case .endRecording(let id): recordings.end(id)
         case .relay(let key, let chunks, let asker): relay(key, chunks, within: asker)
         case .follow(let key, let chunk, let asker):
@@ -161,7 +167,7 @@ package final class FetchEngine {
                 guard let id = book.id(ofHandle: at.blob) else { continue }
                 book[id].isUsed = true
                 recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
-                readAhead(id, Int(at.chunk))
+                readAhead(id, Int(at.chunk), isMiss: false)
             }
         case .filled(let at, let slot, let status, let errno): noteFilled(at, slot, status, errno)
         case .residencyBits(let handle, _, let bits):
@@ -191,13 +197,22 @@ package final class FetchEngine {
         }
         misses.noteMiss(key, of: book[id], now: now)
         perform(.miss(key))
-        readAhead(id, chunk)
+        readAhead(id, chunk, isMiss: true)
     }
 
     /// Asks for the chunks that the reader of this one will want next.
-    private func readAhead(_ id: BlobID, _ chunk: Int) {
-        guard let limits = settings.readAhead, !recordings.covers(id) else { return }
-        let keys = book[id].readAhead(after: chunk, limits).map { ChunkKey(id, $0) }
+    private func readAhead(_ id: BlobID, _ chunk: Int, isMiss: Bool) {
+        guard let limits = settings.readAhead, !recordings.covers(id), let layout = book[id].description?.layout
+        else { return }
+        // While the disk is nearly full, wrong guesses would take the room of chunks that are read.
+        let mayGuess: Bool = limits.isAdaptive && bulk.hydrationAllowed == nil
+        let roundTrip: RoundTrip = mayGuess ? RoundTrip(scheduler.estimate(for: id), layout) : .negligible
+        wantAhead(book[id].readAhead(after: chunk, limits, roundTrip), of: id)
+        if isMiss { wantAhead(book[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id) }
+    }
+
+    private func wantAhead(_ chunks: some Sequence<Int>, of id: BlobID) {
+        let keys: [ChunkKey] = chunks.map { ChunkKey(id, $0) }
             .filter { !book[id].isResident($0.chunk) && !scheduler.isPending($0) }
         guard !keys.isEmpty else { return }
         metrics.readAheadChunks.increment(by: UInt64(keys.count))

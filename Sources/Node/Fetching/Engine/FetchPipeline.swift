@@ -46,8 +46,9 @@ package final class FetchPipeline: Sendable {
         case hydrationRate(UInt64?)
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
-        /// Records the first accesses to chunks of these blobs. Meanwhile none of their chunks is fetched ahead.
-        case startRecording(UInt64, [BlobKey])
+        /// Records the first accesses to chunks of these blobs. Unless the recording is passive, none of their chunks
+        /// is fetched ahead meanwhile.
+        case startRecording(UInt64, [BlobKey], isPassive: Bool)
         case endRecording(UInt64)
         /// Another node waits for these chunks, maybe within a trace.
         case relay(BlobKey, [Int], TraceContext?)
@@ -75,6 +76,8 @@ package final class FetchPipeline: Sendable {
         let delay: Duration
         var progress: (@Sendable (BulkJob.Outcome) -> Void)?
         var completion: (@Sendable (BulkJob.Outcome) -> Void)?
+        /// Whether a replay is of a learned trace, which may be wrong or incomplete.
+        var isLearned: Bool = false
     }
 
     /// Chunks of one blob; nil means all of them.
@@ -196,17 +199,20 @@ package final class FetchPipeline: Sendable {
 
     /// Fetches the absent ones of these chunks in order, at the same time as their readers. It returns and is cancelled
     /// like `prefetch`.
-    package func replay(_ portions: [Portion]) async -> BulkJob.Outcome { await run(.replay, portions) }
+    package func replay(_ portions: [Portion], isLearned: Bool = false) async -> BulkJob.Outcome {
+        await run(.replay, portions, isLearned: isLearned)
+    }
 
     private func run(
-        _ kind: BulkJob.Kind, _ portions: [Portion], progress: (@Sendable (BulkJob.Outcome) -> Void)? = nil
+        _ kind: BulkJob.Kind, _ portions: [Portion], isLearned: Bool = false,
+        progress: (@Sendable (BulkJob.Outcome) -> Void)? = nil
     ) async -> BulkJob.Outcome {
         let id = nextBulk.wrappingAdd(1, ordering: .relaxed).oldValue
         return await withTaskCancellationHandler {
             await withCheckedContinuation { continuation in
                 let request = BulkRequest(
                     id: id, kind: kind, portions: portions, delay: .zero, progress: progress,
-                    completion: { continuation.resume(returning: $0) })
+                    completion: { continuation.resume(returning: $0) }, isLearned: isLearned)
                 if !accepts(.startBulk(request)) { continuation.resume(returning: BulkJob.Outcome()) }
                 // The handler below may have run before the job was there to be stopped.
                 if Task.isCancelled { post(.stopBulk(id)) }
@@ -217,9 +223,9 @@ package final class FetchPipeline: Sendable {
     }
 
     /// Notes the order in which chunks of these blobs are first accessed, until `endRecording`.
-    package func record(_ blobs: [BlobKey]) -> UInt64 {
+    package func record(_ blobs: [BlobKey], isPassive: Bool = false) -> UInt64 {
         let id = nextBulk.wrappingAdd(1, ordering: .relaxed).oldValue
-        post(.startRecording(id, blobs))
+        post(.startRecording(id, blobs, isPassive: isPassive))
         return id
     }
 

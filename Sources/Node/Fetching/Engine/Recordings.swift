@@ -4,16 +4,18 @@ import OCISpec
 
 /// Running recordings of the chunks that readers access first, by their number.
 struct Recordings {
-    private var all: [UInt64: (blobs: [BlobID], recorder: AccessRecorder)] = [:]
+    private var all: [UInt64: (blobs: [BlobID], recorder: AccessRecorder, isPassive: Bool)] = [:]
 
-    mutating func start(_ id: UInt64, of blobs: [BlobID]) {
-        all[id] = (blobs, AccessRecorder(blobs: blobs, maxRuns: AccessTrace.maxRuns))
+    /// A passive recording only observes: chunks are fetched ahead as usual.
+    mutating func start(_ id: UInt64, of blobs: [BlobID], isPassive: Bool = false) {
+        let maxRuns: Int = isPassive ? LearnedTrace.maxChunks : AccessTrace.maxRuns
+        all[id] = (blobs, AccessRecorder(blobs: blobs, maxRuns: maxRuns), isPassive)
     }
 
     mutating func end(_ id: UInt64) { all[id] = nil }
 
-    /// Whether accesses to this blob are being recorded.
-    func covers(_ blob: BlobID) -> Bool { all.values.contains { $0.recorder.covers(blob) } }
+    /// Whether a recording forbids fetching chunks of this blob ahead.
+    func covers(_ blob: BlobID) -> Bool { all.values.contains { !$0.isPassive && $0.recorder.covers(blob) } }
 
     mutating func noteAccess(_ key: ChunkKey) {
         for id in all.keys { all[id]?.recorder.access(key) }

@@ -35,6 +35,9 @@ package final class Arena: @unchecked Sendable {
         UnsafeMutableRawBufferPointer(start: base + Int(number) * slotSize, count: slotSize)
     }
 
+    /// Gives the pages of a free slot back to the system.
+    package func release(slot: UInt32) { _ = madvise(base + Int(slot) * slotSize, slotSize, Int32(MADV_REMOVE)) }
+
     /// Gives all pages back to the system. No slot may be in use.
     package func release() {
         // MADV_REMOVE frees the memfd's pages for both processes (madvise(2)). A failure costs memory, nothing else.

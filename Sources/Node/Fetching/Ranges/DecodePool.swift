@@ -1,5 +1,7 @@
+import Concurrency
 import Glibc
 import LinuxSystem
+import Synchronization
 import Zstandard
 
 /// One stored frame on its way to the decoder. The memory is outside Swift's arrays, so that no byte is written twice.
@@ -21,60 +23,46 @@ final class FrameBuffer: @unchecked Sendable {
     var bytes: UnsafeRawBufferPointer { UnsafeRawBufferPointer(memory) }
 }
 
-/// Threads that decompress frames. Each has a context of its own. Thread-safe.
+/// Threads that decompress frames. They start on demand. Thread-safe.
 package final class DecodePool: Sendable {
     private struct Job: @unchecked Sendable {
         // @unchecked: `output` is an arena slot that belongs to this job alone until `done` was called.
         let frame: FrameBuffer
         let output: UnsafeMutableRawBufferPointer
-        let done: @Sendable (Bool) -> Void
     }
 
-    private struct State {
-        var jobs: [Job] = []
-        var isStopped = false
+    private final class Context: @unchecked Sendable {
+        // @unchecked: it is either among the spare ones or used by one job.
+        let decompressor: FrameDecompressor
+
+        init() throws(ZstandardError) { decompressor = try FrameDecompressor() }
     }
 
-    private let state = Monitor(State())
+    /// Contexts that are kept between jobs, of about 100 KiB each.
+    private static let maxSpare: Int = 8
 
-    /// Starts the threads.
-    package init(threads: Int) throws(SystemError) {
-        let state = self.state
-        for number in 0..<threads { try Thread.start("decode\(number)") { Self.work(state) } }
-    }
+    private let work: WorkQueue
+    private let spare: Mutex<[Context]> = Mutex([])
 
-    deinit { stop() }
+    /// `threads` is the most that run at once.
+    package init(threads: Int) throws(SystemError) { work = try WorkQueue("decode", threads: threads) }
 
     /// Ends the threads after the queued jobs.
-    package func stop() { state.update { $0.isStopped = true } }
+    package func stop() { work.stop() }
 
     /// Decodes a frame into exactly `output`. `done` is called on a decoder's thread, with true when that worked. The
     /// number of jobs is bounded by the arena's slots. After `stop` jobs are dropped, and `done` is not called.
     func decode(
         _ frame: FrameBuffer, into output: UnsafeMutableRawBufferPointer, done: @escaping @Sendable (Bool) -> Void
     ) {
-        let job = Job(frame: frame, output: output, done: done)
-        state.update { state in
-            if !state.isStopped { state.jobs.append(job) }
-        }
+        let job = Job(frame: frame, output: output)
+        work.post { done(self.run(job)) }
     }
 
-    private static func work(_ state: Monitor<State>) {
-        // There is no context only when memory is short. The frames then count as undecodable and are tried again.
-        let decompressor = try? FrameDecompressor()
-        while let job = next(state) {
-            do throws(ZstandardError) {
-                try decompressor?.decompress(job.frame.bytes, into: job.output)
-                job.done(decompressor != nil)
-            } catch { job.done(false) }
-        }
-    }
-
-    private static func next(_ state: Monitor<State>) -> Job? {
-        let job: Job?? = state.wait { state in
-            if !state.jobs.isEmpty { return .some(state.jobs.removeFirst()) }
-            return state.isStopped ? .some(nil) : nil
-        }
-        return job ?? nil
+    private func run(_ job: Job) -> Bool {
+        // There is no context only when memory is short. The frame then counts as undecodable and is tried again.
+        guard let context: Context = spare.withLock({ $0.popLast() }) ?? (try? Context()) else { return false }
+        defer { spare.withLock { if $0.count < Self.maxSpare { $0.append(context) } } }
+        return (try? context.decompressor.decompress(job.frame.bytes, into: job.output)) != nil
     }
 }

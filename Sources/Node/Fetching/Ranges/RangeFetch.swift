@@ -2,6 +2,7 @@ import ChunkModel
 import ChunkResolution
 import Glibc
 import HTTPTransfer
+import LinuxSystem
 import Synchronization
 
 /// Takes the bytes of one range as they come, and sends each chunk to the gate the moment it is complete.
@@ -26,6 +27,14 @@ final class RangeFetch: Sendable {
     let plan: RangePlan
     private let parts: Dependencies
     private let state: Mutex<State>
+    /// The arrival of the first byte in `Monotonic` nanoseconds, or 0, and the bytes since. They are apart from `state`,
+    /// so that the engine does not wait for a copy in order to read them.
+    private let firstByte: Atomic<UInt64> = Atomic(0)
+    private let received: Atomic<UInt64> = Atomic(0)
+    /// Bytes on the wire per byte taken. An archive arrives here decompressed.
+    private let wireRatio: Double
+    /// The start, in the scheduler's time and on the clock.
+    private let begun: (time: Duration, clock: Monotonic)
 
     private struct State {
         var rank: FetchRank
@@ -39,17 +48,28 @@ final class RangeFetch: Sendable {
         var frame: FrameBuffer?
         /// Bytes that were taken from a piece which was then refused. They will be offered again from its start.
         var taken = 0
-        var bytes: UInt64 = 0
         /// Number of frames being decoded.
         var decoding = 0
         /// Set when no more bytes come, and called when the last frame is decoded.
         var onDone: (@Sendable (_ delivered: Int, _ bytes: UInt64) -> Void)?
     }
 
-    init(plan: RangePlan, _ parts: Dependencies) {
+    init(plan: RangePlan, _ parts: Dependencies, now: Duration) {
+        begun = (now, Monotonic.now)
         self.plan = plan
         self.parts = parts
         state = Mutex(State(rank: plan.rank))
+        let rawBytes: Int = max(1, parts.layout.rawRange(of: plan.chunks).count)
+        wireRatio = parts.decoders == nil ? min(1, Double(plan.stored.count) / Double(rawBytes)) : 1
+    }
+
+    /// The range's progress; nil before its first byte.
+    var sample: RangeSample? {
+        let first: UInt64 = firstByte.load(ordering: .relaxed)
+        guard first > 0 else { return nil }
+        return RangeSample(
+            id: plan.id, firstByte: begun.time + .nanoseconds(first - begun.clock.nanoseconds),
+            bytes: Int(Double(received.load(ordering: .relaxed)) * wireRatio))
     }
 
     /// Raises the rank, since a reader waits for the range now.
@@ -60,7 +80,8 @@ final class RangeFetch: Sendable {
 
     /// Takes the next bytes of the range.
     func take(_ piece: UnsafeRawBufferPointer) -> SinkDecision {
-        state.withLock { state in
+        if firstByte.load(ordering: .relaxed) == 0 { firstByte.store(Monotonic.now.nanoseconds, ordering: .relaxed) }
+        return state.withLock { state in
             let again = min(state.taken, piece.count)
             state.taken -= again
             var rest = piece.dropFirst(again)
@@ -76,7 +97,7 @@ final class RangeFetch: Sendable {
                 copy(UnsafeRawBufferPointer(rebasing: rest.prefix(count)), slot, size, &state)
                 rest = rest.dropFirst(count)
                 state.filled += count
-                state.bytes += UInt64(count)
+                received.add(UInt64(count), ordering: .relaxed)
                 if state.filled == size { handOn(chunk, slot, &state) }
             }
             return .continue
@@ -89,8 +110,11 @@ final class RangeFetch: Sendable {
 
     private func slot(for chunk: Int, _ state: inout State) -> UInt32? {
         if let slot = state.slot { return slot }
-        state.slot = parts.slots.take(
-            parts.layout.index[chunk].size, state.rank, from: plan.source, range: plan.id, resume: parts.resume)
+        let request: SlotQueue.Request = SlotQueue.Request(
+            range: plan.id, size: parts.layout.index[chunk].size,
+            frameSize: parts.decoders == nil ? 0 : sizeOnTheWire(chunk), rank: state.rank, source: plan.source,
+            yieldsToReaders: plan.yieldsToReaders)
+        state.slot = parts.slots.take(request, resume: parts.resume)
         return state.slot
     }
 
@@ -112,6 +136,7 @@ final class RangeFetch: Sendable {
         state.slot = nil
         guard let decoders = parts.decoders, let frame = state.frame.take() else { return fill(chunk, slot, size) }
         state.decoding += 1
+        parts.slots.markDecoding(slot)
         let output = UnsafeMutableRawBufferPointer(rebasing: parts.arena.slot(slot).prefix(size))
         decoders.decode(frame, into: output) { isGood in
             if isGood {
@@ -136,7 +161,7 @@ final class RangeFetch: Sendable {
         let done = state.withLock { state -> (() -> Void)? in
             state.decoding -= 1
             guard state.decoding == 0, let onDone = state.onDone.take() else { return nil }
-            let (delivered, bytes) = (state.delivered, state.bytes)
+            let (delivered, bytes) = (state.delivered, received.load(ordering: .relaxed))
             return { onDone(delivered, bytes) }
         }
         done?()
@@ -149,7 +174,7 @@ final class RangeFetch: Sendable {
         let (now, slot) = state.withLock { state -> ((Int, UInt64)?, UInt32?) in
             state.frame = nil
             let slot: UInt32? = state.slot.take()
-            if state.decoding == 0 { return ((state.delivered, state.bytes), slot) }
+            if state.decoding == 0 { return ((state.delivered, received.load(ordering: .relaxed)), slot) }
             state.onDone = onDone
             return (nil, slot)
         }

@@ -4,6 +4,7 @@ import ChunkResolution
 import LinuxSystem
 import Logging
 import OCISpec
+import Synchronization
 
 /// Runs the range requests that the scheduler has planned, and owns the memory that their bytes pass through.
 ///
@@ -11,8 +12,15 @@ import OCISpec
 struct RangeRunner {
     /// Time without a fetch after which the arena's pages are given back.
     private static let arenaRest = Duration.seconds(2)
+    /// The shortest time between two reports of progress, each of which looks at every range.
+    private static let sampleInterval: Duration = .milliseconds(2)
 
-    let slots: Slots = Slots(SlotPool.Limits())
+    /// The ranges whose source has answered with status 429 or 503 since the last report.
+    private final class Throttled: Sendable {
+        let ranges: Mutex<Set<UInt64>> = Mutex([])
+    }
+
+    let slots: Slots
     private let arena: Arena
     private let decoders: DecodePool
     private let results: FetchPipeline
@@ -22,8 +30,14 @@ struct RangeRunner {
     private var installments: [UInt64: Installments] = [:]
     /// The time when the arena was last in use; nil once its pages are given back.
     private var arenaUsed: Duration?
+    private var nextSample: Duration = .zero
+    private let throttled: Throttled = Throttled()
 
-    init(arena: Arena, decoders: DecodePool, results: FetchPipeline, metrics: AgentMetrics, logger: Logger) {
+    init(
+        arena: Arena, limits: SlotPool.Limits = SlotPool.Limits(), decoders: DecodePool, results: FetchPipeline,
+        metrics: AgentMetrics, logger: Logger
+    ) {
+        slots = Slots(limits, in: arena)
         self.arena = arena
         self.decoders = decoders
         self.results = results
@@ -39,13 +53,14 @@ struct RangeRunner {
         let payments: Installments? = Installments(bytes: plan.stored.count, unpaid: plan.unpaid)
         var request: SourceRequest = request
         request.allowance = payments?.allowance
+        request.onThrottled = { [throttled] in throttled.ranges.withLock { _ = $0.insert(plan.id) } }
         guard let exchange: SourceExchange = source.begin(request) else { return false }
         let range: RangeFetch = RangeFetch(
             plan: plan,
             RangeFetch.Dependencies(
                 arena: arena, slots: slots, gate: gate, handle: handle, layout: layout,
                 decoders: layout.hasFrames && plan.source.peer == nil ? decoders : nil, resume: exchange.resume,
-                results: results))
+                results: results), now: now)
         arenaUsed = now
         installments[plan.id] = payments
         running[plan.id] = (request, range, stream(exchange, into: range, request))
@@ -77,6 +92,17 @@ struct RangeRunner {
         }
     }
 
+    /// What the running ranges say about their sources. Call it before the inputs of a turn, which may end them.
+    mutating func measurements(now: Duration) -> [FetchScheduler.Event] {
+        let refused: Set<UInt64> = throttled.ranges.withLock { exchange(&$0, with: []) }
+        let events: [FetchScheduler.Event] = refused.sorted().map { .throttled(range: $0) }
+        guard now >= nextSample else { return events }
+        let samples: [RangeSample] = running.values.compactMap { $0.range.sample }
+        guard !samples.isEmpty else { return events }
+        nextSample = now + Self.sampleInterval
+        return events + [.progress(samples)]
+    }
+
     func hasten(_ id: UInt64) { running[id]?.range.hasten() }
     func cancel(_ id: UInt64) { running[id]?.task.cancel() }
     func cancelAll() { for range in running.values { range.task.cancel() } }
@@ -105,7 +131,7 @@ struct RangeRunner {
         if !isSchedulerIdle || !slots.isIdle {
             arenaUsed = now
         } else if let used = arenaUsed, now - used >= Self.arenaRest {
-            arena.release()
+            slots.empty()
             arenaUsed = nil
         }
     }

@@ -6,40 +6,44 @@ import Synchronization
 /// Thread-safe.
 final class Slots: Sendable {
     private struct State {
-        var pool: SlotPool
+        var queue: SlotQueue
         /// Ranges that have to wait, by their number.
         var waiting: [UInt64: SourceExchange.Resume] = [:]
         /// For each slot that chunkgate was told of, the time when its bytes had come.
         var arrivals: [UInt32: Duration] = [:]
-        /// Whether readers wait anywhere. Background fetches rest then.
-        var isDemandPending = false
     }
 
     private let state: Mutex<State>
+    private let arena: Arena
 
-    init(_ limits: SlotPool.Limits) { state = Mutex(State(pool: SlotPool(limits))) }
+    init(_ limits: SlotPool.Limits, in arena: Arena) {
+        state = Mutex(State(queue: SlotQueue(limits)))
+        self.arena = arena
+    }
 
-    /// Takes a slot for the range. Nil when there is none: the transfer is resumed when it is worth asking again.
-    func take(
-        _ size: Int, _ rank: FetchRank, from source: FetchSource, range: UInt64, resume: @escaping SourceExchange.Resume
-    ) -> UInt32? {
+    /// Takes a slot for a range. Nil when there is none: the transfer is resumed when it is worth asking again.
+    func take(_ request: SlotQueue.Request, resume: @escaping SourceExchange.Resume) -> UInt32? {
         state.withLock { state in
-            if !(rank == .background && state.isDemandPending),
-                let slot = state.pool.take(size, rank, from: source)
-            {
-                return slot
-            }
-            state.waiting[range] = resume
-            return nil
+            let slot: UInt32? = state.queue.take(request)
+            state.waiting[request.range] = slot == nil ? resume : nil
+            return slot
         }
     }
 
-    var isIdle: Bool { state.withLock { $0.pool.isIdle } }
+    func markDecoding(_ slot: UInt32) { state.withLock { $0.queue.pool.markDecoding(slot) } }
+
+    /// Gives all pages back. No slot may be in use.
+    func empty() {
+        state.withLock { $0.queue.pool.noteEmptied() }
+        arena.release()
+    }
+
+    var isIdle: Bool { state.withLock { $0.queue.pool.isIdle } }
 
     func markSent(_ slot: UInt32, connection: UInt64, from source: FetchSource) {
         let now = SpanRecorder.now
         state.withLock { state in
-            state.pool.markSent(slot, connection: connection, from: source)
+            state.queue.pool.markSent(slot, connection: connection, from: source)
             state.arrivals[slot] = now
         }
     }
@@ -48,35 +52,45 @@ final class Slots: Sendable {
     @discardableResult
     func giveBack(_ slot: UInt32, connection: UInt64) -> (source: FetchSource?, arrived: Duration)? {
         changing { state in
-            let source = state.pool.giveBack(slot, connection: connection)
+            let source = state.queue.pool.giveBack(slot, connection: connection)
             return state.arrivals.removeValue(forKey: slot).map { (source, $0) }
         }
     }
 
-    func abandon(_ slot: UInt32) { changing { $0.pool.abandon(slot) } }
+    func abandon(_ slot: UInt32) { changing { $0.queue.pool.abandon(slot) } }
 
     func reclaim(connection: UInt64) {
         changing { state in
-            state.pool.reclaim(connection: connection)
+            state.queue.pool.reclaim(connection: connection)
             state.arrivals = [:]
         }
     }
 
     func setDemandPending(_ isPending: Bool) {
-        let wasPending: Bool = state.withLock { exchange(&$0.isDemandPending, with: isPending) }
+        let wasPending: Bool = state.withLock { exchange(&$0.queue.isDemandPending, with: isPending) }
         if wasPending && !isPending { changing { _ in } }
     }
 
     /// Lets a range ask again because its rank has changed, although no slot was freed.
     func wake(range: UInt64) { state.withLock { $0.waiting.removeValue(forKey: range) }?() }
 
-    func forget(range: UInt64) { state.withLock { $0.waiting[range] = nil } }
+    func forget(range: UInt64) {
+        changing { state in
+            state.waiting[range] = nil
+            state.queue.forget(range: range)
+        }
+    }
 
-    /// Changes the pool, and lets all waiting ranges ask again since there may be room. They are a dozen at most.
+    /// Changes the pool, and resumes the ranges that get a slot.
     @discardableResult
     private func changing<Result: Sendable>(_ body: (inout State) -> Result) -> Result {
-        let (result, waiting) = state.withLock { state in (body(&state), exchange(&state.waiting, with: [:])) }
-        for resume in waiting.values { resume() }
+        let (result, resumed) = state.withLock { state -> (Result, [SourceExchange.Resume]) in
+            let result: Result = body(&state)
+            // This happens under the lock, before another range can write to the slot.
+            for slot in exchange(&state.queue.pool.surplus, with: []) { arena.release(slot: slot) }
+            return (result, state.queue.grant().compactMap { state.waiting.removeValue(forKey: $0) })
+        }
+        for resume in resumed { resume() }
         return result
     }
 }

@@ -28,6 +28,8 @@ package struct SourceRequest: Sendable {
     package let trace: TraceContext?
     /// Set for a range that is longer than the download limits allow at once. Only an archive has such ranges.
     package var allowance: DownloadAllowance?
+    /// Called for each response with status 429 or 503, even if the source then retries.
+    package var onThrottled: @Sendable () -> Void = {}
 
     /// Digest and size of the blob as registries and stores have it.
     package var stored: Descriptor { description.stored }

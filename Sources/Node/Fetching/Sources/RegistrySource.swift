@@ -1,4 +1,5 @@
 import ChunkResolution
+import HTTPTransfer
 import OCISpec
 import RegistryClient
 
@@ -11,17 +12,23 @@ package struct RegistrySource: ChunkSource {
     package func begin(_ request: SourceRequest) -> SourceExchange? {
         let control = client.makeControl()
         return SourceExchange(control) { sink in
-            do throws(RegistryError) {
-                let result = try await client.blobRange(
-                    request.stored.digest, of: request.reference, range: request.storedRange,
-                    totalSize: request.stored.size, priority: request.priority, control: control,
-                    bypassingCaches: request.plan.bypassCaches, waitsForCache: false, sink: sink)
-                return RangeEnd("registry/" + result.host)
-            } catch {
-                return RangeEnd(
-                    "registry/" + request.reference.registry, failure: Self.failure(of: error), word: error.reason,
-                    isError: error.code != .cancelled, message: error.message)
-            }
+            await RegistryClient.$onThrottled.withValue(request.onThrottled) { await fetch(request, control, sink) }
+        }
+    }
+
+    private func fetch(
+        _ request: SourceRequest, _ control: TransferControl, _ sink: @escaping SourceExchange.Sink
+    ) async -> RangeEnd {
+        do throws(RegistryError) {
+            let result = try await client.blobRange(
+                request.stored.digest, of: request.reference, range: request.storedRange,
+                totalSize: request.stored.size, priority: request.priority, control: control,
+                bypassingCaches: request.plan.bypassCaches, waitsForCache: false, sink: sink)
+            return RangeEnd("registry/" + result.host)
+        } catch {
+            return RangeEnd(
+                "registry/" + request.reference.registry, failure: Self.failure(of: error), word: error.reason,
+                isError: error.code != .cancelled, message: error.message)
         }
     }
 

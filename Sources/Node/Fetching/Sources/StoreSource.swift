@@ -86,6 +86,7 @@ package final class StoreSource: NamedChunkSource {
                             ? .deliver(limit: UInt64(range.count))
                             : .collect(limit: Self.maxErrorBody, truncating: true)
                     }, body: sink))
+            if [429, 503].contains(result.head.status) { request.onThrottled() }
             return end(result.head.status, request.stored.digest)
         } catch {
             if error.code == .cancelled {

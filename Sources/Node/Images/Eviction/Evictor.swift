@@ -102,6 +102,7 @@ package struct Evictor {
             guard try await parts.catalogue.image(digest)?.isPinned != true else {
                 throw AgentError(.conflict, "image \(digest) is pinned")
             }
+            await replayer.learner.finish(digest)
             let freed = try await parts.gate.removeImage(digest)
             let keys = table.states[digest]?.keys ?? []
             // Another image may have come meanwhile.

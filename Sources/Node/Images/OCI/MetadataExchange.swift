@@ -37,11 +37,11 @@ struct IndexDocument: Codable, Sendable {
 
     /// The number on the wire of a part of the layer at `position`.
     static func number(of kind: LazyIndex.Kind, at position: Int) -> Int? {
-        kinds.firstIndex(of: kind).map { MetadataDocument.allCases.count + position * kinds.count + $0 }
+        kinds.firstIndex(of: kind).map { MetadataDocument.firstIndexPart + position * kinds.count + $0 }
     }
 
     func part(_ number: Int) -> (layer: Layer, kind: LazyIndex.Kind)? {
-        let (position, kind): (Int, Int) = (number - MetadataDocument.allCases.count)
+        let (position, kind): (Int, Int) = (number - MetadataDocument.firstIndexPart)
             .quotientAndRemainder(dividingBy: Self.kinds.count)
         return kind >= 0 && layers.indices.contains(position) ? (layers[position], Self.kinds[kind]) : nil
     }
@@ -62,7 +62,7 @@ struct TraceDocument: Codable, Sendable {
     static func id(of repository: Reference) -> Digest { SHA256.hash(Array(repository.name.utf8)) }
 }
 
-/// Gives peers the config, lazy index and access trace of images, and gets them from peers:
+/// Gives peers the config, lazy index and access traces of images, and gets them from peers:
 /// docs/internals/formats/lazy.md, "Metadata among peers". Thread-safe.
 final class MetadataExchange: Sendable {
     /// Limit of traces in memory: 64 × 2 MiB = 128 MiB at worst, and a few KiB each as a rule.
@@ -75,6 +75,7 @@ final class MetadataExchange: Sendable {
     private let traces: Mutex<[Digest: (document: TraceDocument, end: ContinuousClock.Instant)]> = Mutex([:])
     /// The index that peers last asked about, since they ask for many parts of it in a row.
     private let served: Mutex<(image: Digest, index: IndexDocument)?> = Mutex(nil)
+    private let isLearning: Atomic<Bool> = Atomic(false)
 
     init(cluster: ClusterNode, content: ContentStore, disk: WorkQueue, gate: GateClient) {
         (self.cluster, self.content, self.disk, self.gate) = (cluster, content, disk, gate)
@@ -165,14 +166,67 @@ final class MetadataExchange: Sendable {
                     continue
                 }
                 let trace: AccessTrace? = try document.trace.map { try AccessTrace(decoding: Array($0.utf8)) }
-                // A peer with another index of a layer may count other chunks.
-                do { try trace?.check(image: manifest.digest, blobs: try manifest.traceBlobs()) } catch { continue }
+                if let trace, !Self.matches(trace, manifest) { continue }
                 return (trace, min(.seconds(document.secondsLeft), TraceDocument.lifetime))
             } catch {
                 cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
             }
         }
         return nil
+    }
+
+    // MARK: - Learned trace
+
+    /// Whether learned traces are recorded, requested and served.
+    var sharesLearnedTraces: Bool {
+        get { isLearning.load(ordering: .relaxed) }
+        set { isLearning.store(newValue, ordering: .relaxed) }
+    }
+
+    /// Nil when there is none, or it is damaged or does not match the image.
+    func storedLearnedTrace(of manifest: ImageManifest) async -> AccessTrace? {
+        await storedLearnedTrace(of: manifest.digest).flatMap { Self.matches($0, manifest) ? $0 : nil }
+    }
+
+    /// The file is parsed before it is served, since a peer avoids a node that sends a torn one.
+    private func storedLearnedTrace(of image: Digest) async -> AccessTrace? {
+        await disk.run { [content] in
+            try? AccessTrace(decoding: content.file(.trace, image).contents(limit: LearnedTrace.maxBytes))
+        }
+    }
+
+    /// Stores a trace for peers. If that fails, they ask other nodes.
+    func store(learned trace: AccessTrace, of manifest: ImageManifest) async {
+        let isStored: Bool = await disk.run { [content] in
+            (try? content.write(.trace, trace.image, trace.encoded())) != nil
+        }
+        if isStored { announceLearnedTrace(of: manifest) }
+    }
+
+    func announceLearnedTrace(of manifest: ImageManifest) {
+        guard !cluster.metadata.has(.learnedTrace, of: manifest.digest) else { return }
+        share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        cluster.metadata.settle(.learnedTrace, of: manifest.digest, isHere: true)
+    }
+
+    /// The first learned trace of a peer that matches the image. No peer is waited for.
+    func learnedTrace(of manifest: ImageManifest) async -> AccessTrace? {
+        await cluster.metadata.seekMetadata(.learnedTrace, of: manifest.digest, isFirst: false)
+        var search: MetadataSearch = MetadataSearch(
+            cluster.metadata, for: .learnedTrace, of: manifest.digest, limit: LearnedTrace.maxBytes, mayWait: false)
+        while let (peer, bytes) = await search.next() {
+            guard let trace = try? AccessTrace(decoding: bytes) else {
+                cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
+                continue
+            }
+            if Self.matches(trace, manifest) { return trace }
+        }
+        return nil
+    }
+
+    /// A peer with another index of a layer may count other chunks.
+    private static func matches(_ trace: AccessTrace, _ manifest: ImageManifest) -> Bool {
+        (try? trace.check(image: manifest.digest, blobs: try manifest.traceBlobs())) != nil
     }
 
     // MARK: - For peers
@@ -188,6 +242,7 @@ final class MetadataExchange: Sendable {
             var document: TraceDocument = known.document
             document.secondsLeft = (known.end - .now).components.seconds
             return try? OCIJSON.encode(document)
+        case .learnedTrace: return sharesLearnedTraces ? await storedLearnedTrace(of: image)?.encoded() : nil
         case nil: return await part(number, of: image)
         }
     }

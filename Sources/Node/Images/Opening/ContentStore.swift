@@ -14,6 +14,8 @@ package struct ContentStore: Sendable {
         case lazy
         /// The digests of the image indexes that led to an image, named by its manifest.
         case parents
+        /// The learned access trace that peers get, named by the image's manifest.
+        case trace
     }
 
     let directory: String
@@ -100,6 +102,7 @@ package struct ContentStore: Sendable {
         }
         remove(.lazy, manifest)
         remove(.parents, manifest)
+        remove(.trace, manifest)
         remove(.manifest, manifest)
     }
 

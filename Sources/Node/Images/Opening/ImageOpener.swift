@@ -92,7 +92,10 @@ package struct ImageOpener {
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addPlaces(blobs)
             kind.guideReadAhead()
-            if let lookup { replayer.replay(lookup, manifest) }
+            if let lookup {
+                let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }
+                replayer.replay(lookup, manifest, blobs, isComplete: isComplete, isSpaceShort: space.isSpaceShort)
+            }
             return opened.info
         } catch {
             lookup?.cancel()
@@ -162,6 +165,7 @@ package struct ImageOpener {
         describe(blobs, isMounted: table.isMounted(manifest.digest))
         kind.offerToPeers()
         parts.pipeline.post(.shared(manifest.keys))
+        await replayer.learner.announce(manifest)
     }
 
     /// Takes over the gate's data on an image: handles and residency go to the pipeline. Throws `gateAway` when the

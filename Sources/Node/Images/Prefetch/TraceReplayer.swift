@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import ChunkResolution
 import Concurrency
 import ControlAPI
 import Fetching
@@ -7,6 +8,18 @@ import Logging
 import OCISpec
 import RegistryClient
 import Telemetry
+
+/// The access traces that a mount has found.
+struct FoundTraces: Sendable {
+    /// The trace that is attached to the image in its repository.
+    var published: AccessTrace?
+    /// The reason why it is unknown whether one is attached.
+    var error: (any Error)?
+    /// Only looked for when there is no published trace.
+    var learned: AccessTrace?
+}
+
+typealias TraceLookup = Task<FoundTraces, Never>
 
 /// Replays access traces: docs/internals/formats/trace.md. Replays always run in the background, and a mount never waits for
 /// them. If a trace cannot be fetched, its chunks only lose their head start.
@@ -17,17 +30,18 @@ final class TraceReplayer {
 
     private let parts: ImageDependencies
     private let finder: TraceFinder
+    let learner: TraceLearner
     var isEnabled: Bool
     /// Access traces being looked for or replayed. A new replay replaces the image's last one instead of joining it.
     private var replays: [Digest: Task<Void, Never>] = [:]
 
-    nonisolated init(_ parts: ImageDependencies, _ finder: TraceFinder, isEnabled: Bool) {
-        (self.parts, self.finder) = (parts, finder)
+    nonisolated init(_ parts: ImageDependencies, _ finder: TraceFinder, _ learner: TraceLearner, isEnabled: Bool) {
+        (self.parts, self.finder, self.learner) = (parts, finder, learner)
         self.isEnabled = isEnabled
     }
 
     /// Looks for the trace of an image that is about to be mounted; nil when none is wanted.
-    func lookForTrace(_ manifest: ImageManifest, known: GateProtocol.ImageInfo?) -> Task<AccessTrace?, any Error>? {
+    func lookForTrace(_ manifest: ImageManifest, known: GateProtocol.ImageInfo?) -> TraceLookup? {
         guard isEnabled, !manifest.keys.isEmpty else { return nil }
         if let known {
             // A mounted image has readers already, so a replay has been done or is too late. A complete image needs
@@ -35,61 +49,90 @@ final class TraceReplayer {
             if known.mounted || known.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) { return nil }
         }
         return Task { [finder] in
-            try await withTimeout(Self.traceLookupLimit) { try await finder.trace(of: manifest) }
+            var found: FoundTraces = FoundTraces()
+            do {
+                found.published = try await withTimeout(Self.traceLookupLimit) { try await finder.trace(of: manifest) }
+            } catch { found.error = error }
+            if found.published == nil, !Task.isCancelled { found.learned = await learner.find(for: manifest) }
+            return found
         }
     }
 
-    /// Fetches the chunks that the trace names, once the trace is here.
-    func replay(_ lookup: Task<AccessTrace?, any Error>, _ manifest: ImageManifest) {
+    /// Fetches the chunks that the trace names, once the trace is here, and learns from the image's readers.
+    /// - Parameters:
+    ///   - isComplete: all chunks are resident, so no read will be reported.
+    ///   - isSpaceShort: a learned trace is not replayed, since it could take the space that readers need.
+    func replay(
+        _ lookup: TraceLookup, _ manifest: ImageManifest, _ blobs: [BlobParts], isComplete: Bool, isSpaceShort: Bool
+    ) {
         stop(manifest.digest)
+        let indexes: [ChunkIndex] = blobs.map(\.description.layout.index)
+        let rules: LearnedTrace? =
+            isComplete
+            ? nil
+            : (try? manifest.traceBlobs()).map { named in
+                // A manifest that misstates the size of a chunk index must not lead to a chunk that does not exist.
+                let blobs: [AccessTrace.Blob] = zip(named, indexes).map { .init(digest: $0.digest, chunks: $1.count) }
+                return LearnedTrace(image: manifest.digest, blobs: blobs) { indexes[$0][$1].size }
+            }
+        if let rules { learner.start(manifest, rules, lookup) }
         replays[manifest.digest] = Task {
-            let outcome = await runReplay(lookup, manifest)
+            let outcome = await runReplay(lookup, manifest, isSpaceShort ? nil : rules)
             parts.metrics.traces.replays[outcome.rawValue].increment()
             // A cancelled replay was already removed from `replays`, and another one may be in its place.
             if !Task.isCancelled { replays[manifest.digest] = nil }
         }
     }
 
-    func stop(_ digest: Digest) { replays.removeValue(forKey: digest)?.cancel() }
+    func stop(_ digest: Digest) {
+        replays.removeValue(forKey: digest)?.cancel()
+        learner.stop(digest)
+    }
 
-    func stopAll() { for digest in replays.keys { stop(digest) } }
+    func stopAll() {
+        for digest in replays.keys { stop(digest) }
+        learner.stopAll()
+    }
 
+    /// - Parameter rules: nil when a learned trace is not to be replayed.
     private func runReplay(
-        _ lookup: Task<AccessTrace?, any Error>, _ manifest: ImageManifest
+        _ lookup: TraceLookup, _ manifest: ImageManifest, _ rules: LearnedTrace?
     ) async -> TraceMetrics.Outcome {
         let image = "\(manifest.reference)"
-        do {
-            let found = try await withTaskCancellationHandler {
-                try await lookup.value
-            } onCancel: {
-                lookup.cancel()
-            }
-            guard let trace = found else {
-                parts.logger.debug("the image has no access trace", metadata: ["image": "\(image)"])
-                return .absent
-            }
-            let keys = manifest.keys
-            let outcome = await parts.pipeline.replay(trace.runs.map { .init(keys[$0.blob], $0.chunks) })
-            if Task.isCancelled { return .stopped }
-            parts.metrics.events.note(
-                .traceReplayed, image,
-                "\(outcome.asked) of \(trace.chunkCount) chunks were not cached and were requested")
-            parts.logger.info(
-                "access trace replayed",
-                metadata: [
-                    "image": "\(image)", "chunks": "\(trace.chunkCount)", "asked": "\(outcome.asked)",
-                    "failed": "\(outcome.failed)",
-                ])
-            return .replayed
-        } catch {
-            if Task.isCancelled { return .stopped }
+        let found: FoundTraces = await withTaskCancellationHandler {
+            await lookup.value
+        } onCancel: {
+            lookup.cancel()
+        }
+        if Task.isCancelled { return .stopped }
+        if let error = found.error {
             let reason =
                 (error as? RegistryError)?.reason ?? (error is CancellationError ? "deadline" : "invalid_document")
             parts.metrics.traces.errors[reason].increment()
             parts.logger.info(
                 "access trace not replayed",
                 metadata: ["image": "\(image)", "reason": "\(reason)", "error": "\(error)"])
-            return .failed
         }
+        guard let trace = found.published ?? found.learned.flatMap({ rules?.trace(of: $0.runs) }) else {
+            if found.error != nil { return .failed }
+            parts.logger.debug("the image has no access trace", metadata: ["image": "\(image)"])
+            return .absent
+        }
+        let isLearned: Bool = found.published == nil
+        let keys = manifest.keys
+        let outcome = await parts.pipeline.replay(
+            trace.runs.map { .init(keys[$0.blob], $0.chunks) }, isLearned: isLearned)
+        if Task.isCancelled { return .stopped }
+        parts.metrics.events.note(
+            .traceReplayed, image,
+            "\(outcome.asked) of \(trace.chunkCount) chunks were not cached and were requested"
+                + (isLearned ? ", by a learned trace" : ""))
+        parts.logger.info(
+            isLearned ? "learned access trace replayed" : "access trace replayed",
+            metadata: [
+                "image": "\(image)", "chunks": "\(trace.chunkCount)", "asked": "\(outcome.asked)",
+                "failed": "\(outcome.failed)",
+            ])
+        return isLearned ? .learned : .replayed
     }
 }

@@ -44,6 +44,7 @@ package struct Simulation<Message> {
         var downlink: Double?
         var uplinkFree: Int64 = 0
         var downlinkFree: Int64 = 0
+        var lastLongArrival: Int64 = 0
         /// The time at which the user wants the node woken, and the time of the heap's entry for that.
         var wanted = Int64.max
         var armed = Int64.max
@@ -104,9 +105,13 @@ package struct Simulation<Message> {
         }
         let copies = NetworkModel.happens(network.duplication, &random) ? 2 : 1
         for _ in 0..<copies {
-            heap.add(
-                .message(from: from, to: to, life: nodes[to].life, bytes: bytes, message),
-                at: end + network.latency(&random) + nodes[to].extraDelay)
+            var arrival: Int64 = end + network.latency(&random) + nodes[to].extraDelay
+            if bytes > shortMessage, nodes[to].downlink != nil {
+                // Parts of a stream stay in order, even on a link so fast that they are closer than the jitter.
+                arrival = max(arrival, nodes[to].lastLongArrival + 1)
+                nodes[to].lastLongArrival = arrival
+            }
+            heap.add(.message(from: from, to: to, life: nodes[to].life, bytes: bytes, message), at: arrival)
         }
     }
 

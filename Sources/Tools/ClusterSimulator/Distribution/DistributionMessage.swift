@@ -82,4 +82,6 @@ enum DistributionTimer {
     /// The search for an object continues after a pause.
     case search(node: Int, Int)
     case crash(node: Int)
+    /// The registry's limit per connection lets this chunk go.
+    case paced(node: Int, range: UInt64, chunk: Int)
 }

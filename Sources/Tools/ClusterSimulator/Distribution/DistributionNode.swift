@@ -69,6 +69,10 @@ final class DistributionNode {
     var searches: [Int: PeerSearch] = [:]
     var sought: [UInt64: (number: Int, request: PeerSearch.Request?)] = [:]
     var hasSettled: Bool = false
+    /// The time from which the scheduler is told of progress again.
+    var nextSample: Duration = .zero
+    /// The first chunk that a prefetch has not asked for.
+    var nextWanted: Int = 0
     var toLocate: [ChunkKey] = []
     /// The chunk that the reader reads next; nil before it begins.
     var reading: Int?

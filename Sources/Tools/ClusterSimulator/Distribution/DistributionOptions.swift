@@ -16,6 +16,12 @@ package struct DistributionOptions: Sendable {
     package var nodeRate = 125e6
     /// Rate of the registry's link: 200 Mbit/s.
     package var registryRate = 25e6
+    /// The registry's time to the first byte.
+    package var registryLatency: Duration = .milliseconds(10)
+    /// Rate of each connection to the registry; nil for no limit.
+    package var connectionRate: Double?
+    /// Whether the nodes prefetch the image instead of reading it.
+    package var prefetches: Bool = false
     /// Number of requests that the registry answers at once. Further requests get status 429.
     package var registryRequests = 256
     /// All nodes mount within this many seconds.

@@ -23,6 +23,7 @@ struct DistributionCounts {
     /// registry, in seconds.
     var lost: [DistributionNode.Lie: Double] = [:]
     var longestAtRegistry = 0.0
+    var mostAtRegistry: Int = 0
 }
 
 extension DistributionSimulation {
@@ -32,6 +33,17 @@ extension DistributionSimulation {
             guard let begun = node.begun, let finished = node.finished else { return nil }
             return (finished - begun).inSeconds
         }.sorted()
+    }
+
+    /// The time of a client that downloads the image in ranges of 8 MiB over 32 connections; nil unless connections
+    /// are limited.
+    private var baselineTime: Double? {
+        guard let rate: Double = options.connectionRate else { return nil }
+        let (image, range): (Double, Double) = (Double(options.imageBytes), Double(min(options.imageBytes, 8 << 20)))
+        let latency: Double = options.registryLatency.inSeconds
+        return max(
+            (image / range / 32).rounded(.up) * (latency + range / rate),
+            latency + image / min(options.nodeRate, options.registryRate))
     }
 
     func report(to report: inout SimulationReport, alone: DistributionSimulation) {
@@ -52,6 +64,9 @@ extension DistributionSimulation {
         report.add("handshakes", Double(connections.handshakes) / Double(max(1, options.nodes)), "per node")
         report.add("most connections of one node", Double(connections.most), "", target: Double(options.descriptors))
         report.add("time of one node alone", single, "s")
+        if let baseline: Double = baselineTime, single > 0 {
+            report.add("32 connections ÷ alone", baseline / single, "×")
+        }
         report.add("time, half of the nodes", times.isEmpty ? 0 : times[times.count / 2], "s")
         report.add("time, slowest node", slowest, "s")
         report.add(
@@ -73,6 +88,7 @@ extension DistributionSimulation {
         report.add("of them not there", Double(counts.absent) / Double(max(1, counts.peerRequests)), "")
         report.add("stalled", Double(counts.stalls), "requests")
         report.add("requests to the registry", Double(counts.registryRequests), "")
+        report.add("most requests at the registry", Double(counts.mostAtRegistry), "at once")
         report.add("refused by the registry (429)", Double(counts.tooMany), "")
         report.add("longest wait for the registry", counts.longestAtRegistry, "s")
         for lie in DistributionNode.Lie.allCases where options.liars > 0 {

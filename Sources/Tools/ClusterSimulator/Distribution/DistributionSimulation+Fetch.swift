@@ -138,6 +138,7 @@ extension DistributionSimulation {
         range.progress += 1
         node.incoming[id] = range
         count(size, from: from, at: node)
+        reportProgress(at: node)
         if from != options.nodes { watch(id, range.progress, Self.patience, at: node) }
         // This is the gate's check: only the image's own bytes are accepted.
         let isGood = content == Self.content(of: chunk) || options.fault == .unverified
@@ -151,6 +152,20 @@ extension DistributionSimulation {
             at: node)
         read(node)
         if let now = node.incoming[id], now.next == now.plan.chunks.upperBound { end(id, served(now), at: node) }
+    }
+
+    /// Chunks arrive whole here, so the first byte is dated back by a chunk's time on the wire.
+    private mutating func reportProgress(at node: DistributionNode) {
+        guard simulation.now >= node.nextSample else { return }
+        node.nextSample = simulation.now + .milliseconds(2)
+        let registryRate: Double = min(options.nodeRate, options.registryRate, options.connectionRate ?? .infinity)
+        let samples: [RangeSample] = node.incoming.values.compactMap { range in
+            guard let time: Duration = range.firstByte else { return nil }
+            let rate: Double = range.source == options.nodes ? registryRate : options.nodeRate
+            let transfer: Duration = .seconds(Double(layout.index[range.plan.chunks.lowerBound].size) / rate)
+            return RangeSample(id: range.plan.id, firstByte: range.asked + time - transfer, bytes: range.bytes)
+        }
+        perform(.progress(samples.sorted { $0.id < $1.id }), at: node)
     }
 
     mutating func count(_ size: Int, from: Int, at node: DistributionNode) {
@@ -194,6 +209,7 @@ extension DistributionSimulation {
             note(range, peer, outcome, at: node)
         } else if case .busy(let retryAfter, _) = outcome {
             failure = .transient(retryAfter: retryAfter)
+            perform(.throttled(range: id), at: node)
         }
         perform(
             .rangeEnded(id: id, delivered: range.next - range.plan.chunks.lowerBound, failure: failure), at: node)

@@ -155,23 +155,44 @@ extension DistributionSimulation {
                 node.reading = chunk + 1
                 continue
             }
+            if options.prefetches {
+                guard node.resident[chunk] else { return prefetch(at: node) }
+                node.reading = chunk + 1
+                continue
+            }
             if node.resident[chunk] {
                 node.reading = chunk + 1
-                let ahead = node.detector.access(chunk)
+                let ahead = node.detector.access(chunk, roundTrip(at: node))
                 want(ahead, at: node)
                 continue
             }
             guard node.misses.insert(chunk).inserted else { return }
             counts.misses += 1
             perform(.miss(ChunkKey(Self.blob, chunk)), at: node)
-            return want(node.detector.access(chunk), at: node)
+            return want(node.detector.access(chunk, roundTrip(at: node)), at: node)
         }
+    }
+
+    private func roundTrip(at node: DistributionNode) -> RoundTrip {
+        RoundTrip(node.scheduler.estimate(for: Self.blob), layout)
     }
 
     private mutating func want(_ chunks: Range<Int>, at node: DistributionNode) {
         let keys = chunks.map { ChunkKey(Self.blob, $0) }
             .filter { !node.resident[$0.chunk] && !node.scheduler.isPending($0) }
         if !keys.isEmpty { perform(.want(keys, .readAhead, repair: false), at: node) }
+    }
+
+    /// Keeps as many chunks wanted as `BulkJob.window` does, and tops them up when half have arrived.
+    private mutating func prefetch(at node: DistributionNode) {
+        let window: Int = min(4096, max(96, 2 * node.scheduler.estimate(for: Self.blob).windowBytes / (256 << 10)))
+        let pending: Int = node.scheduler.pendingBackground
+        guard pending <= window / 2, node.nextWanted < node.resident.count else { return }
+        let chunks: Range<Int> = (node.nextWanted..<node.resident.count).prefix(window - pending)
+        node.nextWanted = chunks.upperBound
+        let keys: [ChunkKey] = chunks.filter { !node.resident[$0] }.map { ChunkKey(Self.blob, $0) }
+        perform(.want(keys, .background, repair: false), at: node)
+        prefetch(at: node)
     }
 
     /// Notes the answer to a miss. `isGood` is false when the answer is an error.

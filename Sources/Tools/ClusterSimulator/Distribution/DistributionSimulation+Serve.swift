@@ -142,6 +142,7 @@ extension DistributionSimulation {
                     .end(id: request.id, .busy(retryAfter: .seconds(1), holders: [])), from: options.nodes, to: from)
             }
             registryStreams[.init(to: from, id: request.id)] = .init(next: request.chunks.lowerBound, request: request)
+            counts.mostAtRegistry = max(counts.mostAtRegistry, registryStreams.count)
             for _ in 0..<Self.window { sendFromRegistry(to: from, request.id) }
         case .cancel(let id): registryStreams[.init(to: from, id: id)] = nil
         default: break
@@ -156,9 +157,17 @@ extension DistributionSimulation {
             return
         }
         registryStreams[key]?.next += 1
+        guard let rate: Double = options.connectionRate else { return sendFromRegistry(stream.next, to: number, id) }
+        let ready: Duration =
+            max(stream.ready, simulation.now) + .seconds(Double(layout.index[stream.next].size) / rate)
+        registryStreams[key]?.ready = ready
+        schedule(.paced(node: number, range: id, chunk: stream.next), at: ready)
+    }
+
+    mutating func sendFromRegistry(_ chunk: Int, to number: Int, _ id: UInt64) {
         send(
-            .chunk(id: id, chunk: stream.next, content: Self.content(of: stream.next)), from: options.nodes, to: number,
-            payload: layout.index[stream.next].size)
+            .chunk(id: id, chunk: chunk, content: Self.content(of: chunk)), from: options.nodes, to: number,
+            payload: layout.index[chunk].size)
     }
 }
 
@@ -166,4 +175,6 @@ extension DistributionSimulation {
 struct RegistryStream {
     var next: Int
     let request: DistributionMessage.Request
+    /// The time until which the connection's rate limit is used up.
+    var ready: Duration = .zero
 }

@@ -50,12 +50,12 @@ package struct DistributionSimulation {
         var network = NetworkModel()
         network.minimumLatency = .microseconds(150)
         network.meanJitter = .microseconds(200)
-        // The registry is one more node, 10 ms away.
+        // The registry is one more node.
         simulation = Simulation(nodes: options.nodes + 1, network: network, seed: options.seed)
         let names = (0..<options.nodes).compactMap { NodeName("node-\($0)") }
         connections = SimulatedConnections(names, descriptors: options.descriptors)
         simulation.shortMessage = 64 << 10
-        simulation.setExtraDelay(.milliseconds(10), of: options.nodes)
+        simulation.setExtraDelay(options.registryLatency, of: options.nodes)
         simulation.setBandwidth(up: options.registryRate, down: nil, of: options.nodes)
         addNodes(names)
     }
@@ -163,6 +163,7 @@ package struct DistributionSimulation {
             }
         case .settled(let number): seek(nodes[number], turn: 0)
         case .search(let number, let object): continueSearch(object, at: nodes[number])
+        case .paced(let number, let id, let chunk): sendFromRegistry(chunk, to: number, id)
         case .crash(let number): crash(nodes[number])
         }
     }

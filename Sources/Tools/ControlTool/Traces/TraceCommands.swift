@@ -216,7 +216,7 @@ struct TraceShowCommand: AsyncParsableCommand {
 
             An existing file is read as a trace. Anything else is an image. Each run of chunks is shown with the file
             that has the most data in it. For a trace in a file, that needs an image that is on this node; for an OCI
-            image, a lazy index.
+            image, a lazy index. If no trace is attached to the image, the one that this node has learned is shown.
             """)
 
     @Argument(help: "Image: a reference, or the digest of one on this node; or a file.", completion: .file())
@@ -239,6 +239,13 @@ struct TraceShowCommand: AsyncParsableCommand {
                 of: found.descriptor.digest, blobs: try TraceFiles.blobs(of: found.manifest, found.bytes), in: reference
             )
         else {
+            if let state: String = try? common.settings().stateDirectory {
+                let path: String = "\(state)/agent/content/\(found.descriptor.digest.hex).trace"
+                if let learned: AccessTrace = try? TraceFile.read(path) {
+                    Console.note("chunkctl: no trace is attached; showing the one that this node has learned: \(path)")
+                    return try await show(learned, nil) { subject }
+                }
+            }
             throw ToolError(
                 "notFound", "no trace is attached to \(subject) (\(found.descriptor.digest))",
                 hint: "record one: chunkctl trace record --help")

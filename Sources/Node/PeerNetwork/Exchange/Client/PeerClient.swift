@@ -25,11 +25,12 @@ package final class PeerClient: Sendable {
         package var firstByte = Duration.seconds(3)
         /// Time for a whole gossip exchange. The prober sets shorter limits.
         package var gossip = Duration.seconds(5)
-        /// Limits of chunk requests at once per peer, on demand and ahead.
+        /// Limits of chunk requests at once per peer, on demand and ahead. A peer of version 0.1.0 accepts 32
+        /// connections from a node and then refuses gossip too: 8 + 12 for chunks, 8 for layers and 4 for gossip.
         package var onDemandPerPeer = 8
-        package var prefetchPerPeer = 4
+        package var prefetchPerPeer = 12
         /// Limits of idle connections that are kept for chunks and for gossip, all peers together.
-        package var idleConnections = 64
+        package var idleConnections = 128
         package var idleGossipConnections = 32
 
         package init() {}

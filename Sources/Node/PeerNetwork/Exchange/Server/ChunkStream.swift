@@ -1,19 +1,21 @@
 import CLinux
+import Concurrency
 import Glibc
 import LinuxSystem
 import NIOCore
-import NIOPosix
 import Synchronization
 
 /// Reads the bytes of one answer in slices, as fast as the client takes them and the upload limits allow. A whole chunk
 /// is never in memory.
 ///
-/// Data in the page cache is read on the event loop itself, with RWF_NOWAIT: a copy of 64 KiB takes about 10 µs, less
-/// than a hop to another thread and back. If the disk is needed, the kernel returns EAGAIN and one of a few threads
+/// Data in the page cache is read on the event loop itself, with RWF_NOWAIT: the copy takes less time
+/// than a hop to another thread and back. If the disk is needed, the kernel returns EAGAIN and another thread
 /// reads. So a slow disk never holds up an event loop.
 final class ChunkStream: PeerBodySource {
-    /// Bytes read and written at once: four TLS records.
+    /// Bytes written at once: four TLS records.
     static let sliceBytes = 65_536
+    /// Bytes read at once.
+    static let readBytes: Int = 4 * sliceBytes
 
     private enum Phase {
         case idle
@@ -29,28 +31,30 @@ final class ChunkStream: PeerBodySource {
 
     private struct State {
         var phase = Phase.idle
-        /// The current part and how much of it was read.
+        /// The current part and how much of it was handed out.
         var part = 0
         var done: UInt64 = 0
         var sent: UInt64 = 0
+        /// Bytes of the current part that were read and not yet handed out.
+        var rest: ByteBuffer?
     }
 
     private let parts: [ChunkBytes]
     private let gate: UploadThrottle
     private let id: UInt64
-    private let pool: NIOThreadPool
+    private let disk: WorkQueue
     private let onClose: @Sendable (_ outcome: PeerServed.Outcome, _ bytes: UInt64) -> Void
     private let state = Mutex(State())
 
     /// `id` is a slot of `gate`, given back when the stream closes.
     init(
-        _ parts: [ChunkBytes], gate: UploadThrottle, id: UInt64, pool: NIOThreadPool,
+        _ parts: [ChunkBytes], gate: UploadThrottle, id: UInt64, disk: WorkQueue,
         onClose: @escaping @Sendable (_ outcome: PeerServed.Outcome, _ bytes: UInt64) -> Void
     ) {
         self.parts = parts.filter { !$0.range.isEmpty }
         self.gate = gate
         self.id = id
-        self.pool = pool
+        self.disk = disk
         self.onClose = onClose
     }
 
@@ -65,7 +69,7 @@ final class ChunkStream: PeerBodySource {
         switch phase {
         case .idle:
             state.withLock { $0.phase = .asking }
-            let mayGo = gate.ask(id, bytes: place.count) { self.granted(ready) }
+            let mayGo = gate.ask(id, bytes: min(place.count, Self.sliceBytes)) { self.granted(ready) }
             return mayGo ? read(place, allocator, ready) : .wait
         case .granted: return read(place, allocator, ready)
         case .read(let buffer): return take(buffer)
@@ -100,7 +104,7 @@ final class ChunkStream: PeerBodySource {
         let left = UInt64(part.range.count) - state.done
         return Place(
             file: part.file, offset: part.range.lowerBound + state.done,
-            count: Int(min(left, UInt64(Self.sliceBytes))))
+            count: Int(min(left, UInt64(Self.readBytes))))
     }
 
     private func granted(_ ready: @Sendable () -> Void) {
@@ -115,19 +119,16 @@ final class ChunkStream: PeerBodySource {
     private func read(
         _ place: Place, _ allocator: ByteBufferAllocator, _ ready: @escaping @Sendable () -> Void
     ) -> PeerBodyStep {
+        if let rest = state.withLock({ $0.rest }) { return take(rest) }
         var buffer = allocator.buffer(capacity: place.count)
         switch Self.read(place, into: &buffer, clinux_pread_nowait) {
         case 0: return take(buffer)
         case EAGAIN, EOPNOTSUPP, EINTR:
             state.withLock { $0.phase = .reading }
             let empty = buffer
-            pool.submit { isActive in
+            disk.post {
                 var buffer = empty
-                let code =
-                    switch isActive {
-                    case .active: Self.read(place, into: &buffer, pread)
-                    case .cancelled: ECANCELED
-                    }
+                let code = Self.read(place, into: &buffer, pread)
                 self.finished(code == 0 ? .read(buffer) : .failed(code), ready)
             }
             return .wait
@@ -164,8 +165,12 @@ final class ChunkStream: PeerBodySource {
         if isAwaited { ready() }
     }
 
-    private func take(_ buffer: ByteBuffer) -> PeerBodyStep {
+    /// Hands out the first slice of what was read, and keeps the rest.
+    private func take(_ read: ByteBuffer) -> PeerBodyStep {
+        var rest: ByteBuffer = read
+        guard let buffer = rest.readSlice(length: min(rest.readableBytes, Self.sliceBytes)) else { return .failed }
         state.withLock { state in
+            state.rest = rest.readableBytes > 0 ? rest : nil
             let count = UInt64(buffer.readableBytes)
             state.phase = .idle
             state.done += count

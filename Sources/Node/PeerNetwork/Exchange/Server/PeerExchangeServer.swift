@@ -1,6 +1,6 @@
 import ChunkModel
+import Concurrency
 import NIOCore
-import NIOPosix
 import Synchronization
 
 /// Answers the peer protocol: parses, limits, asks the suppliers, streams chunks. Safe from any thread.
@@ -28,7 +28,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
     /// Bandwidth and slots; its limits can be changed at any time.
     package let uploads: UploadThrottle
     private let parts: Dependencies
-    private let pool: NIOThreadPool
+    private let disk: WorkQueue
     private let observer: PeerServedObserver
     private let spanIDs: @Sendable () -> SpanID
     private let budget = Mutex(RequestBudget(RequestBudget.Limits()))
@@ -42,16 +42,16 @@ package final class PeerExchangeServer: PeerRequestHandler {
     /// Minimum time that an answer waits for a slot, whatever the request says.
     private static let slotPatience = Duration.seconds(2)
 
-    /// `pool` reads data that is not in the page cache. It has two to four threads and is started by the caller.
+    /// `disk` reads data that is not in the page cache.
     /// `spanIDs` makes the ids for the spans of answers within traces.
     package init(
-        _ parts: Dependencies, uploads: UploadThrottle, pool: NIOThreadPool,
+        _ parts: Dependencies, uploads: UploadThrottle, disk: WorkQueue,
         spanIDs: @escaping @Sendable () -> SpanID = PeerExchangeServer.randomSpanID,
         observer: @escaping PeerServedObserver = { _ in }
     ) {
         self.parts = parts
         self.uploads = uploads
-        self.pool = pool
+        self.disk = disk
         self.spanIDs = spanIDs
         self.observer = observer
     }
@@ -147,7 +147,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
                 tell(asked, .busy, "slots")
                 return Self.busy(.seconds(1), [], reason: "slots")
             }
-            let stream = ChunkStream(found, gate: uploads, id: id, pool: pool) { [weak self] outcome, bytes in
+            let stream = ChunkStream(found, gate: uploads, id: id, disk: disk) { [weak self] outcome, bytes in
                 ended(outcome == .sent)
                 self?.tell(asked, outcome, bytes: bytes)
             }

@@ -6,9 +6,9 @@ package struct UploadLimits: Sendable, Equatable {
     package var bytesPerSecond: UInt64?
     /// Limit per peer, in bytes per second. Nil means no limit.
     package var bytesPerSecondPerPeer: UInt64?
-    /// Limits of answers being sent at once. Each holds one slice of 64 KiB, besides the data that waits in its socket.
+    /// Limits of answers being sent at once. Each holds up to 256 KiB, besides the data that waits in its socket.
     package var slots = 64
-    package var slotsPerPeer = 16
+    package var slotsPerPeer = 32
     /// Limits of answers that wait for a slot.
     package var queue = 256
     package var queuePerPeer = 32

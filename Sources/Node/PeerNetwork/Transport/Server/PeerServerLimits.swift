@@ -12,12 +12,12 @@ package struct PeerServerLimits: Sendable {
     /// 1,300 mutual handshakes per second, so 2 × 200 take 30 % of a core.
     package var handshakesPerSecond = 200
     package var handshakeBurst = 256
-    /// New handshakes per address, per second and in a burst. A client opens 14 connections when it starts.
+    /// New handshakes per address, per second and in a burst. A client opens up to 20 connections for chunks.
     package var handshakesPerSecondPerAddress = 20
     package var handshakeBurstPerAddress = 64
-    /// Connections per node name. A client opens at most 14 (8 on demand, 4 ahead, 2 for gossip). The rest is room for
-    /// a client that has restarted or reloads its certificate.
-    package var connectionsPerName = 32
+    /// Connections per node name. A client opens at most 32 (8 on demand, 12 ahead, 8 for layers, 4 for gossip).
+    /// The rest is room for a client that has restarted or reloads its certificate.
+    package var connectionsPerName = 96
     /// Time from accepting a connection to the end of its handshake.
     package var handshakeTimeout = TimeAmount.seconds(5)
     /// Time from the end of the handshake or of the last answer to the next request. It is longer than libcurl keeps an

@@ -1,6 +1,5 @@
+import ChunkResolution
 import Testing
-
-@testable import Fetching
 
 @Suite struct HydrationWindowTests {
     /// The batches of ten seconds on a link that delivers chunks of 256 KiB in order.

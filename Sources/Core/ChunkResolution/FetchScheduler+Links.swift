@@ -1,0 +1,154 @@
+import ChunkModel
+
+/// How far a request has come.
+package struct RangeSample: Equatable, Sendable {
+    package let id: UInt64
+    /// The time at which its first byte arrived.
+    package let firstByte: Duration
+    /// Bytes on the wire since then.
+    package let bytes: Int
+
+    package init(id: UInt64, firstByte: Duration, bytes: Int) {
+        self.id = id
+        self.firstByte = firstByte
+        self.bytes = bytes
+    }
+}
+
+/// What a `LinkMeter` measures. All peers together stand for this node's own link.
+enum MeteredLink: Hashable {
+    case registry(Int)
+    case peers
+    case peer(NodeName)
+
+    static func all(of source: FetchSource) -> [MeteredLink] {
+        source.peer.map { [.peers, .peer($0)] } ?? source.origin.map { [.registry($0.registry)] } ?? []
+    }
+}
+
+/// The kinds of source that a blob was last requested from, and the rate at which its chunks arrive from registries.
+struct BlobRoute {
+    /// While nodes start together, requests alternate between both kinds. A kind counts until only the other one has
+    /// been used for this long.
+    private static let overlap: (registry: Duration, peers: Duration) = (.seconds(1), .seconds(10))
+    private static let period: Duration = .milliseconds(250)
+
+    private(set) var registry: (number: Int, at: Duration)?
+    private(set) var peers: Duration?
+    private var current: (begun: Duration, bytes: Int) = (.zero, 0)
+    private var lastRate: Double = 0
+    /// The earliest time for `FetchScheduler.relocateQueued`, and the pause after it.
+    var relocation: (at: Duration, pause: Duration) = (.zero, .milliseconds(50))
+
+    /// Bytes per second in the last period, or in the current one if that is already more.
+    var rate: Double { max(lastRate, Double(current.bytes) / (Self.period / .seconds(1))) }
+
+    mutating func noteArrived(_ bytes: Int, now: Duration) {
+        if now - current.begun >= Self.period {
+            lastRate = Double(current.bytes) / ((now - current.begun) / .seconds(1))
+            current = (now, 0)
+        }
+        current.bytes += bytes
+    }
+
+    mutating func noteRequest(to source: FetchSource, now: Duration) {
+        if let origin: Origin = source.origin { registry = (origin.registry, now) } else { peers = now }
+        if let registry, now - registry.at > Self.overlap.registry { self.registry = nil }
+        if let peers, now - peers > Self.overlap.peers { self.peers = nil }
+    }
+}
+
+/// The latency and bandwidth of each source.
+extension FetchScheduler {
+    /// Peers whose measurements are kept. Beyond it, those without a request are forgotten.
+    private static var maxMeters: Int { 1024 }
+
+    /// The highest bandwidth that `estimate(for:)` reports for peers.
+    private static var maxPeerBandwidth: Double { 200e6 }
+
+    /// The link over which a blob's chunks come, within the download limits.
+    ///
+    /// Peers download what they are asked for and lack, so their speed must not widen the window: it would all queue at
+    /// a registry that may be slow, until nodes give up on their parents. When chunks come from both, only what
+    /// this node receives from the registry counts, and the other nodes' queue counts as latency only up to 100 ms.
+    package func estimate(for blob: BlobID) -> LinkEstimate {
+        let route: BlobRoute = routes[blob] ?? BlobRoute()
+        var link: LinkEstimate
+        if route.peers == nil {
+            let number: Int = route.registry?.number ?? (origins.ordered(blob).first ?? .own).registry
+            link = estimate(of: MeteredLink.registry(number))
+        } else if let number: Int = route.registry?.number {
+            let latency: Duration = min(estimate(of: MeteredLink.registry(number)).latency, .milliseconds(100))
+            link = LinkEstimate(latency: latency, bandwidth: route.rate, limits: limits)
+        } else {
+            link = estimate(of: MeteredLink.peers)
+            var narrow: FetchLimits = limits
+            narrow.maxRanges = limits.speculativeRanges
+            link = LinkEstimate(
+                latency: link.latency, bandwidth: min(link.bandwidth, Self.maxPeerBandwidth), limits: narrow)
+        }
+        let kind: DownloadRates.Kind = DownloadRates.Kind(rank: .readAhead, isRegistry: route.peers == nil)
+        guard let rate: UInt64 = rates.bytesPerSecond(kind), Double(rate) < link.bandwidth else { return link }
+        return LinkEstimate(latency: link.latency, bandwidth: Double(rate), limits: limits)
+    }
+
+    /// Whether background work on this blob would delay blocked readers.
+    package func pausesBackground(of blob: BlobID) -> Bool { urgentDemand > 0 && !estimate(for: blob).isFar }
+
+    /// A parent passes on what it downloads, so its link is that of the whole route.
+    func estimate(of source: FetchSource, for blob: BlobID) -> LinkEstimate {
+        if source.isParent, routes[blob]?.peers != nil { return estimate(for: blob) }
+        return estimate(of: SourceLane(source))
+    }
+
+    func estimate(of lane: SourceLane) -> LinkEstimate {
+        estimate(of: lane.registry.map(MeteredLink.registry) ?? .peers)
+    }
+
+    func estimate(of link: MeteredLink) -> LinkEstimate {
+        var limits: FetchLimits = limits
+        if case .registry = link { limits.maxRanges = min(limits.maxRanges, limits.maxRegistryRanges) }
+        return (meters[link] ?? LinkMeter()).estimate(limits)
+    }
+
+    /// Takes the progress of all requests that have received a byte.
+    mutating func noteProgress(_ list: [RangeSample], _ now: Duration) {
+        guard limits.adapts else { return }
+        var samples: [MeteredLink: (rate: Double, isLong: Bool)] = [:]
+        for progress in list {
+            guard let range: Range = ranges[progress.id] else { continue }
+            ranges[progress.id]?.hasAnswered = true
+            for link in MeteredLink.all(of: range.source) {
+                // A parent may have waited for its own download.
+                if !range.hasAnswered, !range.source.isParent {
+                    meters[link, default: LinkMeter()].noteFirstByte(
+                        after: progress.firstByte - range.begun, wasAlone: range.wasAlone)
+                }
+                let start: Duration = min(progress.firstByte, range.begun + (meters[link]?.longestSetup ?? .zero))
+                let time: Duration = max(now - start, LinkMeter.shortestSample)
+                samples[link, default: (0, false)].rate += Double(progress.bytes) / (time / .seconds(1))
+                if time >= LinkMeter.longSample { samples[link]?.isLong = true }
+            }
+        }
+        for (link, sample) in samples {
+            meters[link, default: LinkMeter()].noteRate(sample.rate, isLong: sample.isLong, now: now)
+        }
+        if meters.count > Self.maxMeters {
+            let used: Set<NodeName> = Set(ranges.values.compactMap(\.source.peer))
+            meters = meters.filter { if case .peer(let name) = $0.key { used.contains(name) } else { true } }
+        }
+    }
+
+    /// Counts a chunk from a registry for its blob's route.
+    mutating func noteArrived(_ key: ChunkKey, _ now: Duration) {
+        guard limits.adapts, let layout: BlobLayout = layouts[key.blob], key.chunk < layout.index.count else { return }
+        routes[key.blob]?.noteArrived(Int(layout.storedShare(of: key.chunk)), now: now)
+    }
+
+    /// Reduces the requests to a registry or bucket that answered this one with status 429 or 503.
+    mutating func noteThrottled(_ id: UInt64, _ now: Duration) {
+        guard let range: Range = ranges[id], let number: Int = range.lane.registry else { return }
+        let open: Int = ranges.values.count { !$0.isCancelled && $0.lane.registry == number }
+        meters[.registry(number), default: LinkMeter()].noteThrottled(begun: range.begun, open: open, now: now)
+    }
+}

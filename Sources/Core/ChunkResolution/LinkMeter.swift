@@ -1,0 +1,57 @@
+/// Measures one source from the progress of its requests, and remembers how many requests it tolerates.
+struct LinkMeter {
+    /// A request counts as having streamed for at least this long, so that a burst from a buffer is not a rate.
+    static let shortestSample: Duration = .milliseconds(10)
+    /// A request that has streamed for this long was limited by the link and not by its own length.
+    static let longSample: Duration = .milliseconds(50)
+    /// The time constant with which the bandwidth follows lower samples.
+    private static let decay: Duration = .seconds(1)
+    /// The unit of time for recovery after throttling.
+    private static let recovery: Duration = .milliseconds(1500)
+
+    private var latency: Duration?
+    private var bandwidth: Double = LinkEstimate.assumedBandwidth
+    private(set) var lastSample: Duration = .zero
+    private var throttled: (at: Duration, requests: Int)?
+
+    func estimate(_ limits: FetchLimits) -> LinkEstimate {
+        LinkEstimate(latency: latency ?? .zero, bandwidth: bandwidth, limits: limits)
+    }
+
+    /// The time to the first byte that new connections explain. A longer one was spent in a queue, and counts as part
+    /// of the transfer: a source that serves one request after the other is no faster for getting more of them.
+    var longestSetup: Duration { (latency ?? .zero) * 4 }
+
+    /// Only a request that was alone raises the latency. Others may have queued behind this node's own data, and
+    /// answering that with more requests would lengthen the queue.
+    mutating func noteFirstByte(after time: Duration, wasAlone: Bool) {
+        // The latency rises by a factor, so it must stay above zero.
+        let time: Duration = max(time, .microseconds(100))
+        guard let known = latency, time > known else { return latency = time }
+        if wasAlone { latency = known + (min(time, known * 2) - known) / 4 }
+    }
+
+    /// Takes the sum of the open requests' average rates. Averages do not jump when a paused request drains its socket.
+    mutating func noteRate(_ rate: Double, isLong: Bool, now: Duration) {
+        if rate > bandwidth {
+            bandwidth = rate
+        } else if isLong {
+            bandwidth += (rate - bandwidth) * (min(now - lastSample, Self.decay / 4) / Self.decay)
+        }
+        lastSample = now
+    }
+
+    /// Halves the requests after status 429 or 503. Requests that were open together count once.
+    mutating func noteThrottled(begun: Duration, open: Int, now: Duration) {
+        if let throttled, begun <= throttled.at { return }
+        throttled = (now, max(1, min(open, tolerated(now: now)) / 2))
+    }
+
+    /// The number of concurrent requests that the source is expected to accept. It grows with the square of the time:
+    /// slowly near the last refusal, and back to 64 within 12 s of an outage.
+    func tolerated(now: Duration) -> Int {
+        guard let throttled else { return .max }
+        let time: Double = min(1000, (now - throttled.at) / Self.recovery)
+        return throttled.requests + Int(time * time)
+    }
+}

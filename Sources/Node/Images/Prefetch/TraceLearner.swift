@@ -1,0 +1,139 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Cluster
+import ControlAPI
+import Fetching
+import Logging
+import OCISpec
+
+/// Records the start of each lazily mounted image, and keeps the result for peers: docs/internals/formats/trace.md,
+/// "Learned traces".
+@ImageActor
+final class TraceLearner {
+    /// Limit of recordings at once: 64 × 8,192 runs × 24 bytes = 12 MiB at worst.
+    private static let maxRecordings: Int = 64
+    /// Time from the first read until the recording ends.
+    private static let startTime: Duration = .seconds(60)
+    /// Time from the mount until a recording without any read ends.
+    private static let idleTime: Duration = .seconds(600)
+    /// Interval at which new reads are stored, and so become available to peers.
+    private static let storeInterval: Duration = .milliseconds(250)
+
+    private let parts: ImageDependencies
+    private let table: ImageTable
+    /// Nil without peers.
+    private let exchange: MetadataExchange?
+    private let policy: SharingPolicy
+    /// A recording stays here until its last write has ended.
+    private var recordings: [Digest: (id: UInt64, task: Task<Void, Never>)] = [:]
+
+    nonisolated init(
+        _ parts: ImageDependencies, _ table: ImageTable, _ exchange: MetadataExchange?, policy: SharingPolicy,
+        isEnabled: Bool
+    ) {
+        (self.parts, self.table, self.exchange, self.policy) = (parts, table, exchange, policy)
+        exchange?.sharesLearnedTraces = isEnabled
+    }
+
+    func setEnabled(_ isEnabled: Bool) {
+        exchange?.sharesLearnedTraces = isEnabled
+        if !isEnabled { stopAll() }
+    }
+
+    /// Nil when no trace of this image may be recorded, requested or served.
+    private func exchange(for manifest: ImageManifest) -> MetadataExchange? {
+        exchange?.sharesLearnedTraces == true && policy.policy(of: manifest.reference.name) != .none ? exchange : nil
+    }
+
+    /// This node's learned trace of the image, or else a peer's. The caller must apply the limits of `LearnedTrace`.
+    func find(for manifest: ImageManifest) async -> AccessTrace? {
+        guard let exchange = exchange(for: manifest) else { return nil }
+        if let stored: AccessTrace = await exchange.storedLearnedTrace(of: manifest) { return stored }
+        return await exchange.learnedTrace(of: manifest)
+    }
+
+    /// Offers peers the trace that an earlier run of chunkd has stored.
+    func announce(_ manifest: ImageManifest) async {
+        guard let exchange = exchange(for: manifest), await exchange.storedLearnedTrace(of: manifest) != nil else {
+            return
+        }
+        exchange.announceLearnedTrace(of: manifest)
+    }
+
+    /// Begins to record at once. The recording is dropped if the lookup finds a published trace.
+    func start(_ manifest: ImageManifest, _ rules: LearnedTrace, _ lookup: TraceLookup) {
+        guard let exchange = exchange(for: manifest), recordings.count < Self.maxRecordings else { return }
+        let id: UInt64 = parts.pipeline.record(manifest.keys, isPassive: true)
+        let previous: Task<Void, Never>? = recordings[manifest.digest]?.task
+        previous?.cancel()
+        let task: Task<Void, Never> = Task {
+            await previous?.value
+            let found: FoundTraces = await lookup.value
+            if found.published == nil { await learn(id, manifest, rules, received: found.learned, exchange) }
+            parts.pipeline.post(.endRecording(id))
+            if recordings[manifest.digest]?.id == id { recordings[manifest.digest] = nil }
+        }
+        recordings[manifest.digest] = (id, task)
+    }
+
+    /// Ends a recording. Its reads are kept.
+    func stop(_ digest: Digest) { recordings[digest]?.task.cancel() }
+
+    func stopAll() { for digest in recordings.keys { stop(digest) } }
+
+    /// Ends a recording and waits for its last write, so that the image's trace can be withdrawn and removed.
+    func finish(_ digest: Digest) async {
+        stop(digest)
+        await recordings[digest]?.task.value
+    }
+
+    /// The numbers of the blobs that a mounted image of another repository has too, unless that image is public. The
+    /// gate reports reads by blob, so that image's reads would reach the peers of this one.
+    private func blobsOfOthers(in manifest: ImageManifest) -> Set<Int> {
+        let others: [BlobKey] = table.states.filter { digest, state in
+            digest != manifest.digest && state.info.mounted && state.repository?.name != manifest.reference.name
+                && parts.cluster?.images.isPublic(digest) != true
+        }.flatMap(\.value.keys)
+        return Set(manifest.keys.enumerated().filter { others.contains($0.element) }.map(\.offset))
+    }
+
+    private func learn(
+        _ id: UInt64, _ manifest: ImageManifest, _ rules: LearnedTrace, received: AccessTrace?,
+        _ exchange: MetadataExchange
+    ) async {
+        // This node's reads go first, so that they correct a wrong order. The rest of the known trace follows, since
+        // reads of complete blobs, and of chunks that were read before, are invisible here.
+        let known: [AccessTrace.Run] = (await exchange.storedLearnedTrace(of: manifest) ?? received)?.runs ?? []
+        var end: ContinuousClock.Instant = .now + Self.idleTime
+        var chunksRead: Int = 0
+        var own: [AccessTrace.Run] = []
+        var hidden: Set<Int> = blobsOfOthers(in: manifest)
+        var stored: AccessTrace?
+        while true {
+            let isLast: Bool = Task.isCancelled || .now >= end
+            let recorded: FetchPipeline.Recorded = await parts.pipeline.recorded(id)
+            hidden.formUnion(blobsOfOthers(in: manifest))
+            if recorded.chunks > chunksRead || stored == nil {
+                if chunksRead == 0, recorded.chunks > 0 { end = .now + Self.startTime }
+                chunksRead = recorded.chunks
+                own = rules.trace(of: own + recorded.runs.filter { !hidden.contains($0.blob) })?.runs ?? []
+                if let trace = rules.trace(of: own + known), trace != stored {
+                    await exchange.store(learned: trace, of: manifest)
+                    stored = trace
+                }
+            }
+            if isLast || chunksRead >= LearnedTrace.maxChunks { break }
+            // If it is cancelled, the next turn is the last.
+            try? await Task.sleep(for: Self.storeInterval)
+        }
+        guard !own.isEmpty, let stored else { return }
+        let image: String = "\(manifest.reference)"
+        parts.metrics.events.note(
+            .traceRecorded, image, "\(stored.chunkCount) of \(stored.imageChunkCount) chunks, learned for peers")
+        parts.logger.info(
+            "access trace learned",
+            metadata: ["image": "\(image)", "chunks": "\(stored.chunkCount)", "bytes": "\(stored.bytes)"])
+    }
+}

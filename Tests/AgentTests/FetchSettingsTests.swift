@@ -1,0 +1,30 @@
+import ChunkResolution
+import Fetching
+import Settings
+import Testing
+
+@testable import Agent
+
+@Suite struct FetchSettingsTests {
+    @Test func theDefaultsAreThoseThatTheSimulatorRuns() {
+        var limits = FetchEngine.Settings(.defaults).limits
+        (limits.outage, limits.deadline) = (nil, FetchLimits().deadline)
+        #expect(limits == FetchLimits())
+    }
+
+    @Test func anExplicitNumberOfRequestsIsALimit() {
+        var settings = AgentSettings.defaults
+        (settings.fetch.parallel, settings.fetch.isParallelAutomatic) = (16, false)
+        let limits = FetchEngine.Settings(settings).limits
+        #expect([limits.demandRanges, limits.speculativeRanges, limits.maxRegistryRanges] == [8, 3, 4])
+    }
+
+    @Test(arguments: [64, 256, 2048])
+    func memoryBoundsTheArenaAndTheRequests(mebibytes: Int) {
+        var settings = AgentSettings.defaults
+        settings.fetch.memoryBytes = UInt64(mebibytes) << 20
+        let fetching = FetchEngine.Settings(settings)
+        #expect(fetching.slots.bytes == mebibytes << 19 && fetching.limits.maxRanges == mebibytes / 4)
+        #expect(fetching.limits.maxRanges <= fetching.slots.sourceSlots && fetching.slots.slots <= 1024)
+    }
+}
