@@ -42,7 +42,7 @@ PACKAGES ?= .build/packages
 # The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
 
-.PHONY: help deps build release test test-engines test-kubernetes demo bench bench-cluster bench-containers bench-kubernetes compare-images \
+.PHONY: help deps build release test test-engines test-kubernetes demo bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images \
 	chaos power-cuts mutants simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
 
 help: ## list the targets
@@ -55,7 +55,7 @@ deps: ## install the distribution packages needed to build and test; lists them 
 deps-%:
 	@scripts/install-deps $*
 
-test test-engines test-kubernetes bench bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
+test test-engines test-kubernetes bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
 	mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
@@ -87,6 +87,9 @@ demo: ## run three nodes and a registry, and show an image loading lazily (root)
 
 bench: release ## run the single-node benchmarks against their baselines
 	@Benchmarks/run
+
+bench-latency: release ## benchmark real images and large files against a registry with latency (root)
+	@Benchmarks/latency/run --save Benchmarks/latency-results.json
 
 bench-cluster: release ## benchmark eight nodes, and the peer server and client against nginx and curl (root)
 	@$(RELEASE) --product peerbench

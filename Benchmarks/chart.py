@@ -11,6 +11,7 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 WIDTH, MARGIN, BARS_LEFT, LONGEST_BAR, BAR_HEIGHT = 760, 20, 250, 350, 18
 BASELINE, CHUNKD, TEXT, MUTED = "#8c959f", "#0969da", "#1f2328", "#59636e"
+IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
 
 
 @dataclass(frozen=True)
@@ -23,10 +24,15 @@ class Comparison:
     chunkd: float
 
 
+def rows(file: str) -> list[dict[str, Any]]:
+    """The results in a file; none if its benchmark has not been run."""
+    path = HERE / file
+    return list(json.loads(path.read_text(encoding="utf-8"))["figures"]) if path.exists() else []
+
+
 def details(file: str, prefix: str) -> dict[str, Any]:
     """The raw measurements of the one result whose name starts with `prefix`."""
-    rows = json.loads((HERE / file).read_text(encoding="utf-8"))["figures"]
-    (row,) = (row for row in rows if row["name"].startswith(prefix))
+    (row,) = (row for row in rows(file) if row["name"].startswith(prefix))
     return dict(row["details"])
 
 
@@ -37,15 +43,15 @@ def middle(runs: list[dict[str, Any]], key: str) -> float:
 def start_times() -> list[Comparison]:
     """Seconds from the pull to the container's first output."""
     comparisons = []
-    for title, condition, prefix in (
-        ("Lazy start", "registry at 200 Mbit/s", "ordinary image of 320 MiB with a lazy index"),
-        ("Full pull, no index", "registry at 1 Gbit/s", "image without an index, registry at 1 Gbit/s"),
-        ("Full pull, no index", "registry unlimited", "image without an index, registry unlimited"),
-    ):
-        runs = details("ordinary-results.json", prefix)
-        overlayfs, chunkd = (middle(runs[side], "output_after_seconds") for side in ("overlayfs", "chunkd"))
-        comparisons.append(Comparison(title, condition, overlayfs, chunkd))
-    return comparisons
+    for row in rows("latency-results.json"):
+        image, _, figure = row["name"].partition(": ")
+        for prefix, title in (("first lazy start", "first start"), ("start on a later node", "later node")):
+            if figure.startswith(prefix):
+                overlayfs, chunkd = (middle(row["details"][side], "seconds") for side in ("baseline", "chunkd"))
+                comparisons.append(Comparison(f"{IMAGES[image]}, {title}", "registry at 50 ms and 1 Gbit/s", overlayfs, chunkd))
+    runs = details("ordinary-results.json", "ordinary image of 320 MiB with a lazy index")
+    overlayfs, chunkd = (middle(runs[side], "output_after_seconds") for side in ("overlayfs", "chunkd"))
+    return [*comparisons, Comparison("Random data, first start", "registry at 200 Mbit/s", overlayfs, chunkd)]
 
 
 def registry_traffic() -> list[Comparison]:
@@ -91,8 +97,8 @@ def chart() -> str:
     times, bottom = panel(32, "Time from pull to first output, one node", start_times(), "{:.1f} s")
     traffic, bottom = panel(bottom + 24, "Registry traffic, eight nodes at once", registry_traffic(), "{:,.0f} MB")
     notes = [
-        "Unmodified 320 MiB image; the entrypoint reads 8 % of it. Medians of three runs on a 2-CPU machine.",
-        "Registry traffic with overlayfs is computed as eight single pulls. Background hydration is off.",
+        "Medians on a 2-CPU machine. Registry traffic with overlayfs is computed as eight single pulls.",
+        "At 200 Mbit/s: a 320 MiB image of random data, of which the entrypoint reads 8 %, with background hydration off.",
     ]
     footer = [text(MARGIN, bottom + 12 + 17 * line, note, size=12, color=MUTED) for line, note in enumerate(notes)]
     height = bottom + 46

@@ -7,7 +7,7 @@ import statistics
 import subprocess
 import time
 
-from rig import BIN, WORK, DelayProxy, Node, Process, memory, mounts_beneath, proportional, reset_peak, run, say, settle, until
+from rig import BIN, WORK, Node, Process, memory, mounts_beneath, proportional, run, say, settle, until
 
 ROUNDS = 3
 # Of the figures whose floor is a registry's answers, which swing from second to second.
@@ -32,15 +32,6 @@ def timed_shell(command):
 def reader(*arguments, cpu=None):
     pinned = ["taskset", "-c", str(cpu)] if cpu is not None else []
     return json.loads(run(*pinned, os.path.join(BIN, "reader"), *arguments))
-
-
-def processor_time(pids):
-    """CPU seconds that processes have used (proc(5), stat)."""
-    total = 0
-    for pid in pids:
-        with open(f"/proc/{pid}/stat") as file:
-            total += sum(map(int, file.read().rpartition(")")[2].split()[11:13]))
-    return total / os.sysconf("SC_CLK_TCK")
 
 
 def gate_file(node, name):
@@ -87,85 +78,21 @@ class Bench:
             node.control("image", "build", tree, f"{self.registry.host}/{name}:1", *options)
         run("rm", "-rf", tree)
 
-    def ordinary_images(self, name, make, count):
-        """Pushes ordinary images with one layer in common, of a tree that `make` fills; their tags are numbers."""
-        work = os.path.join(WORK, "ordinary")
-        os.makedirs(work + "/tree")
-        make(work + "/tree")
-        layout = work + "/layout"
-        run("umoci", "init", "--layout", layout)
-        run("umoci", "new", "--image", layout + ":0")
-        run("umoci", "insert", "--image", layout + ":0", work + "/tree", "/data")
-        for tag in range(count):
-            run("umoci", "config", "--image", layout + ":0", "--tag", tag, "--config.label", f"number={tag}")
-            run("skopeo", "copy", "--quiet", "--insecure-policy", "--dest-tls-verify=false", f"oci:{layout}:{tag}",
-                f"docker://{self.registry.host}/{name}:{tag}")
-        run("rm", "-rf", work)
-
-    def reference(self, name, host=None):
-        return f"{host or self.registry.host}/{name}:1"
+    def reference(self, name):
+        return f"{self.registry.host}/{name}:1"
 
     # --------------------------------------------------------------------------------- cold sequential reads
 
-    def cold_sequential(self, name, host=None, settings=()):
-        """One cold read of the image's file `data`: MB/s, and chunkd's peak memory meanwhile in kilobytes."""
+    def cold_sequential(self, name, settings=()):
+        """One cold read of the image's file `data`: MB/s."""
         self.registry.warm(self.registry.layer(name, ".blob."))
-        with Node([host or self.registry.host], settings) as node:
-            mount = node.mount(self.reference(name, host))
+        with Node([self.registry.host], settings) as node:
+            mount = node.mount(self.reference(name))
             os.sync()
-            reset_peak(node.agent.pid)
             result = reader("sequential", mount + "/data")
-            peak = memory(node.agent.pid)
             stat = node.stat()
             assert stat["integrity"]["selfEvents"] == 0, "self-events"
-        return result["mb_per_s"], peak
-
-    def sequential(self):
-        raw, packed = self.registry.layer("raw", ".blob."), self.registry.layer("zstd", ".blob.")
-        size = 512 * MEBIBYTE
-        pipes = {"raw": (raw, "openssl dgst -sha256"), "zstd": (packed, "zstd -dc | openssl dgst -sha256")}
-        peaks = []
-        for name, target in (("raw", 1.0), ("zstd", 0.8)):
-            ours, floors = [], []
-            descriptor, pipe = pipes[name]
-            for _ in range(MANY_ROUNDS):
-                speed, peak = self.cold_sequential(name)
-                ours.append(speed)
-                peaks.append(peak)
-                settle()
-                self.registry.warm(descriptor)
-                floors.append(size / 1e6 / timed_shell(f"curl -sf {self.registry.url(name, descriptor)} | {pipe}"))
-            ratio = median(ours) / median(floors)
-            self.row(f"cold sequential read, {name} blob ÷ curl into {pipe.replace(' | ', ' into ')}", ratio, "", f"≥ {target}", ratio >= target,
-                     ours_mb_s=ours, floor_mb_s=floors)
-        self.cold_peaks = peaks
-
-    def delayed(self):
-        """The same with 10 ms on each request; and that the proxy itself is no bottleneck."""
-        descriptor = self.registry.layer("raw", ".blob.")
-        size = descriptor["size"]
-        direct, through, ours, floors = [], [], [], []
-        plain, slow = DelayProxy(self.registry, 0), DelayProxy(self.registry, 10_000)
-
-        def curls(port):
-            part = size // 8
-            ranges = [(n * part, size - 1 if n == 7 else (n + 1) * part - 1) for n in range(8)]
-            url = self.registry.url("raw", descriptor, port)
-            calls = " & ".join(f"curl -sf -o /dev/null -r {a}-{b} {url}" for a, b in ranges)
-            return size / 1e6 / timed_shell(f"{calls} & wait")
-
-        for _ in range(MANY_ROUNDS):
-            ours.append(self.cold_sequential("raw", slow.host)[0])
-            settle()
-            self.registry.warm(descriptor)
-            floors.append(curls(slow.port))
-            direct.append(curls(self.registry.port))
-            through.append(curls(plain.port))
-        for proxy in (plain, slow):
-            proxy.process.stop()
-        ratio = median(ours) / median(floors)
-        self.row("cold sequential read, 10 ms a request ÷ 8 parallel ranged curls", ratio, "", "≥ 0.5", ratio >= 0.5,
-                 ours_mb_s=ours, floor_mb_s=floors, curls_direct_mb_s=direct, curls_by_proxy_without_delay_mb_s=through)
+        return result["mb_per_s"]
 
     # --------------------------------------------------------------------------------------------- random reads
 
@@ -247,25 +174,13 @@ class Bench:
 
     # ------------------------------------------------------------------------------------------ counts, memory, time
 
-    def graduated(self):
-        with Node([self.registry.host]) as node:
-            mount = node.mount(self.reference("raw"))
-            reader("sequential", mount + "/data")
-            until(60, "the blob graduates", lambda: node.stat()["graduatedBlobs"] == 1)
-            before = node.stat()["reads"]["events"]
-            settle()
-            reader("sequential", mount + "/data")
-            reader("random", mount + "/data", 20000, 1)
-            events = node.stat()["reads"]["events"] - before
-        self.row("upcalls on a graduated blob (512 MiB sequential, 20,000 random reads)", events, "", "0", events == 0)
-
     def engines(self):
         """Each way in which reads wait (docs/internals/architecture.md, "Engines") ÷ fanotify, whose complete files have no mark."""
         speeds = {kind: {engine: [] for engine in ENGINES} for kind in ("cold", "cached", "from disk")}
         # All is measured in turns, since the speed of a shared machine changes from minute to minute.
         for _ in range(MANY_ROUNDS):
             for engine, settings in ENGINES.items():
-                speeds["cold"][engine].append(self.cold_sequential("raw", settings=settings)[0])
+                speeds["cold"][engine].append(self.cold_sequential("raw", settings=settings))
         with contextlib.ExitStack() as ending:
             nodes = {engine: ending.enter_context(Node([self.registry.host], settings)) for engine, settings in ENGINES.items()}
             files = {engine: node.mount(self.reference("raw")) + "/data" for engine, node in nodes.items()}
@@ -324,7 +239,6 @@ class Bench:
 
     def memories(self):
         with Node([self.registry.host]) as node:
-            idle = [memory(node.agent.pid)]
             for number in range(100):
                 node.mount(self.reference(f"small-{number}"))
             parts = {name: memory(pid) for name, pid in zip(("keeper", "working process"), node.gate_pids())}
@@ -332,14 +246,6 @@ class Bench:
         # Both run one program, and the keeper has all of it locked: what they share counts once.
         self.row("memory of chunkgate, both processes, 100 images mounted", together, " MiB", "≤ 16 MiB", together <= 16,
                  kilobytes=parts)
-        for _ in range(ROUNDS - 1):
-            with Node([self.registry.host]) as node:
-                idle.append(memory(node.agent.pid))
-        resting = median([part["VmRSS"] for part in idle]) / 1024
-        self.row("memory of chunkd, idle", resting, " MiB", "≤ 48 MiB", resting <= 48, kilobytes=idle)
-        peak = max(part["VmHWM"] for part in self.cold_peaks) / 1024
-        self.row("memory of chunkd, peak during the cold sequential reads", peak, " MiB", "≤ 128 MiB", peak <= 128,
-                 kilobytes=self.cold_peaks)
 
     def mount_time(self):
         for image, files, target in (("files", "10,000", 250), ("many-files", "100,000", 1000)):
@@ -356,16 +262,3 @@ class Bench:
                     times.append((time.monotonic() - start) * 1000)
             self.row(f"chunkctl mount, {files} files, nothing cached", median(times), " ms", f"≤ {target} ms",
                      median(times) <= target, milliseconds=times)
-
-    def merge(self):
-        """chunkgate makes the metadata of an ordinary image from the headers of a layer that it has."""
-        seconds, used = [], []
-        with Node([self.registry.host]) as node:
-            node.mount(f"{self.registry.host}/ordinary:0")
-            for tag in range(1, MANY_ROUNDS + 1):
-                before, start = processor_time(node.gate_pids()), time.monotonic()
-                node.mount(f"{self.registry.host}/ordinary:{tag}")
-                seconds.append(time.monotonic() - start)
-                used.append(processor_time(node.gate_pids()) - before)
-        self.row("chunkgate makes the metadata of an ordinary image of 100,000 files: CPU time", median(used), " s", "≤ 0.3 s",
-                 median(used) <= 0.3, cpu_seconds=used, mount_seconds=seconds)

@@ -1,4 +1,4 @@
-"""The parts a figure is measured on: a registry, a delaying proxy, one node. All on 127.0.0.1, all ended by pid."""
+"""The parts a figure is measured on: a registry and one node. All on 127.0.0.1, all ended by pid."""
 
 import datetime
 import json
@@ -178,12 +178,6 @@ def proportional(pids):
     return total
 
 
-def reset_peak(pid):
-    """Starts VmHWM over (proc(5), clear_refs)."""
-    with open(f"/proc/{pid}/clear_refs", "w") as file:
-        file.write("5")
-
-
 class Registry:
     """docker-registry on plain HTTP, so that neither side of a figure pays for TLS."""
 
@@ -211,8 +205,8 @@ class Registry:
         """Descriptor of the first layer whose media type holds `kind`."""
         return next(layer for layer in self.manifest(name)["layers"] if kind in layer["mediaType"])
 
-    def url(self, name, descriptor, port=None):
-        return f"http://127.0.0.1:{port or self.port}/v2/{name}/blobs/{descriptor['digest']}"
+    def url(self, name, descriptor):
+        return f"http://127.0.0.1:{self.port}/v2/{name}/blobs/{descriptor['digest']}"
 
     def data_file(self, descriptor):
         digest = descriptor["digest"].split(":")[1]
@@ -228,17 +222,6 @@ class Registry:
                              stdout=subprocess.PIPE).stdout
         ends = [int.from_bytes(raw[at:at + 8], "little") for at in range(64, len(raw) - 40, 40)]
         return list(zip([0] + ends[:-1], ends))
-
-
-class DelayProxy:
-    """Adds microseconds to every request to the registry."""
-
-    def __init__(self, registry, microseconds):
-        self.port = free_port()
-        self.host = f"127.0.0.1:{self.port}"
-        self.process = Process([os.path.join(BIN, "delay_proxy"), str(self.port), str(registry.port),
-                                str(microseconds)], os.path.join(WORK, "proxy.log"))
-        until(10, "the proxy listens", lambda: accepts(self.port))
 
 
 class Node:

@@ -1,4 +1,4 @@
-"""Figures of ordinary images: with a lazy index, without one, and what making an index or an image costs."""
+"""Figures of ordinary images: with a lazy index, and what making an index or an image costs."""
 
 import json
 import os
@@ -71,23 +71,6 @@ class Ordinary:
         ratio = statistics.median(a["registry_bytes"] / b["registry_bytes"] for a, b in zip(all_of_them, alone))
         self.row("8 nodes start the indexed image at the same instant: registry bytes ÷ bytes one node needs", ratio, "", "≤ 1.2",
                  ratio <= 1.2, alone=alone, together=all_of_them)
-
-    # ------------------------------------------------------------------------------------------- without an index
-
-    def whole(self):
-        """An image without an index: chunkd fetches and mounts all of it, containerd pulls and unpacks it."""
-        cluster, image = self.cluster, self.images.ordinary
-        for rate, target in (("off", 0.8), ("1gbit", 1.0)):
-            ours, floors = [], []
-            cluster.rates(rate, "off")
-            for _ in range(ROUNDS):
-                floors.append(self.cold_start("overlayfs", image))
-                ours.append(self.cold_start("chunkd", image))
-            cluster.rates("off", "off")
-            ratio = statistics.median(a["output_after_seconds"] / b["output_after_seconds"] for a, b in zip(ours, floors))
-            link = "unlimited" if rate == "off" else "at 1 Gbit/s"
-            self.row(f"image without an index, registry {link}: pull and start, time to first output ÷ overlayfs", ratio,
-                     "", f"≤ {target}", ratio <= target, chunkd=ours, overlayfs=floors)
 
     # ------------------------------------------------------------------------------------------------- what it costs
 

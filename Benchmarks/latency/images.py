@@ -1,0 +1,140 @@
+"""Builds container images of real programs from Debian's packages, and caches them as OCI layouts."""
+
+import functools
+import hashlib
+import json
+import os
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import rig
+from archive import Archive, make_merged_usr
+
+PROGRAMS = Path(__file__).resolve().parent / "programs"
+BASE = "base-files bash coreutils dash findutils grep libc-bin sed tar"
+MEDIA_TYPE = "application/vnd.oci.image."
+TOMCAT = ":".join(f"/usr/share/java/tomcat10-{name}.jar" for name in ("embed-core", "annotations-api"))
+
+
+@dataclass(frozen=True)
+class Layer:
+    """Packages to extract, and the shell commands that replace their installation scripts."""
+
+    packages: str = ""
+    script: str = ""
+
+
+@dataclass(frozen=True)
+class Recipe:
+    """An image is the base, the runtime, the libraries and the program, in one layer each."""
+
+    runtime: Layer
+    libraries: Layer
+    program: str
+    command: list[str]
+    compile: str = ""
+
+
+COMPILE_PYTHON = "python3 -m compileall -q -x /tests/ /usr/lib/python3* >&2"
+RECIPES = {
+    "python": Recipe(
+        Layer("python3", COMPILE_PYTHON),
+        Layer("python3-numpy python3-scipy python3-boto3",
+              f"for library in /usr/lib/*/blas/*.so.3 /usr/lib/*/lapack/*.so.3; do ln -s $library ${{library%/*/*}}; done; "
+              f"{COMPILE_PYTHON}"),
+        "app.py", ["python3", "/app/app.py"]),
+    "node": Recipe(Layer("nodejs npm"), Layer("node-express"), "app.js", ["node", "/app/app.js"]),
+    "jvm": Recipe(
+        Layer("openjdk-17-jdk-headless", "ln -s /usr/lib/jvm/java-17-*/bin/java* /usr/bin; java -Xshare:dump"),
+        Layer("libtomcat10-embed-java"),
+        "App.java", ["java", "-cp", f"/app:{TOMCAT}", "App"], f"javac -cp {TOMCAT} /app/App.java"),
+}
+
+
+def layout(name: str, cache: Path) -> Path:
+    """The image's OCI layout. It is built if the cache has none for the current recipe and program."""
+    recipe = RECIPES[name]
+    key = hashlib.sha256(repr((BASE, recipe)).encode() + (PROGRAMS / recipe.program).read_bytes()).hexdigest()
+    path = cache / f"{name}-{key[:12]}"
+    if not path.exists():
+        rig.say(f"building the {name} image in {path}")
+        partial = cache / f"{name}.partial"
+        shutil.rmtree(partial, ignore_errors=True)
+        Builder(partial).build(recipe)
+        partial.rename(path)
+    return path
+
+
+@functools.cache
+def archive() -> Archive:
+    return Archive()
+
+
+class Builder:
+    """Fills one root directory step by step. Each layer has the files that its step added."""
+
+    def __init__(self, destination: Path) -> None:
+        self.destination = destination
+        self.root = Path(rig.WORK) / "root"
+        self.requested: list[str] = []
+        self.extracted: set[str] = set()
+        self.archived: set[Path] = set()
+        self.layers: list[dict[str, Any]] = []
+        self.diff_ids: list[str] = []
+
+    def build(self, recipe: Recipe) -> None:
+        (self.destination / "blobs/sha256").mkdir(parents=True)
+        make_merged_usr(str(self.root))
+        for layer in (Layer(BASE, "echo root:x:0:0::/root:/bin/sh >/etc/passwd"), recipe.runtime, recipe.libraries):
+            self.add_layer(layer)
+        (self.root / "app").mkdir()
+        shutil.copy(PROGRAMS / recipe.program, self.root / "app")
+        self.add_layer(Layer(script=recipe.compile))
+        shutil.rmtree(self.root)
+        config = self.add_document(
+            "config.v1+json", architecture=rig.run("dpkg", "--print-architecture").strip(), os="linux",
+            config={"Env": ["PATH=/usr/sbin:/usr/bin"], "Cmd": recipe.command}, rootfs={"type": "layers", "diff_ids": self.diff_ids})
+        manifest = self.add_document(
+            "manifest.v1+json", schemaVersion=2, mediaType=MEDIA_TYPE + "manifest.v1+json", config=config, layers=self.layers)
+        (self.destination / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [manifest]}))
+        (self.destination / "oci-layout").write_text(json.dumps({"imageLayoutVersion": "1.0.0"}))
+
+    def add_layer(self, layer: Layer) -> None:
+        if layer.packages:
+            self.requested += layer.packages.split()
+            for package in archive().get(self.requested):
+                if package not in self.extracted:
+                    self.extracted.add(package)
+                    rig.run("bash", "-o", "pipefail", "-c", 'dpkg --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"',
+                            package, self.root)
+        rig.run("unshare", "--fork", "--pid", "--mount-proc", f"--root={self.root}", "/bin/bash", "-ec",
+                f"{layer.script or ':'}; ldconfig", env={"PATH": "/usr/sbin:/usr/bin"}, timeout=3600)
+        found = {Path(folder, name).relative_to(self.root) for folder, folders, files in os.walk(self.root) for name in folders + files}
+        added = found - self.archived
+        if layer.packages:
+            added.add(Path("etc/ld.so.cache"))
+        self.archived = found
+        listed = sorted(added | {parent for path in added for parent in path.parents[:-1]})
+        tar = self.destination / "layer"
+        rig.run("tar", "--create", "--format=gnu", "--numeric-owner", "--no-recursion", "--null", "--file", tar, "-C", self.root,
+                "--files-from", "-", input=b"\0".join(map(os.fsencode, listed)))
+        self.diff_ids.append(digest(tar))
+        rig.run("gzip", "--no-name", tar, timeout=3600)
+        self.layers.append(self.add_blob(tar.with_suffix(".gz"), "layer.v1.tar+gzip"))
+
+    def add_document(self, kind: str, **fields: Any) -> dict[str, Any]:
+        path = self.destination / "document"
+        path.write_text(json.dumps(fields))
+        return self.add_blob(path, kind)
+
+    def add_blob(self, path: Path, kind: str) -> dict[str, Any]:
+        name, size = digest(path), path.stat().st_size
+        path.rename(self.destination / "blobs" / name.replace(":", "/"))
+        return {"mediaType": MEDIA_TYPE + kind, "digest": name, "size": size}
+
+
+def digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()

@@ -1,0 +1,180 @@
+"""Figures of one node that reads a large file, beside floor_cold.c."""
+
+import contextlib
+import ctypes
+import functools
+import json
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import rig
+import usage
+from bench import LARGE_FILE, Bench
+from figures import gate_file
+from report import Run, median, show
+from shaped import DISTANT, UNLIMITED, ShapedRegistry
+
+# The arguments of large_reader.c, by way of reading; `chunkctl prefetch` is the fourth way.
+READERS = {"read": ("read", 1), "mmap": ("mmap", 1), "threads": ("read", 16)}
+WAYS = [*READERS, "prefetch"]
+# Two copies in the page cache, and the daemons' buffers.
+MEMORY = 3 * LARGE_FILE
+# Overrides the harness, which turns hydration off.
+DEFAULT_SETTINGS = "hydrate.enabled: true"
+MS_RDONLY = 1
+
+
+def speed(seconds: float) -> float:
+    return round(LARGE_FILE / 1e6 / seconds, 1)
+
+
+def read_file(way: str, path: Path) -> Run:
+    return dict(json.loads(rig.run(f"{rig.BIN}/large_reader", *READERS[way], path)))
+
+
+def check_content(bench: Bench, path: Path) -> None:
+    """A raw blob of a single file is that file."""
+    rig.run("cmp", path, bench.storage.data_file(bench.storage.layer("raw", ".blob.")))
+
+
+def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str = "raw", settle_seconds: int = 0) -> Run:
+    """A new node mounts the image, which is not timed, and reads it. CPU time counts until the data is durable.
+
+    chunkgate drops its copy of the data from the page cache some time after the read, for which this waits up to `settle_seconds`.
+    """
+    image = bench.large_file(compression)
+    with rig.Node([registry.host], [DEFAULT_SETTINGS]) as node:
+        # Before the mount, which starts the countdown to hydration.
+        usage.prepare(image.blobs, MEMORY)
+        file = Path(node.mount(image.reference(registry.host)), "data")
+        threads, start = usage.ThreadTimes([node.agent.pid, *node.gate_pids()]), time.monotonic()
+        if way == "prefetch":
+            node.control("prefetch", image.reference(registry.host))
+            reader = {"seconds": time.monotonic() - start, "cpu": 0.0}
+        else:
+            reader = read_file(way, file)
+        end = time.monotonic()
+        cached = cached_share(node, file)
+        wait_until_complete(node)
+        settled, deadline = cached_share(node, file), end + settle_seconds
+        while settled > 1.1 and time.monotonic() < deadline:
+            time.sleep(0.1)
+            settled = cached_share(node, file)
+        cpu = usage.per_gibibyte(threads.stop() | {"reader": reader["cpu"]}, LARGE_FILE)
+        if compression == "raw":
+            check_content(bench, file)
+        return show(f"chunkd, {way}, {compression}", {
+            "mb_per_s": speed(reader["seconds"]), **registry.traffic(start, end), "misses": node.stat()["reads"]["misses"],
+            "page_cache_at_once": cached, "page_cache": settled, "peak_mib": bench.peak_mib("large file", node.agent.pid),
+            "cpu_s_per_gib": round(sum(cpu.values()), 3), "threads_s_per_gib": cpu})
+
+
+def cached_share(node: rig.Node, file: Path) -> float:
+    """The page cache of the mounted file and of the blob beneath it, per byte of the file that is cached.
+
+    Dividing by the file's size would credit chunkd with what the machine reclaims from both copies. A prefetch has only the blob.
+    """
+    mounted, beneath = usage.cached_bytes([file]), usage.cached_bytes(Path(node.state, "gate/blobs").glob("*/data"))
+    return round((mounted + beneath) / (mounted or LARGE_FILE), 3)
+
+
+def wait_until_complete(node: rig.Node) -> None:
+    def is_complete() -> bool:
+        # Each question costs chunkd CPU time that is being measured.
+        time.sleep(0.2)
+        return bool(node.stat()["graduatedBlobs"])
+    rig.until(120, "the blob is complete", is_complete)
+
+
+@functools.cache
+def bootstrap(bench: Bench) -> str:
+    """A copy of the EROFS metadata that chunkgate mounts for the raw image."""
+    with rig.Node([bench.storage.host]) as node:
+        node.mount(bench.large_file("raw").reference(bench.storage.host))
+        return str(shutil.copy(gate_file(node, "bootstrap.erofs"), rig.WORK))
+
+
+@contextlib.contextmanager
+def unguarded_mount(bench: Bench) -> Iterator[tuple[Path, Path]]:
+    """Mounts the raw image as chunkgate does, over an empty sparse file. Yields that file and the mounted one."""
+    device, target, metadata = Path(rig.WORK, "floor-blob"), Path(rig.WORK, "floor-mount"), bootstrap(bench)
+    target.mkdir(exist_ok=True)
+    with device.open("xb") as file:
+        file.truncate(LARGE_FILE)
+    before = set(Path("/sys/class/bdi").glob("erofs-*"))
+    # mount(8) would put a loop device in between.
+    if usage.LIBC.mount(os.fsencode(metadata), bytes(target), b"erofs", MS_RDONLY, b"device=" + bytes(device)) != 0:
+        raise OSError(ctypes.get_errno(), "cannot mount EROFS from a file, which needs Linux 6.12")
+    try:
+        new = set(Path("/sys/class/bdi").glob("erofs-*")) - before
+        if len(new) == 1:
+            # The default of gate.readAhead.
+            (new.pop() / "read_ahead_kb").write_text("512")
+        yield device, target / "data"
+    finally:
+        rig.run("umount", target)
+        device.unlink()
+
+
+def baseline(bench: Bench, registry: ShapedRegistry, connections: int, last_stage: str) -> Run:
+    """floor_cold.c, up to the stage `receive`, `write` or `read`."""
+    blob = bench.storage.layer("raw", ".blob.")
+    with unguarded_mount(bench) as (device, file):
+        files = {"receive": [], "write": [device], "read": [device, file]}[last_stage]
+        usage.prepare([bench.storage.data_file(blob)], MEMORY if files else 1)
+        result = json.loads(rig.run(f"{rig.BIN}/floor_cold", connections, registry.port, f"/v2/raw/blobs/{blob['digest']}",
+                                    LARGE_FILE, *files))
+        cached = usage.cached_bytes(files)
+        if files:
+            check_content(bench, file)
+    cpu = usage.per_gibibyte(result["cpu"], LARGE_FILE)
+    return show(f"baseline, {connections} connections, up to {last_stage}", {
+        "mb_per_s": speed(result["seconds"]), "page_cache": round(cached / LARGE_FILE, 3),
+        "cpu_s_per_gib": round(sum(cpu.values()), 3), "stages_s_per_gib": cpu})
+
+
+def distant(bench: Bench, ways: list[str]) -> None:
+    """Each way of reading, from a distant registry. A prefetch reads nothing back, so neither does its baseline."""
+    bench.large_file("raw")
+    last_stages = {way: "write" if way == "prefetch" else "read" for way in ways}
+    ours: dict[str, list[Run]] = {way: [] for way in ways}
+    theirs: dict[str, list[Run]] = {stage: [] for stage in [*last_stages.values(), "receive"]}
+    with ShapedRegistry(bench.storage, DISTANT) as registry:
+        for _ in bench.rounds(3):
+            for stage, runs in theirs.items():
+                runs.append(baseline(bench, registry, 32, stage))
+            for way, runs in ours.items():
+                runs.append(cold_read(bench, registry, way))
+    for way, runs in ours.items():
+        bench.report.add_ratio(f"512 MiB at 50 ms and 90 MB/s per connection, by {way}: MB/s ÷ the baseline with 32 connections",
+                               "≥ 0.8", "mb_per_s", "MB/s", runs, theirs[last_stages[way]],
+                               receiving_only_mb_per_s=median(theirs["receive"], "mb_per_s"))
+
+
+def near(bench: Bench) -> None:
+    """A cold sequential read from an unlimited registry: its speed, CPU time and page cache."""
+    bench.large_file("raw")
+    ours, theirs = [], []
+    with ShapedRegistry(bench.storage, UNLIMITED) as registry:
+        for _ in bench.rounds(5):
+            theirs.append(baseline(bench, registry, 8, "read"))
+            ours.append(cold_read(bench, registry, "read", settle_seconds=10))
+    for our, their in zip(ours, theirs, strict=True):
+        for run in (our, their):
+            run["without_hash"] = run["cpu_s_per_gib"] - their["stages_s_per_gib"]["hash"]
+    report = bench.report
+    report.add_ratio("cold sequential read without latency: MB/s ÷ the baseline through EROFS", "≥ 0.85", "mb_per_s", "MB/s", ours, theirs)
+    report.add_ratio("CPU per GiB apart from SHA-256 ÷ the baseline's", "≤ 1.5", "without_hash", "s/GiB", ours, theirs)
+    report.add("page cache within 10 s after a cold read ÷ bytes read", median(ours, "page_cache"), "≤ 1.2",
+               f"{median(ours, 'page_cache_at_once'):.2f} when the read ends")
+
+
+def idle(bench: Bench) -> None:
+    runs = []
+    for _ in bench.rounds(3):
+        with rig.Node([bench.storage.host], [DEFAULT_SETTINGS]) as node:
+            runs.append(rig.memory(node.agent.pid))
+    bench.report.add("memory of chunkd, idle", median(runs, "VmRSS") / 1024, "≤ 48 MiB", kilobytes=runs)
