@@ -37,6 +37,25 @@ import Testing
             .check(trustDomain: authority.trustDomain)
     }
 
+    /// Helm's `genCA` makes such a CA.
+    @Test func anAuthorityWithoutATrustDomainNeedsAStatedOne() throws {
+        try openssl(
+            "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=ca", "-keyout", "ca.key", "-out", "ca.crt")
+        #expect(throws: PKIError.self) { try DevelopmentAuthority(directory: directory.path) }
+        let domain = try #require(TrustDomain("stated.chunkd"))
+        let authority = try DevelopmentAuthority(directory: directory.path, trustDomain: domain)
+        let files = try authority.issue(TestAuthority.name("a"), validity: .days(5))
+        try IdentityFiles(bundle: authority.bundle, certificate: files.certificate, key: files.key)
+            .check(trustDomain: domain)
+    }
+
+    @Test func aStatedTrustDomainMustMatchThatOfTheAuthority() throws {
+        _ = try create()
+        #expect(throws: PKIError.self) {
+            try DevelopmentAuthority(directory: directory.path, trustDomain: TrustDomain("other.chunkd"))
+        }
+    }
+
     @Test func certificatesHaveTheirExtensions() throws {
         let authority = try create()
         _ = try authority.issue(TestAuthority.name("a"), validity: .days(20))

@@ -33,8 +33,8 @@ package struct DevelopmentAuthority: Sendable {
     package var bundle: String { directory + "/ca.crt" }
     private var key: String { directory + "/ca.key" }
 
-    /// Opens an existing authority. Its trust domain is read from its certificate.
-    package init(directory: String) throws(PKIError) {
+    /// Opens an existing authority. Its trust domain is read from its certificate; `stated` is for one that has none.
+    package init(directory: String, trustDomain stated: TrustDomain? = nil) throws(PKIError) {
         self.directory = directory
         let path = directory + "/ca.crt"
         guard access(path, F_OK) == 0 else {
@@ -44,8 +44,11 @@ package struct DevelopmentAuthority: Sendable {
         do throws(IdentityError) { report = try CertificateReport.read(path)[0] } catch {
             throw PKIError(.noAuthority, error.message)
         }
-        guard let domain = report.trustDomain.flatMap({ TrustDomain($0) }) else {
+        guard let domain = report.trustDomain.flatMap({ TrustDomain($0) }) ?? stated else {
             throw PKIError(.noAuthority, "\(path) names no trust domain (URI spiffe://TRUST-DOMAIN)")
+        }
+        if let stated, stated != domain {
+            throw PKIError(.noAuthority, "\(path) is for the trust domain \(domain), not \(stated)")
         }
         trustDomain = domain
     }

@@ -51,11 +51,7 @@ struct PKIInitCommand: AsyncParsableCommand {
     func validate() throws { try validateDays(days) }
 
     func run() async throws {
-        guard let domain = TrustDomain(trustDomain) else {
-            throw ToolError(
-                "invalid_argument", "--trust-domain: expected 1 to 255 of a-z 0-9 . - _, found \(trustDomain)",
-                exit: .usage)
-        }
+        let domain: TrustDomain = try parseTrustDomain(trustDomain)
         let made = try await onPKIThread { [directory, days, force] in
             let authority = try DevelopmentAuthority.create(
                 directory: directory, trustDomain: domain, validity: .days(days), force: force)
@@ -93,6 +89,9 @@ struct PKIIssueCommand: AsyncParsableCommand {
     @Flag(help: "Issue an indexer certificate, which signs lazy indexes, instead of a node certificate.")
     var indexer = false
 
+    @Option(help: "Trust domain, if the CA's certificate does not name one.")
+    var trustDomain: String?
+
     @Option(help: "Validity of the certificate, in days.")
     var days = 365
 
@@ -105,8 +104,9 @@ struct PKIIssueCommand: AsyncParsableCommand {
 
     func run() async throws {
         let node: NodeName = try parseNodeName(name, label: "NAME")
+        let domain: TrustDomain? = try trustDomain.map(parseTrustDomain)
         let result = try await onPKIThread { [directory, days, force, out, isIndexer = indexer] in
-            let authority = try DevelopmentAuthority(directory: directory)
+            let authority = try DevelopmentAuthority(directory: directory, trustDomain: domain)
             if let out, !Directory.exists(out) { try Directory.create(out, mode: 0o755) }
             let files =
                 isIndexer
@@ -193,6 +193,12 @@ private struct PKIResult: Sendable, Encodable {
 
 private struct PKIReports: Encodable {
     let certificates: [PKIResult]
+}
+
+private func parseTrustDomain(_ text: String) throws -> TrustDomain {
+    if let domain: TrustDomain = TrustDomain(text) { return domain }
+    throw ToolError(
+        "invalid_argument", "--trust-domain: expected 1 to 255 of a-z 0-9 . - _, found \(text)", exit: .usage)
 }
 
 func validateDays(_ days: Int) throws {
