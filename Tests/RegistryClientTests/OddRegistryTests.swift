@@ -168,11 +168,9 @@ import Testing
     }
 
     @Test func theCallerLearnsOfThrottlingThatRetriesHide() async throws {
-        let count = Mutex(0)
-        try await RegistryClient.$onThrottled.withValue({ count.withLock { $0 += 1 } }) {
-            _ = try await read("503-twice")
-        }
-        #expect(count.withLock { $0 } == 2)
+        let count = ThrottleCount()
+        try await RegistryClient.$throttled.withValue(count) { _ = try await read("503-twice") }
+        #expect(count.take() == 2)
     }
 
     @Test func retryAfterIsWaitedForAndClamped() async throws {

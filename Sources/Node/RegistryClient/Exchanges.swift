@@ -375,7 +375,7 @@ extension RegistryClient {
         }
         guard status == 429 || status >= 500 else { return result }
         // A mirror that is down says nothing about the registry behind it.
-        if status == 429 || status == 503 && !call.endpoint.isMirror { Self.onThrottled?() }
+        if status == 429 || status == 503 && !call.endpoint.isMirror { Self.throttled?.increment() }
         var error = statusError(call, CallResult(result: result, url: call.url, exchanges: 1))
         if !isGood { fail(call, origin, call.repository, error.message) }
         error.retryAfter = result.head.first("Retry-After").flatMap {

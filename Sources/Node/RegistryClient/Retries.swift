@@ -6,8 +6,8 @@ extension RegistryClient {
     /// No request is sent again after this time. It is for callers that prefer an error to a long wait. If it is nil,
     /// only the policy counts.
     @TaskLocal package static var retriesEnd: ContinuousClock.Instant?
-    /// Called for each response that asks for fewer requests, so that the caller learns of it during the retries.
-    @TaskLocal package static var onThrottled: (@Sendable () -> Void)?
+    /// Counts the responses that ask for fewer requests, so that the caller can see them during the retries.
+    @TaskLocal package static var throttled: ThrottleCount?
 
     /// Repeats `body` while its failures are retriable, the host's budget allows it and attempts are left.
     func retrying<T: Sendable>(

@@ -135,9 +135,9 @@ struct BlobBook {
         }
 
         /// Notes an access, and returns the chunks that its reader will want next.
-        mutating func readAhead(after chunk: Int, _ limits: ReadAheadDetector.Limits, _ roundTrip: RoundTrip) -> Range<
-            Int
-        > {
+        mutating func readAhead(
+            after chunk: Int, _ limits: ReadAheadDetector.Limits, _ roundTrip: RoundTrip
+        ) -> Range<Int> {
             guard description != nil, !isTraced(chunk) else { return 0..<0 }
             if detector == nil {
                 detector = ReadAheadDetector(chunkCount: chunkCount, rawSize: rawSize, limits: limits)

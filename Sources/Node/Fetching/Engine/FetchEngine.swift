@@ -68,6 +68,7 @@ package final class FetchEngine {
 
     /// Handles inputs on the caller's thread until `stop`.
     package func run() {
+        let (demand, speculative): (Gauge, Gauge) = (metrics.pending["demand"], metrics.pending["speculative"])
         while true {
             let deadline = nextWake().map { wake in
                 Monotonic(nanoseconds: start.nanoseconds + UInt64(max(0, wake / .nanoseconds(1))))
@@ -87,8 +88,8 @@ package final class FetchEngine {
             ranges.chargeInstallments(to: &scheduler, now: now)
             ranges.restArena(isSchedulerIdle: scheduler.isIdle, now: now)
             ranges.slots.setDemandPending(scheduler.urgentDemand > 0)
-            metrics.pending["demand"].set(scheduler.pendingDemand)
-            metrics.pending["speculative"].set(scheduler.pendingSpeculative)
+            demand.set(scheduler.pendingDemand)
+            speculative.set(scheduler.pendingSpeculative)
         }
     }
 

@@ -4,7 +4,7 @@ import ChunkResolution
 import LinuxSystem
 import Logging
 import OCISpec
-import Synchronization
+import RegistryClient
 
 /// Runs the range requests that the scheduler has planned, and owns the memory that their bytes pass through.
 ///
@@ -12,13 +12,8 @@ import Synchronization
 struct RangeRunner {
     /// Time without a fetch after which the arena's pages are given back.
     private static let arenaRest = Duration.seconds(2)
-    /// The shortest time between two reports of progress, each of which looks at every range.
-    private static let sampleInterval: Duration = .milliseconds(2)
-
-    /// The ranges whose source has answered with status 429 or 503 since the last report.
-    private final class Throttled: Sendable {
-        let ranges: Mutex<Set<UInt64>> = Mutex([])
-    }
+    /// The time between two reports of progress. Each looks at every range, so many ranges are reported less often.
+    private static func sampleInterval(ranges: Int) -> Duration { .milliseconds(min(10, max(2, ranges))) }
 
     let slots: Slots
     private let arena: Arena
@@ -30,8 +25,9 @@ struct RangeRunner {
     private var installments: [UInt64: Installments] = [:]
     /// The time when the arena was last in use; nil once its pages are given back.
     private var arenaUsed: Duration?
+    /// Apart from `running`, since every turn of the engine reads them.
+    private var throttled: [UInt64: ThrottleCount] = [:]
     private var nextSample: Duration = .zero
-    private let throttled: Throttled = Throttled()
 
     init(
         arena: Arena, limits: SlotPool.Limits = SlotPool.Limits(), decoders: DecodePool, results: FetchPipeline,
@@ -53,7 +49,6 @@ struct RangeRunner {
         let payments: Installments? = Installments(bytes: plan.stored.count, unpaid: plan.unpaid)
         var request: SourceRequest = request
         request.allowance = payments?.allowance
-        request.onThrottled = { [throttled] in throttled.ranges.withLock { _ = $0.insert(plan.id) } }
         guard let exchange: SourceExchange = source.begin(request) else { return false }
         let range: RangeFetch = RangeFetch(
             plan: plan,
@@ -63,6 +58,7 @@ struct RangeRunner {
                 results: results), now: now)
         arenaUsed = now
         installments[plan.id] = payments
+        throttled[plan.id] = request.throttled
         running[plan.id] = (request, range, stream(exchange, into: range, request))
         return true
     }
@@ -94,12 +90,12 @@ struct RangeRunner {
 
     /// What the running ranges say about their sources. Call it before the inputs of a turn, which may end them.
     mutating func measurements(now: Duration) -> [FetchScheduler.Event] {
-        let refused: Set<UInt64> = throttled.ranges.withLock { exchange(&$0, with: []) }
+        let refused: [UInt64] = throttled.compactMap { $0.value.take() > 0 ? $0.key : nil }
         let events: [FetchScheduler.Event] = refused.sorted().map { .throttled(range: $0) }
         guard now >= nextSample else { return events }
         let samples: [RangeSample] = running.values.compactMap { $0.range.sample }
         guard !samples.isEmpty else { return events }
-        nextSample = now + Self.sampleInterval
+        nextSample = now + Self.sampleInterval(ranges: samples.count)
         return events + [.progress(samples)]
     }
 
@@ -110,6 +106,7 @@ struct RangeRunner {
     /// Forgets a range that has ended, and returns its request.
     mutating func remove(_ id: UInt64) -> SourceRequest? {
         installments[id] = nil
+        throttled[id] = nil
         return running.removeValue(forKey: id)?.request
     }
 

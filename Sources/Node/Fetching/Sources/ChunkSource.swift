@@ -3,6 +3,7 @@ import ChunkModel
 import ChunkResolution
 import HTTPTransfer
 import OCISpec
+import RegistryClient
 
 /// A kind of source outside of this node: registries, peers, or stores. It brings the bytes of a range.
 /// `FetchScheduler` decides which source is asked and when. chunkgate decides whether the bytes are right.
@@ -28,8 +29,7 @@ package struct SourceRequest: Sendable {
     package let trace: TraceContext?
     /// Set for a range that is longer than the download limits allow at once. Only an archive has such ranges.
     package var allowance: DownloadAllowance?
-    /// Called for each response with status 429 or 503, even if the source then retries.
-    package var onThrottled: @Sendable () -> Void = {}
+    package let throttled: ThrottleCount = ThrottleCount()
 
     /// Digest and size of the blob as registries and stores have it.
     package var stored: Descriptor { description.stored }

@@ -12,7 +12,7 @@ package struct RegistrySource: ChunkSource {
     package func begin(_ request: SourceRequest) -> SourceExchange? {
         let control = client.makeControl()
         return SourceExchange(control) { sink in
-            await RegistryClient.$onThrottled.withValue(request.onThrottled) { await fetch(request, control, sink) }
+            await RegistryClient.$throttled.withValue(request.throttled) { await fetch(request, control, sink) }
         }
     }
 

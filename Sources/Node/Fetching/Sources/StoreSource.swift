@@ -3,6 +3,7 @@ import ChunkResolution
 import HTTPTransfer
 import OCISpec
 import RegistryClient
+import RegistryClient
 import Synchronization
 
 /// A web server or bucket that has blobs as files, in the form of an OCI layout: `URL/blobs/sha256/HEX`.
@@ -86,7 +87,7 @@ package final class StoreSource: NamedChunkSource {
                             ? .deliver(limit: UInt64(range.count))
                             : .collect(limit: Self.maxErrorBody, truncating: true)
                     }, body: sink))
-            if [429, 503].contains(result.head.status) { request.onThrottled() }
+            if [429, 503].contains(result.head.status) { request.throttled.increment() }
             return end(result.head.status, request.stored.digest)
         } catch {
             if error.code == .cancelled {
