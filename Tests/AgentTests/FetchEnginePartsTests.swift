@@ -3,6 +3,7 @@ import ChunkModel
 import LinuxSystem
 import Logging
 import OCISpec
+import RegistryClient
 import Synchronization
 import Telemetry
 import TestSupport
@@ -23,7 +24,7 @@ import Testing
         func begin(_ request: SourceRequest) -> SourceExchange? {
             guard let bytes else { return nil }
             return SourceExchange(resume: {}) { sink in
-                if isThrottled { request.onThrottled() }
+                if isThrottled { request.throttled.increment() }
                 _ = bytes.withUnsafeBytes(sink)
                 return end
             }
@@ -172,10 +173,10 @@ import Testing
     // MARK: - BulkJobs
 
     @Test func aJobAsksForMoreThanItsLinkCanHaveInFlight() {
-        #expect(BulkJob.window(on: .unmeasured) == 96)
+        #expect(LinkEstimate.unmeasured.bulkChunks == 96)
         for rate in [125e6, 1e9, 12.5e9] {
             let link = LinkEstimate(latency: .milliseconds(50), bandwidth: rate)
-            #expect(BulkJob.window(on: link) / 2 * (512 << 10) >= link.windowBytes)
+            #expect(link.bulkChunks / 2 * (512 << 10) >= link.windowBytes)
         }
     }
 

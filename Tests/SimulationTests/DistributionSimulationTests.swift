@@ -105,8 +105,7 @@ import Testing
         (options.nodeRate, options.prefetches, options.seed) = (125e6, prefetches, 1)
         let report = DistributionSimulation.run(options)
         #expect(report.violations.isEmpty, "\(report.text)")
-        // A prefetch requests a whole window before the first nodes know of the others.
-        #expect(try #require(report["registry copies"]) <= (prefetches ? 1.4 : 1.1), "\(report.text)")
+        #expect(try #require(report["registry copies"]) <= 1.1, "\(report.text)")
     }
 
     @Test func aSlowNearLinkIsFilledByThreeRequests() throws {

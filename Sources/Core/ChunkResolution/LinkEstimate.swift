@@ -40,6 +40,9 @@ package struct LinkEstimate: Equatable, Sendable {
     package var bandwidthDelayBytes: Int { Int(bandwidth * (latency / .seconds(1))) }
     /// The bytes that are worth having in flight.
     package var windowBytes: Int { requests * requestBytes }
+    /// The chunks that a prefetch keeps requested. It is twice what the link can have in flight, if an average chunk
+    /// is compressed by half, so that the link stays full when half of them have arrived.
+    package var bulkChunks: Int { min(4096, max(96, 2 * windowBytes / (256 << 10))) }
     /// Whether a blocked reader waits for the round trip rather than for its bytes, and so leaves the link idle.
     package var isFar: Bool { latency >= .milliseconds(10) && bandwidthDelayBytes >= 512 << 10 }
 }

@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// When a node contacts trackers, and how long it waits for them.
 package enum TrackerSchedule {
     /// Limits of a mount's wait for trackers: for all of them together, and for one. They are short, since the registry
@@ -11,6 +13,11 @@ package enum TrackerSchedule {
     ]
     /// Time after which trackers are asked again, before the first whole blob is fetched.
     package static let settling: Duration = .milliseconds(120)
+    /// The time for which a prefetch waits when it joins a download that other nodes have begun. Meanwhile they learn
+    /// of this node, finish the requests that they planned without it, and announce the result.
+    package static func headStart(for blobs: [WireID], own: NodeName, _ index: ContentIndex) -> Duration {
+        blobs.contains { index.largestFraction(of: $0, besides: own) ?? 1 < 1 } ? .milliseconds(1500) : .zero
+    }
     /// Interval for announcing changes of a node's own content.
     package static let announceInterval: Duration = .milliseconds(500)
 }

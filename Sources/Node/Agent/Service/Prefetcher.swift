@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
@@ -39,8 +40,11 @@ struct Prefetcher {
                     doneBytes: min(total, before + outcome.rawBytes), totalBytes: total))
         }
         report(BulkJob.Outcome())
+        let wait: Duration? = resident < chunks ? images.parts.cluster?.images.headStart(for: manifest.digest) : nil
         let outcome = await images.locks.holding(manifest.digest) { [pipeline] in
-            await pipeline.prefetch(manifest.keys, progress: report)
+            // A cancellation also ends the prefetch.
+            if let wait { try? await Task.sleep(for: wait) }
+            return await pipeline.prefetch(manifest.keys, progress: report)
         }
         try Task.checkCancellation()
         guard outcome.failed == 0 else {

@@ -2,6 +2,7 @@ import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import Gossip
 import Integrity
 import LinuxSystem
 import Logging
@@ -48,6 +49,12 @@ package final class ImageSharing: Sendable {
         blobs.publish(shared.blobs)
         await trackers.seek(shared.blobs)
         trackers.seekAgain(shared.blobs) { [blobs] in blobs.publish(shared.blobs) }
+    }
+
+    /// The time to wait before a joined image is downloaded as a whole: see `TrackerSchedule.headStart`.
+    package func headStart(for image: Digest) -> Duration {
+        let ids: [WireID] = images.withLock { $0[image]?.blobs ?? [] }
+        return view.state.withLock { TrackerSchedule.headStart(for: ids, own: view.own, $0.index) }
     }
 
     /// Shares the blobs of a joined image with peers, now that their layouts are known.

@@ -47,10 +47,6 @@ package struct BulkJob {
     let progress: (@Sendable (Outcome) -> Void)?
     let completion: (@Sendable (Outcome) -> Void)?
 
-    /// Limit of chunks that a job has asked for at once: 96 to 4,096. It is twice what the link can have in flight, if
-    /// an average chunk is compressed by half, so that the link stays full when half of them have arrived.
-    static func window(on link: LinkEstimate) -> Int { min(4096, max(96, 2 * link.windowBytes / (256 << 10))) }
-
     /// Whether all chunks were looked at.
     var isAtEnd: Bool { portion >= portions.count }
 

@@ -89,7 +89,7 @@ struct BulkJobs {
         guard !jobs[number].isAtEnd else { return nil }
         let blob: BlobID = jobs[number].portions[jobs[number].portion].blob
         let link: LinkEstimate = scheduler.estimate(for: blob)
-        let window: Int = BulkJob.window(on: link)
+        let window: Int = link.bulkChunks
         let room: Int = window - jobs[number].outstanding.count
         // Chunks are asked for in batches, so that ranges are long.
         guard room >= window / 2, scheduler.pendingSpeculative + room <= scheduler.limits.otherChunks else {

@@ -69,6 +69,7 @@ final class DistributionNode {
     var searches: [Int: PeerSearch] = [:]
     var sought: [UInt64: (number: Int, request: PeerSearch.Request?)] = [:]
     var hasSettled: Bool = false
+    var prefetchStart: Duration?
     /// The time from which the scheduler is told of progress again.
     var nextSample: Duration = .zero
     /// The first chunk that a prefetch has not asked for.

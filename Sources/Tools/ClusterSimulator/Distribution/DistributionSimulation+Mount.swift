@@ -134,6 +134,12 @@ extension DistributionSimulation {
             node.hasSettled = true
             return schedule(.settled(node: node.number), at: simulation.now + TrackerSchedule.settling)
         }
+        if options.prefetches {
+            let wait: Duration = TrackerSchedule.headStart(for: [wireID], own: node.name, node.index)
+            let start: Duration = node.prefetchStart ?? simulation.now + wait
+            node.prefetchStart = start
+            if simulation.now < start { return schedule(.mounted(node: node.number), at: start) }
+        }
         node.reading = 0
         read(node)
     }
@@ -183,9 +189,9 @@ extension DistributionSimulation {
         if !keys.isEmpty { perform(.want(keys, .readAhead, repair: false), at: node) }
     }
 
-    /// Keeps as many chunks wanted as `BulkJob.window` does, and tops them up when half have arrived.
+    /// Keeps as many chunks wanted as a `BulkJob` does, and tops them up when half have arrived.
     private mutating func prefetch(at node: DistributionNode) {
-        let window: Int = min(4096, max(96, 2 * node.scheduler.estimate(for: Self.blob).windowBytes / (256 << 10)))
+        let window: Int = node.scheduler.estimate(for: Self.blob).bulkChunks
         let pending: Int = node.scheduler.pendingBackground
         guard pending <= window / 2, node.nextWanted < node.resident.count else { return }
         let chunks: Range<Int> = (node.nextWanted..<node.resident.count).prefix(window - pending)
