@@ -48,7 +48,7 @@ RECIPES = {
     "node": Recipe(Layer("nodejs npm"), Layer("node-express"), "app.js", ["node", "/app/app.js"]),
     "jvm": Recipe(
         Layer("openjdk-17-jdk-headless", "ln -s /usr/lib/jvm/java-17-*/bin/java* /usr/bin; java -Xshare:dump"),
-        Layer("libtomcat10-embed-java"),
+        Layer("libtomcat10-embed-java libtomcat10-java"),
         "App.java", ["java", "-cp", f"/app:{TOMCAT}", "App"], f"javac -cp {TOMCAT} /app/App.java"),
 }
 

@@ -78,7 +78,7 @@ def cached_share(node: rig.Node, file: Path) -> float:
     Dividing by the file's size would credit chunkd with what the machine reclaims from both copies. A prefetch has only the blob.
     """
     mounted, beneath = usage.cached_bytes([file]), usage.cached_bytes(Path(node.state, "gate/blobs").glob("*/data"))
-    return round((mounted + beneath) / (mounted or LARGE_FILE), 3)
+    return round((mounted + beneath) / (mounted if mounted > LARGE_FILE // 100 else LARGE_FILE), 3)
 
 
 def wait_until_complete(node: rig.Node) -> None:
