@@ -49,8 +49,10 @@
 #   noProxy: []
 
 # fetch:
-#   # Maximum number of concurrent requests to one registry for readers. One repository may use half of them.
-#   parallel: 16
+#   # Maximum number of concurrent requests to one registry for readers. One repository may use half of them, and a quarter as many for read-ahead and prefetch. `auto`: 16, and more as the measured bandwidth and latency call for.
+#   parallel: auto
+#   # Maximum memory for chunks between the network and the disk; used only while downloading. Concurrency grows to one request per 4MiB of it.
+#   memory: 256MiB
 #   # Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout.
 #   stores: []
 #   # Maximum size of one registry request. Adjacent chunks are fetched together up to this size.
@@ -69,8 +71,10 @@
 #   prefetch: unlimited
 
 # readAhead:
-#   # How far ahead of a sequential reader to fetch. 0: no read-ahead.
-#   windowMax: 128MiB
+#   # How far ahead of a reader to fetch. `auto`: 128MiB, and up to 1GiB from a fast, distant source. 0: no read-ahead.
+#   windowMax: auto
+#   # With a source 10 ms or more away, also fetch around each miss and widen read-ahead sooner. Faster, but downloads more that is never read.
+#   adaptive: true
 
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
@@ -85,6 +89,8 @@
 # trace:
 #   # After a mount, fetch the chunks of the image's access trace first, in its order.
 #   replay: true
+#   # Record the start of an image that has no access trace, and exchange the result with peers. Needs trace.replay.
+#   learn: true
 
 # quota:
 #   # Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit.
