@@ -48,7 +48,8 @@ import Testing
         node number: Int, _ change: (inout AgentSettings) -> Void = { _ in }, _ body: (Node) async throws -> Void
     ) async throws {
         let workshop = number == 0 ? origin : try Workshop()
-        let (files, port) = (try await authority.files("node-\(number)"), number == 0 ? seed : try Ports.free())
+        let files = try await authority.files("node-\(number)", force: true)
+        let port = number == 0 ? seed : try Ports.free()
         let settings = workshop.settings { settings in
             settings.trace.replay = true
             settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))

@@ -121,7 +121,7 @@ import Testing
         #expect(settings["proxy.http"] == "http://\(Redaction.mark)@proxy.example:3128")
         #expect(settings["registries[0].username"] == Redaction.mark)
         #expect(settings["registries[0].passwordFile"] == home.path + "/password", "where it is, is no secret")
-        #expect(settings["stateDirectory"] == home.path + "/state" && settings["fetch.parallel"] == "auto")
+        #expect(settings["stateDirectory"] == home.path + "/state" && settings["fetch.parallel"] == "16")
         await agent.end()
     }
 

@@ -67,6 +67,7 @@ final class LayerDraft: @unchecked Sendable {
     /// Takes the next bytes of the archive. The caller's memory must not change meanwhile.
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
         try DiskFloor.check(data, path, for: bytes.count)
+        // The bytes do not change, and outlive the job that reads them.
         nonisolated(unsafe) let shared: UnsafeRawBufferPointer = bytes
         jobs.add { [archive] in archive.hasher.update(shared) }
         // The job reads the caller's memory, so it must be over after an error too.
