@@ -2,8 +2,13 @@
 /// the checks need is read: one `key = value` per line.
 package struct ContainerdConfiguration {
     private var tables: [[String]: [String: String]] = [:]
+    /// containerd's major and minor version; empty if unknown.
+    private let release: [Int]
 
-    package init(dump: String) {
+    /// `version` is the output of `containerd --version`.
+    package init(dump: String, version: String = "") {
+        let number: Substring = version.split(separator: " ").dropFirst(2).first ?? ""
+        release = number.split { !$0.isNumber }.prefix(2).compactMap { Int($0) }
         var table: [String] = []
         for line in dump.split(separator: "\n") {
             let line = line.drop { $0 == " " || $0 == "\t" }
@@ -60,6 +65,19 @@ package struct ContainerdConfiguration {
     private static let plugin = ["proxy_plugins", "chunkd"]
 
     private func ofImages(_ key: String) -> String? { Self.images.lazy.compactMap { value($0, key) }.first }
+
+    /// The plugin that has the `registry` table.
+    var imagesPlugin: String { Self.images[has(Self.images[0]) ? 0 : 1][1] }
+    var hasCRI: Bool { has(["plugins", imagesPlugin]) }
+    /// The directories in which the CRI looks for `hosts.toml` files, in order. From 2.2 on there is a default, unless
+    /// the deprecated `mirrors` are in use.
+    var hostsDirectories: [String] {
+        let registry: [String] = ["plugins", imagesPlugin, "registry"]
+        let paths: [String] = (value(registry, "config_path") ?? "").split(separator: ":").map(String.init)
+        let hasMirrors: Bool = tables.keys.contains { Array($0.dropLast()) == registry + ["mirrors"] }
+        guard paths.isEmpty, !hasMirrors, !release.lexicographicallyPrecedes([2, 2]) else { return paths }
+        return ["/etc/containerd/certs.d", "/etc/docker/certs.d"]
+    }
 
     package var knowsChunkd: Bool { has(Self.plugin) }
     package var address: String? { value(Self.plugin, "address") }

@@ -6,17 +6,26 @@ import Settings
 /// The check of containerd in `chunkctl doctor`: whether it knows chunkd's snapshotter, and whether containers start
 /// again after a reboot.
 package enum ContainerdCheck {
-    /// Nil when there is no containerd, or when neither chunkd's nor containerd's configuration mentions the other.
-    static func run(_ settings: AgentSettings) -> DoctorCheck? {
-        guard Program.find("containerd") != nil else { return nil }
+    /// The checks of the snapshotter and the mirror, as far as they are in use. Empty when there is no containerd.
+    static func run(_ settings: AgentSettings) -> [DoctorCheck] {
         do {
-            let configuration = ContainerdConfiguration(dump: String(decoding: try dump(), as: UTF8.self))
-            return judge(
-                configuration, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
+            guard let containerd: ContainerdConfiguration = try configuration() else { return [] }
+            let snapshotter: DoctorCheck? = judge(
+                containerd, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)
+            return [snapshotter, MirrorCheck.run(containerd, settings)].compactMap { $0 }
         } catch {
-            return check(.warn, "its configuration cannot be read", "run chunkctl doctor as root")
+            return [check(.warn, "its configuration cannot be read", "run chunkctl doctor as root")]
         }
+    }
+
+    /// Nil when there is no containerd.
+    static func configuration() throws -> ContainerdConfiguration? {
+        guard Program.find("containerd") != nil else { return nil }
+        let version: [UInt8] =
+            (try? SupportCapture.program("containerd", ["--version"], limit: 256, seconds: 5).bytes) ?? []
+        return ContainerdConfiguration(
+            dump: String(decoding: try dump(), as: UTF8.self), version: String(decoding: version, as: UTF8.self))
     }
 
     /// The configuration that the chart starts containerd with, if it does; otherwise the node's own.

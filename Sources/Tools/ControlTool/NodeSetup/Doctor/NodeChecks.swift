@@ -17,8 +17,7 @@ package enum NodeChecks {
         checks.append(SocketChecks.gate(settings.gateSocket))
         if settings.snapshotter.enabled { checks.append(SocketChecks.snapshotter(settings.snapshotter.socket)) }
         if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
-        if let containerd = ContainerdCheck.run(settings) { checks.append(containerd) }
-        return checks
+        return checks + ContainerdCheck.run(settings)
     }
 
     /// Pre-content events came with Linux 6.14. Without them reads come through FUSE, as chunkgate needs it since Linux 5.12.

@@ -143,6 +143,7 @@ struct InstallMirrorCommand: AsyncParsableCommand {
             hosts.append(try install(file))
         }
         try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
+        if !hosts.isEmpty { MirrorCheck.warnIfUnread(mirror.certsDir) }
         if hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 
@@ -233,6 +234,7 @@ struct MirrorStatusCommand: AsyncParsableCommand {
             return MirrorHost(registry: registry, state: state, file: directory.file(registry))
         }
         try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
+        if !hosts.isEmpty { MirrorCheck.warnIfUnread(mirror.certsDir) }
         if hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 }

@@ -1,0 +1,69 @@
+import ControlAPI
+import LinuxSystem
+import RegistryClient
+import Settings
+
+/// Checks that containerd sends pulls to the mirror. It only warns, since pulls work without the mirror.
+enum MirrorCheck {
+    /// Reads the hosts files that containerd would read. Nil when the mirror or the CRI is off.
+    static func run(_ containerd: ContainerdConfiguration, _ settings: AgentSettings) -> DoctorCheck? {
+        guard settings.mirror.enabled, containerd.hasCRI else { return nil }
+        let directories: [String] = containerd.hostsDirectories
+        guard let first: String = directories.first else {
+            return check(
+                .warn, "containerd has no config_path, so it reads no hosts.toml and bypasses the mirror",
+                advice(containerd, directory: "/etc/containerd/certs.d"))
+        }
+        var bypassed: [String] = []
+        for registry in MirrorOptions.directories(settings) {
+            do throws(SystemError) {
+                if try !usesMirror(registry, in: directories, at: settings.mirror.listen) { bypassed.append(registry) }
+            } catch { return check(.warn, "not checked: \(error)", "run chunkctl doctor as root") }
+        }
+        let path: String = directories.joined(separator: ":")
+        guard !bypassed.isEmpty else { return check(.ok, "containerd finds it in \(path)") }
+        return check(
+            .warn,
+            "containerd bypasses the mirror for \(bypassed.joined(separator: ", ")): "
+                + "no valid hosts.toml in its config_path, \(path), names \(settings.mirror.listen)",
+            "run chunkctl mirror install --certs-dir \(first)")
+    }
+
+    /// Warns on standard error if this host's containerd does not read `directory`.
+    static func warnIfUnread(_ directory: String) {
+        let root: NodeRoot = NodeRoot("/")
+        guard let containerd: ContainerdConfiguration = try? ContainerdCheck.configuration(), containerd.hasCRI,
+            !containerd.hostsDirectories.contains(where: { (try? root.resolve($0) == root.resolve(directory)) == true })
+        else { return }
+        Console.note("chunkctl: containerd does not read \(directory): \(advice(containerd, directory: directory))")
+    }
+
+    private static func advice(_ containerd: ContainerdConfiguration, directory: String) -> String {
+        if let read: String = containerd.hostsDirectories.first { return "use --certs-dir \(read), its config_path" }
+        return "set config_path = \"\(directory)\" in [plugins.\"\(containerd.imagesPlugin)\".registry], "
+            + "move any registry.mirrors to hosts.toml files, and restart containerd"
+    }
+
+    /// containerd uses only the first directory that exists for a registry.
+    private static func usesMirror(
+        _ registry: String, in directories: [String], at mirror: AgentSettings.ListenAddress
+    ) throws(SystemError) -> Bool {
+        let root: NodeRoot = NodeRoot("/")
+        let names: [String] = RegistryHosts.directoryNames(for: registry)
+        for path in directories.flatMap({ directory in names.map { directory + "/" + $0 } }) {
+            guard try root.names(path) != nil else { continue }
+            let file: String = path + "/" + RegistryHosts.fileName
+            guard let bytes: [UInt8] = try root.contents(file, limit: RegistryHosts.maxBytes),
+                let hosts: RegistryHosts = try? RegistryHosts(toml: bytes)
+            else { return false }
+            return hosts.mirrors.contains {
+                $0.can("pull") && ($0.isLoopback(port: mirror.port) || $0.address == "http://\(mirror)")
+            }
+        }
+        return false
+    }
+
+    private static func check(_ status: DoctorCheck.Status, _ found: String, _ advice: String = "") -> DoctorCheck {
+        DoctorCheck(name: "mirror", status: status, found: found, advice: advice)
+    }
+}
