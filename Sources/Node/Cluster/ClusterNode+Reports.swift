@@ -12,11 +12,18 @@ extension ClusterNode {
     package func peers() -> PeersReply {
         let time = view.now
         let state = view.snapshot
-        let summaries = state.membership.members.map { summary($0, state, time) }
+        let others: [ClusterProblem] = diagnosis(state).all()
+        let reasons: [String?: String] = Dictionary(others.map { ($0.node, $0.reason) }) { first, _ in first }
+        var summaries: [PeerSummary] = state.membership.members.map { summary($0, state, time) }
+        for index in summaries.indices { summaries[index].problem = reasons[summaries[index].name] }
         return PeersReply(
             enabled: true, node: own.text, trustDomain: parts.settings.trustDomain,
-            certificateExpires: store.current?.notAfter, peers: summaries)
+            certificateExpires: store.current?.notAfter, peers: summaries,
+            problems: problems() + PeerDiagnosis.abridged(others))
     }
+
+    /// The number of names on the deny list in use; nil without a list.
+    package var deniedCount: Int? { parts.settings.denyFile.isEmpty ? nil : store.current?.denied.count }
 
     /// The size of the content index: number of blobs, and bytes of memory.
     package var indexSize: (blobs: UInt64, bytes: UInt64) {

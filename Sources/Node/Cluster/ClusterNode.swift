@@ -63,6 +63,8 @@ package final class ClusterNode: Sendable {
 
     /// Interval for checking certificates.
     static let identityInterval = Duration.seconds(5)
+    /// Interval for checking that the host still has the advertised address.
+    static let addressInterval: Duration = .seconds(2)
     /// Interval for dropping old records from the index.
     static let sweepInterval = Duration.seconds(60)
 
@@ -78,12 +80,13 @@ package final class ClusterNode: Sendable {
     package let metadata: MetadataSharing
     package let wholes: WholeSharing
     let view: ClusterView
+    let advertised: Mutex<AdvertisedAddress>
     let blobs: SharedBlobs
     let responder: PeerResponder
     private let gossip: GossipShell
     private let seeds: SeedFinder
     private let trackers: Trackers
-    private let client: PeerClient
+    let client: PeerClient
     private let server = Mutex<PeerServer?>(nil)
 
     /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
@@ -109,6 +112,7 @@ package final class ClusterNode: Sendable {
             }
         }
         listen = settings.listen.accepting(advertise)
+        advertised = Mutex(AdvertisedAddress(advertise, settings))
         port = ServedPort(.peers, listen, parts.metrics, parts.logger)
         client = PeerClient(store: store, observer: observer)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
@@ -177,6 +181,18 @@ package final class ClusterNode: Sendable {
         }
     }
 
+    /// Also records why clients could not connect.
+    private func serverObserver() -> PeerTransportObserver {
+        let common: PeerTransportObserver = Self.observer(parts)
+        return { [view] event in
+            common(event)
+            guard case .refused(let reason, _, let host, let detail) = event else { return }
+            let isByClient: Bool = detail == IdentityError.rejectedByClient.message
+            guard let fault: PeerFault = isByClient ? .rejectsThisNode : PeerFault(reason) else { return }
+            view.contacts.withLock { $0.noteRefusal(fault, isByClient ? "" : detail, from: host, now: view.now) }
+        }
+    }
+
     // MARK: - Running
 
     /// Serves peers and joins the cluster. `onShortage` is called on an event loop when no descriptors are left.
@@ -186,7 +202,8 @@ package final class ClusterNode: Sendable {
         let disk: WorkQueue = try WorkQueue("peer-disk", threads: max(8, Processors.usable))
         let uploads = UploadThrottle(Self.uploadLimits(parts.settings), loop: group.next())
         let exchange = PeerExchangeServer(
-            PeerExchangeServer.Dependencies(chunks: responder, gossip: gossip, mount: trackers, complaints: responder),
+            PeerExchangeServer.Dependencies(
+                chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder),
             uploads: uploads,
             disk: disk, spanIDs: { [spans = parts.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })
@@ -195,7 +212,7 @@ package final class ClusterNode: Sendable {
         await port.open { [self] in
             let server = try await PeerServer.start(
                 host: listen.host, port: listen.port, group: group, store: store, handler: exchange, limits: limits,
-                observer: Self.observer(parts), accepting: EventLoops.accepting, onShortage: onShortage)
+                observer: serverObserver(), accepting: EventLoops.accepting, onShortage: onShortage)
             self.server.withLock { $0 = server }
             return server.channel
         }
@@ -210,6 +227,7 @@ package final class ClusterNode: Sendable {
     package func maintain() async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.again(every: Self.identityInterval) { await self.checkIdentity() } }
+            group.addTask { await self.again(every: Self.addressInterval) { self.checkAddress() } }
             group.addTask { await self.again(every: TrackerSchedule.announceInterval) { self.announce() } }
             group.addTask { await self.again(every: Self.identityInterval) { self.view.updateMetrics() } }
             group.addTask {
@@ -238,6 +256,21 @@ package final class ClusterNode: Sendable {
         // The server gets the addresses of members, so that strangers cannot keep members out.
         let addresses = view.state.withLock { $0.membership.addresses }
         server.withLock { $0 }?.setMembers(Set(addresses.compactMap { PeerAddress($0)?.host }))
+    }
+
+    /// Announces the host's new address once it has lost the advertised one.
+    private func checkAddress() {
+        let isAssigned: Bool = AdvertisedAddress.isAssigned(advertised.withLock { $0.current })
+        let candidates: [String] = isAssigned ? [] : OutgoingAddress.all()
+        let address: String = advertised.withLock { advertised in
+            advertised.update(isAssigned: isAssigned, candidates: candidates)
+            return advertised.current.text
+        }
+        let record: NodeRecord = view.state.withLock { $0.membership.own }
+        guard record.address != address, !record.hasLeft, store.current != nil else { return }
+        parts.logger.notice(
+            "advertising a new address", metadata: ["address": "\(address)", "previous": "\(record.address)"])
+        gossip.post(.update(address: address, zone: record.zone, version: record.version))
     }
 
     static func uploadLimits(_ settings: AgentSettings.Cluster) -> UploadLimits {

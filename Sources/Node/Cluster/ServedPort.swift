@@ -15,6 +15,7 @@ package final class ServedPort: Sendable {
         var task: Task<Void, Never>?
         var isClosed = false
         var reservation: File?
+        var failure: String?
     }
 
     /// Pauses between attempts. They double from the first to the last.
@@ -38,6 +39,9 @@ package final class ServedPort: Sendable {
     /// A reservation that keeps the port for this user as long as a process holds it. chunkgate does so while chunkd
     /// restarts.
     package var reservation: File? { state.withLock { $0.reservation } }
+
+    /// Why the last attempt to open the port failed; nil if it succeeded.
+    var failure: String? { state.withLock { $0.failure } }
 
     /// Serves until `close`. `start` opens the listening socket. It is called until it succeeds, and again if that
     /// socket fails. Returns after the first attempt.
@@ -82,13 +86,16 @@ package final class ServedPort: Sendable {
                 return nil
             }
             metrics.serving.listening[name.rawValue].set(1)
+            state.withLock { $0.failure = nil }
             reserve(channel)
             let wasAway: Bool = isTold.exchange(false, ordering: .relaxed)
             if wasAway { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
             return channel
         } catch {
             metrics.serving.listenErrors[name.rawValue].increment()
-            if !isTold.exchange(true, ordering: .relaxed) { tell(error) }
+            let reason: String = (error as? IOError).map { String(cString: strerror($0.errnoCode)) } ?? "\(error)"
+            state.withLock { $0.failure = reason }
+            if !isTold.exchange(true, ordering: .relaxed) { tell(reason) }
             return nil
         }
     }
@@ -104,8 +111,7 @@ package final class ServedPort: Sendable {
         }
     }
 
-    private func tell(_ error: any Error) {
-        let reason = (error as? IOError).map { String(cString: strerror($0.errnoCode)) } ?? "\(error)"
+    private func tell(_ reason: String) {
         var metadata: Logger.Metadata = [
             "address": "\(address)", "setting": "\(name.setting)", "error": "\(reason)",
         ]

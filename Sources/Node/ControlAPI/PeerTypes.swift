@@ -31,6 +31,8 @@ package struct PeerSummary: Codable, Equatable, Sendable {
     package var quarantine: String?
     package var quarantineSeconds: Double?
     package var backOffSeconds: Double?
+    /// Why it is missing or not used: the `reason` of a `ClusterProblem`.
+    package var problem: String?
 
     package init(name: String, state: String, zone: String, address: String, version: String) {
         self.name = name
@@ -38,6 +40,36 @@ package struct PeerSummary: Codable, Equatable, Sendable {
         self.zone = zone
         self.address = address
         self.version = version
+    }
+}
+
+/// A reason why this node or another one is missing from the cluster, or is not used.
+package struct ClusterProblem: Codable, Equatable, Sendable {
+    /// A stable code, such as `seed_unreachable` or `other_ca`. docs/operate/peers.md lists them.
+    package var reason: String
+    /// The check of `chunkctl doctor` that reports it.
+    package var check: String
+    /// `ok` for what needs no action, such as a denied node. Only faults of this node itself are `fail`.
+    package var status: DoctorCheck.Status
+    /// The other member that it concerns, if any.
+    package var node: String?
+    /// `ip:port`, or the IP address of a client.
+    package var address: String?
+    package var found: String
+    /// How to fix it.
+    package var advice: String
+
+    package init(
+        reason: String, check: String, status: DoctorCheck.Status, node: String? = nil, address: String? = nil,
+        found: String, advice: String
+    ) {
+        self.reason = reason
+        self.check = check
+        self.status = status
+        self.node = node
+        self.address = address
+        self.found = found
+        self.advice = advice
     }
 }
 
@@ -50,15 +82,18 @@ package struct PeersReply: Codable, Equatable, Sendable {
     /// When this node's certificate expires, in seconds since 1970.
     package var certificateExpiresUnixSeconds: Int64?
     package var peers: [PeerSummary]
+    /// This node's problems, then those of others: up to eight per reason and a count of the rest. Older agents omit it.
+    package var problems: [ClusterProblem]?
 
     package init(
         enabled: Bool, node: String = "", trustDomain: String = "", certificateExpires: Int64? = nil,
-        peers: [PeerSummary] = []
+        peers: [PeerSummary] = [], problems: [ClusterProblem]? = nil
     ) {
         self.enabled = enabled
         self.node = node
         self.trustDomain = trustDomain
         certificateExpiresUnixSeconds = certificateExpires
         self.peers = peers
+        self.problems = problems
     }
 }

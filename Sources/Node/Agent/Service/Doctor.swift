@@ -7,8 +7,6 @@ import ControlAPI
 import Fetching
 import Images
 import LinuxSystem
-import PeerNetwork
-import Synchronization
 
 /// Runs the checks of `chunkctl doctor` that only chunkd can perform.
 struct Doctor {
@@ -43,7 +41,7 @@ struct Doctor {
         if let counters { checks.append(engineCheck(counters)) }
         checks.append(await completionCheck())
         if counters != nil { checks.append(await outageCheck()) }
-        if let cluster { checks.append(certificateCheck(cluster)) }
+        if let cluster { checks += ClusterDoctor.checks(cluster.peers(), denied: cluster.deniedCount) }
         return DoctorReply(checks: checks + (await registries.checks()))
     }
 
@@ -53,31 +51,6 @@ struct Doctor {
             : DoctorCheck(
                 name: "gate", status: .fail, found: "no connection to \(gateSocket)",
                 advice: "start chunkgate; it must run with --agent-user set to chunkd's user")
-    }
-
-    private func certificateCheck(_ cluster: ClusterNode) -> DoctorCheck {
-        let problem: String? = cluster.issuerProblem.withLock { $0 }
-        let advice: String = "check that the issuer's pods are ready, and read their log"
-        guard let identity: PeerIdentity = cluster.store.current else {
-            let reason: String = problem ?? cluster.store.failure?.message ?? "the first request is in progress"
-            return DoctorCheck(
-                name: "certificate", status: .warn,
-                found: "waiting for the issuer, so this node has no peers and reads from registries: \(reason)",
-                advice: advice)
-        }
-        if let problem {
-            let isValid: Bool = identity.timeError == nil
-            return DoctorCheck(
-                name: "certificate", status: isValid ? .warn : .fail,
-                found: "\(isValid ? "valid" : "not valid now"), and renewal is waiting for the issuer: \(problem)",
-                advice: advice)
-        }
-        guard let error = identity.timeError else {
-            return DoctorCheck(name: "certificate", status: .ok, found: "valid, for \(identity.name)")
-        }
-        return DoctorCheck(
-            name: "certificate", status: .fail, found: "peers reject this node: \(error.message)",
-            advice: "check the clock, or renew the certificate; chunkctl pki inspect shows its dates")
     }
 
     private func catalogueCheck() -> DoctorCheck {

@@ -157,15 +157,32 @@ final class GossipShell: GossipHandler {
                         try await client.greet(bytes, at: address)
                     }
                 view.clusterMetrics.gossipBytes["out"].increment(by: UInt64(bytes.count))
+                view.contacts.withLock { $0.noteAnswer(at: text, now: view.now) }
                 // A load-balanced seed can lead back to this node. The next attempt may lead elsewhere.
                 guard name != view.own else { return }
                 view.state.withLock { [now = view.now] in $0.selector.noteRoundTrip(name, now - begun, now: now) }
                 receive(answer, from: name)
             } catch {
                 view.clusterMetrics.gossipErrors[error.reason].increment()
+                note(error, at: text, of: to.name)
                 if let name = to.name { post(.unreachable(name)) }
             }
         }
+    }
+
+    /// Records why a frame was not delivered. `name` is nil for a seed.
+    private func note(_ error: PeerError, at address: String, of name: NodeName?) {
+        guard let fault: PeerFault = PeerFault(error) else { return }
+        let boot: UInt64? = name.flatMap { name in view.state.withLock { $0.membership.member(name)?.record.boot } }
+        // A rejected client learns nothing from the TLS library's message.
+        let detail: String = fault == .rejectsThisNode ? "" : error.cause
+        let isNew: Bool = view.contacts.withLock {
+            $0.noteFailure(fault, detail, at: address, boot: boot, now: view.now)
+        }
+        guard isNew, name == nil else { return }
+        view.logger.warning(
+            "cannot join through a seed",
+            metadata: ["address": "\(address)", "reason": "\(fault.rawValue)", "detail": "\(error.cause)"])
     }
 
     /// Verifies a frame and passes it to the membership.
@@ -178,6 +195,7 @@ final class GossipShell: GossipHandler {
 
     /// Takes a peer's frame. Returns the answer, which is sent with the response.
     func gossip(_ bytes: [UInt8], from peer: NodeName) async -> [UInt8]? {
+        view.contacts.withLock { $0.noteRequest() }
         guard let frame = verified(bytes, from: peer) else { return nil }
         let directives = handle(.received(frame, from: peer))
         let further = directives.reduce(0) { sum, directive in

@@ -6,6 +6,7 @@ import LinuxSystem
 import Logging
 import PeerNetwork
 import Settings
+import Synchronization
 import Telemetry
 
 /// Looks up the addresses of other nodes: the seeds of the settings and of the seeds file. This has a thread of its
@@ -53,6 +54,7 @@ final class SeedFinder: Sendable {
         }
         for problem in wrong { view.clusterMetrics.seedErrors[problem.reason.rawValue].increment() }
         report(wrong + seeds.problems, &known)
+        view.contacts.withLock { [seeds, known] in ($0.seeds, $0.seedProblems) = (seeds, known) }
         gossip.post(.seeds(seeds.addresses))
         let pause =
             seeds.next(isJoined: isJoined, now: view.now) == nil ? (isJoined ? Self.seedInterval : .seconds(1)) : .zero

@@ -57,6 +57,14 @@ struct Seeds {
     /// All addresses known.
     var addresses: [String] { order.flatMap { names[$0]?.addresses ?? [] } }
 
+    /// All addresses known, each with the name that resolved to it; nil for a seed that is an address.
+    var origins: [(name: String?, address: String)] {
+        order.flatMap { seed -> [(name: String?, address: String)] in
+            guard let name: Name = names[seed] else { return [] }
+            return name.addresses.map { (name.asked == nil ? nil : seed, $0) }
+        }
+    }
+
     /// Names that had no address when they were looked up last.
     var problems: [SeedProblem] {
         order.filter { names[$0]?.failed == true }.map { SeedProblem(reason: .name, detail: $0) }

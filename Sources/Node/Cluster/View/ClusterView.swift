@@ -15,6 +15,7 @@ import Telemetry
 final class ClusterView: Sendable {
     let own: NodeName
     let state: Mutex<ClusterState>
+    let contacts: Mutex<ContactLog> = Mutex(ContactLog())
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
     let logger: Logger

@@ -92,10 +92,10 @@ package struct IdentityFiles: Sendable, Equatable {
         do throws(SystemError) {
             bytes = try File(path: path, flags: O_RDONLY).contents(limit: Self.maxFileBytes)
         } catch {
-            throw IdentityError(.unreadableFile, "\(path): \(error)")
+            throw IdentityError(.unreadableFile, "\(path): \(error)", file: path)
         }
         do throws(IdentityError) { return try body(TextFile(bytes).bytes) } catch {
-            throw IdentityError(error.reason, "\(path): \(error.message)")
+            throw IdentityError(error.reason, "\(path): \(error.message)", file: path)
         }
     }
 

@@ -107,8 +107,8 @@ package final class IdentityStore: Sendable {
                     let isNews = state.told.map { $0 != (error.reason, before) } ?? true
                     state.failure = error
                     state.told = (error.reason, before)
-                    // Files that are not valid yet become valid later without a change, so every tick tries them again.
-                    state.signature = error.reason == .notYetValid ? nil : before
+                    // Time and chown(2) fix these without changing the signature, so every tick tries again.
+                    state.signature = [.notYetValid, .unreadableFile].contains(error.reason) ? nil : before
                     return isNews
                 }
                 let isAwaited: Bool = enrolledName != nil && current == nil && before.isIncomplete

@@ -62,11 +62,18 @@ package enum PeerRefusalReason: String, Sendable, CaseIterable {
 package struct IdentityError: Error, Sendable, CustomStringConvertible {
     package let reason: PeerRefusalReason
     package let message: String
+    /// The local file that could not be read or parsed.
+    package let file: String?
+
+    /// A client ended the handshake with a TLS alert, as it does when it does not trust this node.
+    package static let rejectedByClient: IdentityError = IdentityError(
+        .handshakeFailed, "the client rejected this node's certificate; it may trust another certificate authority")
 
     /// Longest message in bytes: enough for a file name and two SPIFFE ids of usual length. Longer messages are cut.
     package static let maxMessageBytes = 1024
 
-    package init(_ reason: PeerRefusalReason, _ message: String) {
+    package init(_ reason: PeerRefusalReason, _ message: String, file: String? = nil) {
+        self.file = file
         self.reason = reason
         self.message = printable(message, limit: Self.maxMessageBytes)
     }

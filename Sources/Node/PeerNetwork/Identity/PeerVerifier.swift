@@ -1,5 +1,6 @@
 import CTLS
 import ChunkModel
+import LinuxSystem
 import Synchronization
 
 /// A node's name with its proof: the result of verifying a certificate chain.
@@ -66,12 +67,14 @@ package final class PeerVerifier: Sendable {
 
     func checkTime(_ peer: VerifiedPeer) throws(IdentityError) {
         let now = clock()
+        func date(_ seconds: Int64) -> String { UTCTime.text(unixSeconds: Double(seconds)) }
         guard now >= peer.notBefore - Self.skewSeconds else {
             throw IdentityError(
-                .notYetValid, "certificate of \(peer.name) is valid from \(peer.notBefore), it is \(now)")
+                .notYetValid, "certificate of \(peer.name) is valid from \(date(peer.notBefore)), it is \(date(now))")
         }
         guard now <= peer.notAfter + Self.skewSeconds else {
-            throw IdentityError(.expired, "certificate of \(peer.name) was valid until \(peer.notAfter), it is \(now)")
+            throw IdentityError(
+                .expired, "certificate of \(peer.name) was valid until \(date(peer.notAfter)), it is \(date(now))")
         }
     }
 

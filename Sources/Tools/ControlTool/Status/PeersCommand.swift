@@ -5,7 +5,7 @@ import Glibc
 struct PeersCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "peers",
-        abstract: "List the nodes of the cluster as this node sees them.",
+        abstract: "List the nodes of the cluster, and say why any are missing or not used.",
         discussion: """
             EXAMPLES:
               chunkctl peers
@@ -16,6 +16,8 @@ struct PeersCommand: AsyncParsableCommand {
             The metadata of each image counts as one partial blob.
             SCORE is 1 for a peer that performs as expected or better, 0 for one that is not used. -o json adds the
             expected certificate identity, throughput, requests and failures.
+
+            Problems with seeds, certificates and other nodes follow the table, each with its fix.
             """)
 
     @Flag(help: "Refresh every two seconds until interrupted.")
@@ -35,30 +37,44 @@ enum PeersText {
         guard reply.enabled else {
             return "no peers: chunkd has no certificate (cluster.certFile, docs/operate/peers.md)"
         }
+        let version: String? = reply.peers.first { $0.state == "self" }?.version
         let rows = reply.peers.map { peer in
             [
                 peer.name, peer.state, peer.zone.isEmpty ? "-" : peer.zone, peer.address, peer.version,
                 peer.roundTripSeconds.map(Table.seconds) ?? "-", Table.bytes(peer.receivedBytes),
                 Table.bytes(peer.sentBytes),
                 "\(peer.completeBlobs)/\(peer.partialBlobs)/\(peer.registeredBlobs)",
-                peer.score.map(Table.ratio) ?? "-", peer.commit ?? "-", note(peer),
+                peer.score.map(Table.ratio) ?? "-", peer.commit ?? "-", note(peer, ownVersion: version),
             ]
         }
-        return Table.render(
+        let table: String = Table.render(
             header: [
                 "NODE", "STATE", "ZONE", "ADDRESS", "VERSION", "RTT", "RECEIVED", "SENT", "HOLDS", "SCORE", "COMMIT",
                 "NOTE",
             ],
             rows: rows, right: [5, 6, 7, 9])
+        return ([table] + paragraphs(reply.problems ?? [])).joined(separator: "\n\n")
     }
 
-    private static func note(_ peer: PeerSummary) -> String {
+    /// One paragraph for the problems that have the same fix.
+    private static func paragraphs(_ problems: [ClusterProblem]) -> [String] {
+        var seen: Set<String> = []
+        return problems.map(\.advice).filter { seen.insert($0).inserted }.map { advice in
+            let rows: [[String]] = problems.filter { $0.advice == advice }.map {
+                [$0.status == .ok ? "note" : $0.status.rawValue, $0.found]
+            }
+            return Table.render(header: [], rows: rows + [["", "What to do: " + advice]])
+        }
+    }
+
+    private static func note(_ peer: PeerSummary, ownVersion: String?) -> String {
+        if let problem: String = peer.problem, problem != "quarantined", problem != "backing_off" { return problem }
         if let reason = peer.quarantine {
             return "quarantined: \(reason), \(peer.quarantineSeconds.map(Table.seconds) ?? "-") left"
         }
         if let backOff = peer.backOffSeconds {
             return "\(peer.failures) failures, backing off for \(Table.seconds(backOff))"
         }
-        return ""
+        return ownVersion == nil || peer.version == ownVersion ? "" : "version differs"
     }
 }

@@ -35,8 +35,16 @@ package struct PeerError: Error, Sendable, CustomStringConvertible {
     package let refusal: PeerRefusalReason?
     /// Body bytes handed on before the call failed.
     package let bytesDelivered: UInt64
+    /// The HTTP status of an `unexpected` answer.
+    package let status: Int?
+    /// Whether the call opened a new connection and accepted the other side's certificate before it failed.
+    package private(set) var isAfterHandshake: Bool = false
 
-    package init(_ code: Code, _ message: String, refusal: PeerRefusalReason? = nil, bytesDelivered: UInt64 = 0) {
+    package init(
+        _ code: Code, _ message: String, refusal: PeerRefusalReason? = nil, bytesDelivered: UInt64 = 0,
+        status: Int? = nil
+    ) {
+        self.status = status
         self.code = code
         self.message = printable(message, limit: IdentityError.maxMessageBytes)
         self.refusal = refusal
@@ -46,6 +54,12 @@ package struct PeerError: Error, Sendable, CustomStringConvertible {
     /// A bounded label for metrics.
     package var reason: String { refusal?.rawValue ?? code.rawValue }
     package var description: String { message }
+
+    /// The message without the request's method and URL, whose host is only a key for connections.
+    package var cause: String {
+        let words: [Substring] = message.split(separator: " ", maxSplits: 2)
+        return words.count == 3 && words[1].hasPrefix("https://") ? String(words[2]) : message
+    }
 
     init(_ error: TransferError, _ tls: PeerTLS) {
         if let refusal = tls.failure {
@@ -64,5 +78,6 @@ package struct PeerError: Error, Sendable, CustomStringConvertible {
             case .headersTooLarge, .bodyTooLarge, .invalidRequest: .unexpected
             }
         self.init(code, error.message, bytesDelivered: error.bytesDelivered)
+        isAfterHandshake = tls.name != nil
     }
 }

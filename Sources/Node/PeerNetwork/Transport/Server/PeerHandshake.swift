@@ -53,6 +53,8 @@ final class PeerHandshake {
         if case .handshakeFailed(.sslError([.eofDuringHandshake])) = error as? NIOSSLError { return nil }
         if error is IOError { return nil }
         let text = "\(error)"
+        // OpenSSL sends this alert unencrypted, which BoringSSL takes for a damaged record.
+        if text.contains("_ALERT_") || text.contains("BAD_PACKET_LENGTH") { return .rejectedByClient }
         let reason: PeerRefusalReason =
             if text.contains("PEER_DID_NOT_RETURN_A_CERTIFICATE") {
                 .noCertificate

@@ -1,0 +1,35 @@
+import ControlAPI
+
+/// The doctor's checks of the cluster. They are derived from the answer to `chunkctl peers`, so the two always agree.
+enum ClusterDoctor {
+    /// Limit of versions that are named.
+    private static let maxVersions: Int = 8
+
+    /// `denied` is the number of names on the deny list; nil without a list.
+    static func checks(_ reply: PeersReply, denied: Int?) -> [DoctorCheck] {
+        var checks: [DoctorCheck] = [DoctorCheck(name: "certificate", status: .ok, found: "valid, for \(reply.node)")]
+        if let denied { checks.append(DoctorCheck(name: "deny list", status: .ok, found: "loaded, names: \(denied)")) }
+        checks.append(DoctorCheck(name: "peers", status: .ok, found: summary(reply.peers)))
+        let problems: [ClusterProblem] = reply.problems ?? []
+        var seen: Set<String> = []
+        // The first problem of a check is its worst.
+        for first in problems where seen.insert(first.check).inserted {
+            let group: [ClusterProblem] = problems.filter { $0.check == first.check }
+            let advice: [String] = [first.advice] + group.map(\.advice).filter { $0 != first.advice }
+            checks.removeAll { $0.name == first.check }
+            checks.append(
+                DoctorCheck(
+                    name: first.check, status: first.status, found: group.map(\.found).joined(separator: "; "),
+                    advice: first.status == .ok ? "" : advice.joined(separator: "; ")))
+        }
+        return checks
+    }
+
+    private static func summary(_ members: [PeerSummary]) -> String {
+        let live: [PeerSummary] = members.filter { $0.state != "dead" && $0.state != "left" }
+        guard live.count > 1 else { return "this is the only node" }
+        let versions: [String] = Set(live.map(\.version)).sorted()
+        let mixed: String = ", with mixed versions: " + versions.prefix(maxVersions).joined(separator: ", ")
+        return "\(live.count) nodes in the cluster" + (versions.count > 1 ? mixed : "")
+    }
+}

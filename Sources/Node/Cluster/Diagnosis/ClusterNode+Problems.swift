@@ -1,0 +1,49 @@
+import ChunkModel
+import ControlAPI
+import Gossip
+import LinuxSystem
+import PeerNetwork
+import Settings
+import Synchronization
+
+extension ClusterNode {
+    /// What keeps this node itself from working with peers, failures first. Does no I/O, and looks at the other
+    /// members only when none of them is alive.
+    package func problems() -> [ClusterProblem] {
+        let identity: IdentityDiagnosis = IdentityDiagnosis(
+            own: own, store: store, denyFile: parts.settings.denyFile, issuerProblem: issuerProblem.withLock { $0 })
+        let network: ClusterProblem? = advertised.withLock { $0.problem } ?? portProblem() ?? contactProblem()
+        let all: [ClusterProblem] = identity.problems() + [network].compactMap { $0 }
+        return all.filter { $0.status == .fail } + all.filter { $0.status != .fail }
+    }
+
+    func diagnosis(_ state: ClusterState) -> PeerDiagnosis {
+        PeerDiagnosis(
+            members: state.membership.members.filter { $0.record.name != own }, selector: state.selector,
+            contacts: view.contacts.withLock { $0 }, denied: store.current?.denied ?? [], now: view.now,
+            unixSeconds: WallClock.seconds)
+    }
+
+    private func portProblem() -> ClusterProblem? {
+        guard let reason: String = port.failure else { return nil }
+        return ClusterProblem(
+            reason: "port_unavailable", check: "peer address", status: .fail,
+            found: "cannot listen for peers on \(parts.settings.listen): \(reason)",
+            advice: "stop the program that uses the port, or correct cluster.listen and restart chunkd")
+    }
+
+    private func contactProblem() -> ClusterProblem? {
+        if view.state.withLock({ $0.membership.hasLeft }) {
+            return ClusterProblem(
+                reason: "drained", check: "peers", status: .warn, found: "this node has left the cluster",
+                advice: "restart chunkd to rejoin")
+        }
+        if view.isAlone { return diagnosis(view.snapshot).isolation() }
+        guard view.contacts.withLock({ $0.isOneWay }) else { return nil }
+        let address: String = advertised.withLock { $0.current.text }
+        return ClusterProblem(
+            reason: "not_reachable", check: "peer address", status: .warn, address: address,
+            found: "this node reaches its peers, but none of them reaches it at \(address)",
+            advice: "allow that TCP port in this node's firewall, or set cluster.advertise to a reachable address")
+    }
+}
