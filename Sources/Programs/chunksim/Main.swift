@@ -7,5 +7,8 @@ struct Chunksim: ParsableCommand {
         commandName: "chunksim",
         abstract: "Simulates a cluster of nodes: the same state machines, virtual time, a seeded network.",
         discussion: "The same seed gives the same run. Exit status 1: a checker complained or a target was missed.",
-        subcommands: [MembershipCommand.self, DistributionCommand.self, IndexCommand.self, TunablesCommand.self])
+        subcommands: [
+            MembershipCommand.self, DistributionCommand.self, IndexCommand.self, SurveyCommand.self,
+            TunablesCommand.self,
+        ])
 }

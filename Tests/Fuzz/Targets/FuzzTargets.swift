@@ -28,6 +28,8 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "zstd-frame", run: fuzzFrame),
         FuzzTarget(name: "snapshot-filter", run: fuzzSnapshotFilter),
         FuzzTarget(name: "mirror-request", run: fuzzMirrorRequest),
+        FuzzTarget(name: "node-report", run: fuzzNodeReport),
+        FuzzTarget(name: "ui-request", run: UIRequestTarget.run),
     ] + layerFuzzTargets + deflateFuzzTargets + peerFuzzTargets + gossipFuzzTargets + traceFuzzTargets
     + textFuzzTargets + fstabFuzzTargets
 

@@ -1,0 +1,76 @@
+import ChunkModel
+
+/// What a node tells any member about itself: docs/internals/formats/peer-protocol.md, "Reports".
+package struct NodeReport: Equatable, Sendable {
+    package static let maxBytes: Int = 128 << 10
+    package static let maxProblems: Int = 16
+    package static let maxPeers: Int = 4
+    package static let maxZones: Int = 32
+    package static let maxPreheat: Int = 256
+    package static let maxImages: Int = 512
+    package static let maxReferences: Int = 4
+
+    /// Bytes received from a peer or a zone.
+    package struct Flow: Equatable, Sendable {
+        package let source: String
+        package let bytes: UInt64
+
+        package init(source: String, bytes: UInt64) { (self.source, self.bytes) = (source, bytes) }
+    }
+
+    /// The node's row in the cluster view.
+    package struct Summary: Equatable, Sendable {
+        package var uptimeSeconds: UInt64 = 0
+        package var downloads: Downloads = Downloads()
+        package var neverNeededBytes: UInt64 = 0
+        package var blockedReaders: UInt64 = 0
+        package var failedReads: UInt64 = 0
+        package var fetchErrors: UInt64 = 0
+        package var cacheBytes: UInt64 = 0
+        package var freeBytes: UInt64 = 0
+        /// Includes the images that the report omits.
+        package var imageCount: UInt64 = 0
+        /// Codes, because a message could name an image.
+        package var problems: [String] = []
+        package var peers: [Flow] = []
+    }
+
+    package struct Image: Equatable, Sendable {
+        package let id: WireID
+        package let rawBytes: UInt64
+        package let residentBytes: UInt64
+        /// Peers get these two only for a public image.
+        package var manifest: Digest?
+        package var references: [String] = []
+
+        package init(id: WireID, rawBytes: UInt64, residentBytes: UInt64) {
+            (self.id, self.rawBytes, self.residentBytes) = (id, rawBytes, min(residentBytes, rawBytes))
+        }
+    }
+
+    /// An entry of the preheat list. It has nothing derived from the reference, since a name can be guessed from a hash.
+    package struct Preheat: Equatable, Sendable {
+        package enum State: UInt8, Sendable { case notSelected, pending, downloading, ready, failed }
+
+        package let state: State
+        /// Nil until the image is on the node, and for an unshared one.
+        package let image: WireID?
+        package let doneBytes: UInt64
+        package let totalBytes: UInt64
+
+        package init(_ state: State, image: WireID? = nil, doneBytes: UInt64 = 0, totalBytes: UInt64 = 0) {
+            (self.state, self.image) = (state, image)
+            (self.doneBytes, self.totalBytes) = (min(doneBytes, totalBytes), totalBytes)
+        }
+    }
+
+    package var summary: Summary = Summary()
+    package var zones: [Flow] = []
+    /// As in `TrafficHistory.intervals`.
+    package var history: [UInt64: Downloads] = [:]
+    package var preheat: [Preheat] = []
+    /// The most important first, since encoding drops those that do not fit.
+    package var images: [Image] = []
+
+    package init() {}
+}
