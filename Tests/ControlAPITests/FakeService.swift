@@ -123,6 +123,8 @@ final class FakeService: ControlService {
     }
 
     func images() async throws -> ImagesReply { ImagesReply(images: Self.stat.images) }
+    func survey(_ request: ClusterRequest) async throws -> ClusterReply { ClusterReply(node: "a") }
+    func residency() async throws -> ResidencyReply { ResidencyReply(images: []) }
     func stat() async throws -> StatReply { Self.stat }
 
     func prefetch(

@@ -103,6 +103,16 @@ final class ScriptedAgent: ControlService {
 
     func images() async throws -> ImagesReply { ImagesReply(images: [image]) }
 
+    /// Nil answers like a chunkd without the route.
+    let cluster = Mutex<ClusterReply?>(ClusterReply(node: "a"))
+
+    func survey(_ request: ClusterRequest) async throws -> ClusterReply {
+        guard let reply = cluster.withLock({ $0 }) else { throw ControlError(.notFound, "no route POST /v1/cluster") }
+        return reply
+    }
+
+    func residency() async throws -> ResidencyReply { ResidencyReply(images: []) }
+
     func stat() async throws -> StatReply {
         var stat = StatReply()
         stat.gateConnected = true

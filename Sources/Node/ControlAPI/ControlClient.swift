@@ -4,8 +4,8 @@ import Synchronization
 
 /// Client of the control API, used by chunkctl. Thread-safe.
 package final class ControlClient: Sendable {
-    /// Limit of an answer in bytes: 10,000 images of 1 KiB each fit.
-    static let maxReplyBytes = 16 << 20
+    /// Limit of an answer in bytes: the view of a cluster with 10,000 nodes and as many images fits.
+    static let maxReplyBytes = 64 << 20
     /// Limit of one streamed line in bytes. An access trace of at most 2 MiB fits; as JSON text it takes one byte more
     /// per line.
     static let maxLineBytes = 4 << 20
@@ -37,6 +37,14 @@ package final class ControlClient: Sendable {
     package func faults() async throws(ControlError) -> FaultsReply { try await get("/v1/faults") }
     package func doctor() async throws(ControlError) -> DoctorReply { try await get("/v1/doctor") }
     package func version() async throws(ControlError) -> VersionReply { try await get("/v1/version") }
+    package func residency() async throws(ControlError) -> ResidencyReply { try await get("/v1/residency") }
+    package func cluster(_ request: ClusterRequest = ClusterRequest()) async throws(ControlError) -> ClusterReply {
+        do throws(ControlError) { return try await post("/v1/cluster", request) } catch {
+            guard error.code == .notFound else { throw error }
+            throw ControlError(
+                .notFound, "this version of chunkd has no cluster view", hint: "upgrade and restart chunkd")
+        }
+    }
     package func events(_ request: EventsRequest) async throws(ControlError) -> EventsReply {
         try await post("/v1/events", request)
     }

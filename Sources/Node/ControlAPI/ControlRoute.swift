@@ -38,6 +38,13 @@ package struct ControlRoute: Sendable {
         get("/v1/stat", "stat", "Returns counters for reads, downloads, sources and integrity.") {
             try await $0.stat()
         },
+        get("/v1/cluster", "cluster", "Asks every node for its counters, images and preheat progress.") {
+            try await $0.survey(ClusterRequest())
+        },
+        post("/v1/cluster", "cluster", "The same, optionally for given images.") { try await $0.survey($1) },
+        get("/v1/residency", "residency", "Returns a map of the resident chunks of each image on this node.") {
+            try await $0.residency()
+        },
         stream("/v1/prefetch", "prefetch", "Downloads a whole image.") { try await $0.prefetch($1, progress: $2) },
         stream("/v1/verify", "verify", "Verifies the resident chunks of an image, and optionally repairs them.") {
             try await $0.verify($1, progress: $2)

@@ -20,6 +20,9 @@ package protocol ControlService: Sendable {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply
     func images() async throws -> ImagesReply
     func stat() async throws -> StatReply
+    /// Asks every member for its report, or reuses a recent result.
+    func survey(_ request: ClusterRequest) async throws -> ClusterReply
+    func residency() async throws -> ResidencyReply
     /// Returns when the image is complete. `progress` does not block and may be called from any thread.
     func prefetch(_ request: PrefetchRequest, progress: @escaping @Sendable (ProgressReport) -> Void) async throws
         -> PrefetchReply

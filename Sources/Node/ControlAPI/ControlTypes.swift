@@ -176,8 +176,12 @@ package struct ImageSummary: Codable, Equatable, Sendable {
 /// Answer to `GET /v1/images`, sorted by manifest digest.
 package struct ImagesReply: Codable, Equatable, Sendable {
     package var images: [ImageSummary]
+    /// Nil if the preheat list is empty.
+    package var preheat: PreheatReport?
 
-    package init(images: [ImageSummary]) { self.images = images }
+    package init(images: [ImageSummary], preheat: PreheatReport? = nil) {
+        (self.images, self.preheat) = (images, preheat)
+    }
 }
 
 // MARK: - Doctor and version

@@ -152,6 +152,9 @@ package struct StatReply: Codable, Equatable, Sendable {
     package var mirror: MirrorStat?
     /// Nil when `scrub.enabled` is false.
     package var scrub: ScrubStat?
+    /// Empty if the node is healthy. This and `traffic` are nil in the reply of an older chunkd.
+    package var problems: [HealthProblem]?
+    package var traffic: TrafficStat?
 
     package init() {}
 }

@@ -13,6 +13,7 @@ package final class AgentService: ControlService {
     let puller: ContainerPuller
     let bandwidth: BandwidthLimits
     let status: NodeStatus
+    let clusterStatus: ClusterStatus
     let cluster: ClusterNode?
     private let legacyPulls: LegacyPullAdapter
     private let administration: ImageAdministration
@@ -21,6 +22,7 @@ package final class AgentService: ControlService {
     private let drainer: Drainer
     private let traces: TraceRecorder
     private let diagnostics: ReadDiagnostics
+    private let maps: ResidencyMaps
     private let examiner: Doctor
     private let spans: SpanRecorder
     private let node: ImageDependencies
@@ -40,6 +42,8 @@ package final class AgentService: ControlService {
         legacyPulls = LegacyPullAdapter(puller)
         bandwidth = BandwidthLimits(settings, pipeline: pipeline, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
+        clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
+        maps = ResidencyMaps(images: images)
         administration = ImageAdministration(images: images, metrics: node.metrics, logger: node.logger)
         prefetcher = Prefetcher(
             images: images, pipeline: pipeline, registry: node.registry, events: events,
@@ -116,6 +120,10 @@ package final class AgentService: ControlService {
 
     package func images() async throws -> ImagesReply { try await answering(status.list) }
     package func stat() async throws -> StatReply { await status.stat() }
+    package func survey(_ request: ClusterRequest) async throws -> ClusterReply {
+        try await answering { try await clusterStatus.survey(request) }
+    }
+    package func residency() async throws -> ResidencyReply { try await answering(maps.all) }
     package func doctor() async throws -> DoctorReply { await examiner.examine() }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

@@ -12,6 +12,11 @@ import Telemetry
 
 /// Collects the image list and the counters of `chunkctl stat`. Thread-safe.
 final class NodeStatus: Sendable {
+    private static let unresponsive: HealthProblem = HealthProblem(
+        code: "unresponsive", message: "chunkgate or the disk is not responding")
+    /// A failed read counts as a problem for this long.
+    private static let failedReadSeconds: Double = 300
+
     /// Whether chunkgate lost its group while images were mounted.
     let integrityGap: Mutex<Bool> = Mutex(false)
     private let images: ImageService
@@ -33,7 +38,8 @@ final class NodeStatus: Sendable {
 
     func list() async throws -> ImagesReply {
         try await images.sync.waitUntilSynced()
-        return ImagesReply(images: try await summaries())
+        let preheat: PreheatReport = images.preheat.report
+        return ImagesReply(images: try await summaries(), preheat: preheat == PreheatReport() ? nil : preheat)
     }
 
     /// Summaries of the gate's images. Soon after a connection the catalogue may not know all of them yet.
@@ -43,7 +49,12 @@ final class NodeStatus: Sendable {
         return await images.queries.summaries(list, quarantined: Set(snapshot.quarantined.map(\.blob)))
     }
 
-    func stat() async -> StatReply {
+    /// What to report when `stat` does not return in time. It waits for nothing.
+    func fallback() -> StatReply { summarized(counted(), adding: [Self.unresponsive]) }
+
+    var downloads: TrafficStat { traffic(counted()) }
+
+    private func counted() -> StatReply {
         var reply = StatReply()
         reply.uptimeSeconds = started.secondsElapsed
         reply.gateConnected = gate.current != nil
@@ -53,11 +64,16 @@ final class NodeStatus: Sendable {
         let all = outside.reduce(0) { $0 + $1.chunks }
         let offloaded = outside.filter { !$0.source.hasPrefix("registry") }.reduce(0) { $0 + $1.chunks }
         reply.offloadRatio = all == 0 ? nil : Double(offloaded) / Double(all)
-        (reply.indexBlobs, reply.indexBytes) = cluster?.indexSize ?? (0, 0)
         reply.errors = metrics.errors
+        reply.mirror = mirror?.stat
+        return reply
+    }
+
+    func stat() async -> StatReply {
+        var reply: StatReply = counted()
+        (reply.indexBlobs, reply.indexBytes) = cluster?.indexSize ?? (0, 0)
         reply.agentMemoryBytes = metrics.residentBytes
         reply.quotaBytes = await images.space.quota.highWaterBytes
-        reply.mirror = mirror?.stat
         reply.scrub = await scrubber?.stat
         let snapshot = await pipeline.snapshot()
         reply.integrity.mismatches = metrics.mismatches.value
@@ -68,12 +84,49 @@ final class NodeStatus: Sendable {
         reply.reads.missP50Seconds = metrics.missSeconds.quantile(0.5)
         reply.reads.missP99Seconds = metrics.missSeconds.quantile(0.99)
         // Without a gate, the reply still has the values above.
-        guard reply.gateConnected, let counters = try? await gate.counters() else { return reply }
+        guard reply.gateConnected else { return summarized(reply) }
+        guard let counters = try? await gate.counters() else { return summarized(reply, adding: [Self.unresponsive]) }
         metrics.mirror(counters)
         fill(&reply, counters)
         reply.images = (try? await summaries()) ?? []
         reply.graduatedBlobs = UInt64(reply.images.flatMap(\.blobs).count(where: \.graduated))
+        return summarized(reply)
+    }
+
+    private func summarized(_ stat: StatReply, adding more: [HealthProblem] = []) -> StatReply {
+        var reply: StatReply = stat
+        reply.traffic = traffic(stat)
+        reply.problems = stat.derivedProblems + more + problems()
         return reply
+    }
+
+    private func traffic(_ stat: StatReply) -> TrafficStat {
+        var traffic: TrafficStat = stat.derivedTraffic
+        traffic.registryBytes += metrics.imageParts["registry"].value
+        traffic.peerBytes += metrics.imageParts["peer"].value
+        return traffic
+    }
+
+    /// The problems that the counters of `stat` do not show.
+    private func problems() -> [HealthProblem] {
+        var found: [HealthProblem] = []
+        func add(_ code: String, _ message: String) { found.append(HealthProblem(code: code, message: message)) }
+        let since: Double = WallClock.seconds - Self.failedReadSeconds
+        if metrics.events.events(after: 0).events.contains(where: { $0.kind == .readFailed && $0.unixSeconds > since })
+        {
+            add("reads_failed", "reads failed in the last five minutes: see chunkctl events")
+        }
+        if metrics.diskShort.value > 0 { add("disk_low", "disk space is low, and no image can be evicted") }
+        if metrics.strandedImages.value > 0 {
+            add("image_stranded", "a mounted image cannot be completed: see chunkctl doctor")
+        }
+        for problem in cluster?.problems() ?? [] { add(problem.reason, "\(problem.found): see chunkctl doctor") }
+        let preheat: PreheatReport = images.preheat.report
+        if let error = preheat.error { add("preheat_list_invalid", error) }
+        if let entry = preheat.images.first(where: { $0.state == .failed }) {
+            add("preheat_failed", "cannot preheat \(entry.reference): see chunkctl images")
+        }
+        return found
     }
 
     private func fill(_ reply: inout StatReply, _ counters: [GateProtocol.Counter: UInt64]) {

@@ -35,9 +35,10 @@ package final class ImageSharing: Sendable {
     /// interested nodes, or the time is over. For an image that was here before, trackers are told later, little by
     /// little.
     package func join(
-        _ image: Digest, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?, isMounting: Bool = true
+        _ image: Digest, from repository: String, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
+        isMounting: Bool = true
     ) async {
-        guard let shared = SharedImage(keys, digests: digests, key: key) else { return }
+        guard let shared = SharedImage(image, from: repository, keys: keys, digests: digests, key: key) else { return }
         let isNew: Bool = images.withLock { images in
             guard images[image] == nil else { return false }
             images[image] = shared
@@ -82,6 +83,9 @@ package final class ImageSharing: Sendable {
 
     /// Whether an image is shared with every node of the cluster.
     package func isPublic(_ image: Digest) -> Bool { images.withLock { $0[image].map { $0.key == nil } ?? false } }
+
+    /// The shared images, by manifest.
+    var identities: [Digest: ImageIdentity] { images.withLock { $0.mapValues(\.identity) } }
 
     func manifest(withBlob id: WireID) -> Digest? { images.withLock { $0.filter { $1.blobs.contains(id) }.keys.min() } }
 

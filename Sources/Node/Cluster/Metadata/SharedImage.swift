@@ -8,6 +8,7 @@ import PeerNetwork
 struct SharedImage {
     /// The key for the names; nil for a public image.
     let key: ManifestKey?
+    let identity: ImageIdentity
     /// Its blobs' ids, in order. Never empty: an image without blobs has nothing to share.
     let blobs: [WireID]
     /// The digests of its parts, by their numbers on the wire: the bootstrap, then chunk index and seek table of each
@@ -17,7 +18,8 @@ struct SharedImage {
     var parts: [Digest: @Sendable () async throws -> File] = [:]
 
     /// Nil for an image without blobs.
-    init?(_ keys: [BlobKey], digests: [Digest?], key: ManifestKey?) {
+    init?(_ image: Digest, from repository: String, keys: [BlobKey], digests: [Digest?], key: ManifestKey?) {
+        identity = ImageIdentity(id: .wholeImage(image, key: key), publicRepository: key == nil ? repository : nil)
         blobs = keys.map { WireID.blob($0.blob, index: $0.index, key: key) }
         self.digests = digests
         self.key = key

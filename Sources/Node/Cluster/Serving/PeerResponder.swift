@@ -10,7 +10,7 @@ import Synchronization
 import Telemetry
 
 /// Answers peers: serves chunks, routes requests for parts to their owners, and checks complaints. Thread-safe.
-final class PeerResponder: ChunkSupplier, ComplaintHandler {
+final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     /// Bytes given to each peer since the start.
     let given: Mutex<[NodeName: UInt64]> = Mutex([:])
     private let view: ClusterView
@@ -20,6 +20,10 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler {
     private let metadata: MetadataSharing
     private let wholes: WholeSharing
     private let parts: ClusterNode.Dependencies
+    private let reporter: Mutex<WeakReporter> = Mutex(WeakReporter())
+
+    /// Weak, because the reporter refers to the node.
+    private struct WeakReporter { weak var value: NodeReporter? }
 
     init(
         _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing, metadata: MetadataSharing,
@@ -77,6 +81,10 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler {
             return (residency, swarm.count)
         }
     }
+
+    func serveReports(of new: NodeReporter) { reporter.withLock { $0.value = new } }
+
+    func report() async -> [UInt8]? { try? await reporter.withLock { $0.value }?.encodedForPeers() }
 
     /// Notes the end of an answer to a peer.
     func noteServed(_ served: PeerServed) {

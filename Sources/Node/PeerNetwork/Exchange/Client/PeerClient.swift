@@ -1,5 +1,7 @@
 import ChunkModel
+import Gossip
 import HTTPTransfer
+import Synchronization
 
 /// The result of a chunk request. Value type.
 package enum ChunkFetchResult: Sendable, Equatable {
@@ -46,12 +48,21 @@ package final class PeerClient: Sendable {
     private let limits: Limits
     private let bulk: PeerHTTP
     private let messages: PeerHTTP
+    /// Separate, so that the handshakes of a survey delay neither chunks nor gossip.
+    private let reports: PeerHTTP
+    private let received: Mutex<[NodeName: UInt64]> = Mutex([:])
+    /// Limit of peers in `receivedBytes`. A new one replaces the one that has sent the least.
+    private static let maxCountedPeers: Int = 16_384
+
+    /// Bytes of chunks and parts that each peer has delivered.
+    package var receivedBytes: [NodeName: UInt64] { received.withLock { $0 } }
 
     package init(
         store: IdentityStore, limits: Limits = Limits(), observer: @escaping PeerTransportObserver = { _ in }
     ) {
         self.limits = limits
         bulk = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
+        reports = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
         messages = PeerHTTP(
             store: store,
             limits: TransferLimits(
@@ -114,11 +125,51 @@ package final class PeerClient: Sendable {
                     .unexpected,
                     "\(peer.name): \(call.kind.rawValue) of \(limit) bytes at most, response of \(found) bytes")
             }
+            count(result.bytesReceived, from: peer.name)
             return .delivered(bytes: result.bytesReceived, residency: Self.residency(head))
         case 404: return .absent(residency: Self.residency(head))
         case 503: return .busy(retryAfter: Self.retryAfter(head), holders: Self.holders(head))
         case 403: return .refused(reason: Self.denial(head))
         default: throw Self.unexpected(peer, call, head)
+        }
+    }
+
+    private func count(_ bytes: UInt64, from peer: NodeName) {
+        received.withLock { received in
+            if received.count >= Self.maxCountedPeers, received[peer] == nil,
+                let least = received.min(by: { $0.value < $1.value })
+            {
+                received[least.key] = nil
+            }
+            received[peer, default: 0] += bytes
+        }
+    }
+
+    /// Requests a peer's report within `Survey.requestTimeout`, on a connection that is then closed.
+    package func report(of peer: PeerEndpoint) async -> Result<NodeReport, Survey.Failure> {
+        var http: PeerHTTP.Call = PeerHTTP.Call(.get, PeerCall.report.target)
+        http.headers = [("Connection", "close")]
+        let limit: Duration = Survey.requestTimeout
+        // The total expires first, so a silent node always counts as a timeout.
+        http.timeouts = PeerHTTP.timeouts(connect: limit * 2, firstByte: limit * 2, total: limit)
+        let result: TransferResult
+        do throws(PeerError) {
+            result = try await reports.perform(
+                http, to: peer, try reports.begin(), sink: .collecting(limit: NodeReport.maxBytes))
+        } catch {
+            switch error.code {
+            case .noIdentity, .denied, .untrusted, .handshake: return .failure(.refused)
+            case .unreachable, .broken, .cancelled: return .failure(.unreachable)
+            case .crowded, .overloaded: return .failure(.busy)
+            case .timeout: return .failure(.timeout)
+            case .unexpected: return .failure(.invalidResponse)
+            }
+        }
+        switch result.head.status {
+        case 200: return Result { try NodeReport(decoding: result.body) }.mapError { _ in .invalidResponse }
+        case 404: return .failure(.olderVersion)
+        case 503: return .failure(.busy)
+        default: return .failure(.invalidResponse)
         }
     }
 
@@ -154,7 +205,9 @@ package final class PeerClient: Sendable {
         let (name, result) = try await messages.perform(
             http, at: address, try messages.begin(), sink: .collecting(limit: PeerProtocol.maxGossipBytes))
         guard result.head.status == 200 else {
-            throw PeerError(.unexpected, "\(name) at \(address): gossip was answered with \(result.head.status)")
+            throw PeerError(
+                .unexpected, "\(name) at \(address): gossip was answered with \(result.head.status)",
+                status: result.head.status)
         }
         return (name, result.body)
     }
@@ -182,6 +235,7 @@ package final class PeerClient: Sendable {
     package func shutDown() async {
         await bulk.shutDown()
         await messages.shutDown()
+        await reports.shutDown()
     }
 
     private func message(
@@ -217,6 +271,7 @@ package final class PeerClient: Sendable {
 
     private static func unexpected(_ peer: PeerEndpoint, _ call: PeerCall, _ head: ResponseHead) -> PeerError {
         let reason = head.first(PeerProtocol.reasonField).map { " (\($0.prefix(40)))" } ?? ""
-        return PeerError(.unexpected, "\(peer.name): \(call.kind.rawValue) returned \(head.status)\(reason)")
+        return PeerError(
+            .unexpected, "\(peer.name): \(call.kind.rawValue) returned \(head.status)\(reason)", status: head.status)
     }
 }

@@ -54,6 +54,9 @@ extension PeerCall {
         case ("mount", 3):
             try Self.require(method, "POST")
             self = .mount
+        case ("report", 3):
+            try Self.require(method, "GET")
+            self = .report
         case ("complaint", 3):
             try Self.require(method, "POST")
             self = .complaint(
@@ -114,6 +117,7 @@ extension PeerCall {
             "/v1/parts/\(request.part.hex)?blob=\(request.blob.hex)" + (request.at.map { "&at=\($0)" } ?? "")
         case .gossip: "/v1/gossip"
         case .mount: "/v1/mount"
+        case .report: "/v1/report"
         case .complaint(let complaint):
             "/v1/complaint?chunk=\(complaint.chunk.hex)&blob=\(complaint.blob.hex)&at=\(complaint.at)"
         }
@@ -130,7 +134,7 @@ extension PeerCall {
             // In every version, a part without a rank is wanted on demand.
             (request.rank == .demand ? [] : [(PeerProtocol.rankField, request.rank.rawValue)])
                 + Self.waitHeader(request.wait) + Self.fetchHeader(request.fetch)
-        case .residency, .gossip, .mount, .complaint: []
+        case .residency, .gossip, .mount, .complaint, .report: []
         }
     }
 

@@ -101,10 +101,11 @@ package enum PeerCall: Sendable, Equatable {
     case gossip
     case mount
     case complaint(PeerComplaint)
+    case report
 
     /// A label for metrics.
     package enum Kind: String, Sendable, CaseIterable {
-        case chunks, residency, part, gossip, mount, complaint, unknown
+        case chunks, residency, part, gossip, mount, complaint, report, unknown
     }
 
     package var kind: Kind {
@@ -115,6 +116,7 @@ package enum PeerCall: Sendable, Equatable {
         case .gossip: .gossip
         case .mount: .mount
         case .complaint: .complaint
+        case .report: .report
         }
     }
 }

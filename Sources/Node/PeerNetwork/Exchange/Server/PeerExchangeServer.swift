@@ -13,15 +13,18 @@ package final class PeerExchangeServer: PeerRequestHandler {
         package let gossip: any GossipHandler
         package let mount: any MountHandler
         package let complaints: any ComplaintHandler
+        /// Without one, the server answers like a version that has no reports.
+        package let reports: (any ReportSupplier)?
 
         package init(
             chunks: any ChunkSupplier, gossip: any GossipHandler, mount: any MountHandler,
-            complaints: any ComplaintHandler
+            complaints: any ComplaintHandler, reports: (any ReportSupplier)? = nil
         ) {
             self.chunks = chunks
             self.gossip = gossip
             self.mount = mount
             self.complaints = complaints
+            self.reports = reports
         }
     }
 
@@ -65,7 +68,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         switch try? PeerCall(method: method, target: target, header: { _ in nil }) {
         case .gossip: PeerProtocol.maxGossipBytes
         case .mount: PeerProtocol.maxMountBytes
-        case .chunks, .residency, .part, .complaint, nil: 0
+        case .chunks, .residency, .part, .complaint, .report, nil: 0
         }
     }
 
@@ -130,6 +133,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
             await parts.complaints.complaint(complaint, from: request.peer)
             tell(asked, .sent)
             return PeerResponse(204)
+        case .report: return await report(asked)
         }
     }
 
@@ -178,6 +182,20 @@ package final class PeerExchangeServer: PeerRequestHandler {
             headers: [
                 ("Content-Type", "application/octet-stream"), (PeerProtocol.chunksField, String(known.chunkCount)),
             ], body: .bytes(bits))
+    }
+
+    private func report(_ asked: Asked) async -> PeerResponse {
+        guard let reports = parts.reports else {
+            tell(asked, .absent)
+            return Self.refusal(404, PeerCallError.Reason.unknownPath.rawValue)
+        }
+        guard let bytes = await reports.report() else {
+            tell(asked, .busy)
+            return Self.busy(.seconds(1), [], reason: "busy")
+        }
+        charge(asked.peer, bytes: bytes.count)
+        tell(asked, .sent, bytes: UInt64(bytes.count))
+        return PeerResponse(200, headers: [("Content-Type", "application/octet-stream")], body: .bytes(bytes))
     }
 
     private func frame(_ bytes: [UInt8]?, _ asked: Asked) -> PeerResponse {

@@ -75,6 +75,12 @@ package protocol ComplaintHandler: Sendable {
     func complaint(_ complaint: PeerComplaint, from peer: NodeName) async
 }
 
+/// Describes this node for the cluster view. Safe from any thread; must not block.
+package protocol ReportSupplier: Sendable {
+    /// An encoded `NodeReport`, the same for every peer; nil if none is available now.
+    func report() async -> [UInt8]?
+}
+
 /// One request that was answered, for counters. `outcome` is one of a closed set.
 package struct PeerServed: Sendable {
     package enum Outcome: String, Sendable, CaseIterable {

@@ -1,0 +1,49 @@
+import ChunkModel
+import Cluster
+import Concurrency
+import ControlAPI
+import Images
+import LinuxSystem
+import OCISpec
+
+/// Supplies this node's status to the cluster view, and answers requests for that view. Thread-safe.
+struct ClusterStatus: Sendable {
+    private static let sampleInterval: Duration = .seconds(2)
+    /// If the gate or the disk hangs, the node reports that instead of missing the survey's deadline.
+    private static let statusTimeout: Duration = .seconds(2)
+    private static let maxImages: Int = 256
+
+    private let status: NodeStatus
+    private let surveyor: Surveyor
+
+    init(_ status: NodeStatus, images: ImageService, stateDirectory: String) {
+        self.status = status
+        let flights: SingleFlight<Bool, LocalStatus> = SingleFlight()
+        let collect: @Sendable () async -> LocalStatus = {
+            let free: UInt64 = await images.parts.disk.run { (try? FileSystemSpace(at: stateDirectory))?.free ?? 0 }
+            // Read first, so that an entry is never ready while its image appears incomplete.
+            let preheat: [PreheatStatus] = images.preheat.report.images
+            return LocalStatus(stat: await status.stat(), preheat: preheat, freeBytes: free)
+        }
+        surveyor = Surveyor(cluster: images.parts.cluster, registry: images.parts.registry) {
+            if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
+                return local
+            }
+            return LocalStatus(stat: status.fallback(), preheat: images.preheat.report.images, freeBytes: 0)
+        }
+    }
+
+    func survey(_ request: ClusterRequest) async throws -> ClusterReply {
+        let images: [String] = request.images ?? []
+        guard images.count <= Self.maxImages else {
+            throw ControlError(.invalidRequest, "images: \(images.count) entries, limit \(Self.maxImages)")
+        }
+        return try await surveyor.survey(
+            images: try images.map { DigestPrefix($0) == nil ? ImageResolver.canonical(try Reference($0)) : $0 })
+    }
+
+    /// Samples the download counters until it is cancelled.
+    func recordHistory() async {
+        while (try? await Task.sleep(for: Self.sampleInterval)) != nil { surveyor.record(status.downloads) }
+    }
+}
