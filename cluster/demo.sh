@@ -165,10 +165,11 @@ for node in 1 2 3; do
 done
 say "three nodes read the whole image; the registry sent $(awk "BEGIN { printf \"%.2f\", $total / $size }") copies"
 [ "$total" -lt $((size * 3 / 2)) ] || fail "the registry sent more than one and a half copies"
-printf '\n'
-say "chunkctl stat on node 3:"
-control 3 stat | show
 
-step "Clean up"
+step "The whole cluster, seen from node 3: chunkctl images --cluster; chunkctl stat --cluster"
+control 3 images --cluster | show
+printf '\n'
+control 3 stat --cluster | show
+
 CHUNKD_CLUSTER_DIR=$CLUSTER cluster/down
 printf '\ndemo: done in %s seconds\n' "$(($(date +%s) - started_at))"

@@ -17,6 +17,7 @@ ANSWERS = {
     "image ls REF": "FileListOutput", "image extract": "ExtractOutput",
     "image rm": "RemoveImageReply", "mount": "MountReply", "umount": "UmountOutput", "images": "ImagesReply",
     "stat": "StatReply", "peers": "PeersReply", "faults": "FaultsReply", "events": "EventsReply",
+    "stat --cluster": "ClusterReply", "images --cluster": "ClusterReply",
     "events --follow": "NodeEvent", "spans": "SpansReply", "top": "RatesOutput", "explain": "ExplainReply",
     "drain": "DrainReply", "limits": "LimitsReply", "pki init": "PKIResult", "pki issue": "PKIResult",
     "cluster init": "MemberOutput", "cluster invite": "InviteOutput", "cluster join": "MemberOutput",
@@ -35,6 +36,7 @@ MERGED = {("ControlTool.PKIResult", "report")}
 LEAVES: dict[str, Json] = {
     "Swift.String": {"type": "string"}, "Swift.Bool": {"type": "boolean"}, "Swift.Double": {"type": "number"},
     "Swift.Int": {"type": "integer"}, "Swift.Int32": {"type": "integer"}, "Swift.Int64": {"type": "integer"},
+    "Swift.UInt8": {"type": "integer", "minimum": 0},
     "Swift.UInt32": {"type": "integer", "minimum": 0}, "Swift.UInt64": {"type": "integer", "minimum": 0},
     "ChunkModel.Digest": {"type": "string", "pattern": "^sha256:[0-9a-f]{64}$"},
     "ChunkModel.TraceID": {"type": "string", "pattern": "^[0-9a-f]{32}$"},

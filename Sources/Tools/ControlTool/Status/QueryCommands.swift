@@ -4,62 +4,15 @@ import ControlAPI
 import Glibc
 import Settings
 
-struct ImagesCommand: AsyncParsableCommand {
-    static let configuration = CommandConfiguration(
-        commandName: "images",
-        abstract: "List the images on this node and how much of each is cached.",
-        discussion: """
-            EXAMPLES:
-              chunkctl images
-              chunkctl images -o json | jq -r '.images[].references[]'
-            """)
-
-    @OptionGroup var common: CommonOptions
-
-    func run() async throws { try await Self.show(common) }
-
-    static func show(_ common: CommonOptions) async throws {
-        let reply = try await common.client().images()
-        try Console.show(reply, as: common.output) { ImagesText.table(reply.images) }
-    }
-}
-
-/// The table of images, in `images` and `stat`.
-enum ImagesText {
-    static func table(_ images: [ImageSummary]) -> String {
-        let rows = images.map { image in
-            [
-                name(of: image), image.manifestDigest.short, state(of: image),
-                Table.bytes(image.rawBytes),
-                Table.bytes(image.residentBytes), Table.percent(image.residentChunks, of: image.chunks),
-            ]
-        }
-        return Table.render(
-            header: ["IMAGE", "DIGEST", "STATE", "SIZE", "HERE", "%"], rows: rows, right: [3, 4, 5])
-    }
-
-    /// The first reference, and the number of others.
-    private static func name(of image: ImageSummary) -> String {
-        (image.references.first ?? "-") + (image.references.count > 1 ? " (+\(image.references.count - 1))" : "")
-    }
-
-    private static func state(of image: ImageSummary) -> String {
-        if image.tainted { return "TAINTED" }
-        if image.quarantined { return "QUARANTINED" }
-        let complete = !image.blobs.isEmpty && image.blobs.allSatisfy(\.graduated)
-        return (image.mounted ? "mounted" : "cached") + (complete ? ", complete" : "")
-            + (image.pinned ? ", pinned" : "")
-    }
-}
-
 struct StatCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "stat",
-        abstract: "Show statistics on reads, downloads and sources.",
+        abstract: "Show health and download statistics for this node or all nodes.",
         discussion: """
             EXAMPLES:
               chunkctl stat
               chunkctl stat --watch
+              chunkctl stat --cluster
               chunkctl stat -o json | jq .reads.misses
 
             Exits 1 when readers may have seen wrong data (docs/operate/troubleshooting.md, "Tainted mounts").
@@ -68,10 +21,14 @@ struct StatCommand: AsyncParsableCommand {
     @Flag(help: "Refresh every two seconds until interrupted.")
     var watch = false
 
+    @Flag(help: "Show totals and a row for each node of the cluster.")
+    var cluster: Bool = false
+
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let client = try common.client()
+        if cluster { return try await showCluster(client) }
         let reply = try await Console.show(again: watch, as: common.output, client.stat) { StatText.text($0) }
         if reply.integrity.integrityGap {
             throw ToolError(
@@ -81,12 +38,22 @@ struct StatCommand: AsyncParsableCommand {
             )
         }
     }
+
+    private func showCluster(_ client: ControlClient) async throws {
+        let reply: ClusterReply = try await Console.show(
+            again: watch, as: common.output, { try await client.cluster() }, text: ClusterText.stat)
+        let tainted: [String] = reply.nodes.filter { $0.problems.contains("integrity_gap") }.map(\.name)
+        guard !tainted.isEmpty else { return }
+        throw ToolError(
+            "integrity", "readers on \(ClusterText.list(tainted)) may have seen wrong data",
+            hint: "run chunkctl stat there")
+    }
 }
 
 /// The output of `chunkctl stat` for people.
 enum StatText {
     static func text(_ stat: StatReply) -> String {
-        var parts = [Table.pairs(summary(stat))]
+        var parts = [Table.pairs(lead(stat)), Table.pairs(summary(stat))]
         if !stat.sources.isEmpty {
             let rows = stat.sources.map { source in
                 [
@@ -110,6 +77,23 @@ enum StatText {
             parts.append(Table.render(header: ["QUARANTINED", "NAME", "REASON"], rows: rows))
         }
         return parts.joined(separator: "\n\n")
+    }
+
+    private static func lead(_ stat: StatReply) -> [(String, String)] {
+        let problems: [(String, String)] = (stat.problems ?? stat.derivedProblems).map { ("problem", $0.message) }
+        let health: (String, String) = ("health", problems.isEmpty ? "healthy" : "UNHEALTHY")
+        return [health] + problems + savings(stat.traffic ?? stat.derivedTraffic)
+    }
+
+    static func savings(_ traffic: TrafficStat) -> [(String, String)] {
+        let total: UInt64 = traffic.downloadedBytes
+        let share: String = "\(Table.percent(traffic.peerBytes, of: total)) of \(Table.bytes(total)) downloaded"
+        var rows: [(String, String)] = [
+            ("from peers", total == 0 ? "nothing downloaded yet" : share),
+            ("from registries", Table.bytes(traffic.registryBytes)),
+        ]
+        if traffic.storeBytes > 0 { rows.append(("from buckets", Table.bytes(traffic.storeBytes))) }
+        return rows + [("never needed", Table.bytes(traffic.neverNeededBytes))]
     }
 
     private static func mirror(_ stat: MirrorStat) -> [(String, String)] {

@@ -1,0 +1,129 @@
+import ChunkModel
+import ControlAPI
+
+/// The output of `stat --cluster` and `images --cluster` for people.
+enum ClusterText {
+    /// Limit of nodes that one table cell names.
+    private static let maxNames: Int = 3
+
+    static func stat(_ reply: ClusterReply) -> String {
+        let unhealthy: [ClusterNodeStat] = reply.nodes.filter { !$0.problems.isEmpty }
+        let healthy: [ClusterNodeStat] = reply.nodes.filter(\.problems.isEmpty)
+        var health: String = "\(healthy.count) of \(reply.nodes.count + reply.unanswered.count) nodes healthy"
+        if !unhealthy.isEmpty { health += ", \(unhealthy.count) with problems" }
+        if !reply.unanswered.isEmpty { health += ", \(reply.unanswered.count) did not answer" }
+        var rows: [[String]] = (unhealthy + healthy).map { node in
+            let problems: String = node.problems.joined(separator: ", ").replacing("_", with: " ")
+            let identity: [String] = [node.name, node.zone.isEmpty ? "-" : node.zone, node.version]
+            return identity + cells(node.counters) + [problems.isEmpty ? "ok" : problems]
+        }
+        rows.append(["total", "", ""] + cells(reply.totals))
+        let header: [String] = [
+            "NODE", "ZONE", "VERSION", "REGISTRY", "PEERS", "NEVER NEEDED", "BLOCKED", "ERRORS", "CACHE", "FREE",
+            "HEALTH",
+        ]
+        var parts: [String] = [
+            Table.pairs([("health", health)] + StatText.savings(reply.totals.traffic)),
+            Table.render(header: header, rows: rows, right: Set(3...9)),
+        ]
+        if !unhealthy.isEmpty {
+            parts.append("For details, run chunkctl stat and chunkctl doctor on the affected node.")
+        }
+        return (parts + footer(reply)).joined(separator: "\n\n")
+    }
+
+    private static func cells(_ counters: ClusterCounters) -> [String] {
+        [
+            Table.bytes(counters.traffic.registryBytes), Table.bytes(counters.traffic.peerBytes),
+            Table.bytes(counters.traffic.neverNeededBytes), "\(counters.blockedReaders)",
+            "\(counters.fetchErrors &+ counters.failedReads)", Table.bytes(counters.cacheBytes),
+            Table.bytes(counters.freeBytes),
+        ]
+    }
+
+    /// - Parameter listsNodes: adds a row for each image and node.
+    static func images(_ reply: ClusterReply, listsNodes: Bool) -> String {
+        let rows: [[String]] = reply.images.map { image in
+            let holders: [String] = image.nodes.map {
+                "\($0.node) \(Table.percent($0.residentBytes, of: image.rawBytes))"
+            }
+            return [
+                name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(image.rawBytes),
+                "\(image.completeCount)/\(image.nodeCount)", list(holders, of: image.nodeCount),
+            ]
+        }
+        var parts: [String] = [
+            Table.render(header: ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "NODES"], rows: rows, right: [2, 3])
+        ]
+        if listsNodes, !reply.images.isEmpty { parts.append(holders(reply.images)) }
+        if !reply.preheat.isEmpty { parts.append(preheat(reply.preheat)) }
+        if reply.preheat.contains(where: { $0.failedCount > 0 }) {
+            parts.append("To see why preheating failed, run chunkctl images on the affected node.")
+        }
+        let unlisted: [String] = reply.nodes.filter { $0.unlistedImages > 0 }.map {
+            "\($0.unlistedImages) on \($0.name)"
+        }
+        if !unlisted.isEmpty { parts.append("Images not shown (unshared, or over the limit): \(list(unlisted))") }
+        return (parts + footer(reply)).joined(separator: "\n\n")
+    }
+
+    private static func holders(_ images: [ClusterImage]) -> String {
+        let rows: [[String]] = images.flatMap { image in
+            image.nodes.map { holder -> [String] in
+                [
+                    holder.node, name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(holder.residentBytes),
+                    Table.percent(holder.residentBytes, of: image.rawBytes),
+                ]
+            }
+        }
+        return Table.render(header: ["NODE", "IMAGE", "DIGEST", "CACHED", "%"], rows: rows, right: [3, 4])
+    }
+
+    private static func preheat(_ entries: [ClusterPreheat]) -> String {
+        let rows: [[String]] = entries.map { entry in
+            [
+                name(of: entry), "\(entry.completeCount)/\(entry.nodeCount)",
+                entry.nodeCount == 0 ? "-" : Table.percent(UInt64(min(1, max(0, entry.progress)) * 1e6), of: 1_000_000),
+                entry.nodeCount == 0 ? "(selects no node)" : unfinished(entry),
+            ]
+        }
+        return Table.render(header: ["PREHEAT", "READY", "%", "WAITING FOR"], rows: rows, right: [1, 2])
+    }
+
+    static func name(of entry: ClusterPreheat) -> String { entry.reference ?? "(listed on other nodes)" }
+
+    private static func name(of image: ClusterImage) -> String {
+        image.manifestDigest == nil ? "(private \(image.id.prefix(12)))" : ImagesText.name(image.references)
+    }
+
+    /// The nodes on which an entry is not ready, with their states.
+    static func unfinished(_ entry: ClusterPreheat) -> String {
+        let nodes: [String] = entry.nodes.filter { $0.state != "ready" }.map { node in
+            let hasProgress: Bool = node.state == "downloading" && node.rawBytes > 0
+            return "\(node.node) \(hasProgress ? Table.percent(node.residentBytes, of: node.rawBytes) : node.state)"
+        }
+        return list(nodes, of: entry.nodeCount - entry.completeCount)
+    }
+
+    static func list(_ items: [String], of total: Int? = nil) -> String {
+        let rest: Int = (total ?? items.count) - min(items.count, maxNames)
+        return items.prefix(maxNames).joined(separator: ", ") + (rest > 0 ? " and \(rest) more" : "")
+    }
+
+    private static let reasons: [String: String] = [
+        "dead": "declared dead by the cluster", "unreachable": "connection failed", "timeout": "timed out",
+        "refused": "certificate rejected: see chunkctl peers", "busy": "too many requests",
+        "older_version": "its version has no cluster view", "invalid_response": "invalid response",
+        "not_asked": "not asked before the time limit",
+    ]
+
+    private static func footer(_ reply: ClusterReply) -> [String] {
+        let rows: [[String]] = reply.unanswered.map {
+            [$0.name, $0.zone.isEmpty ? "-" : $0.zone, $0.version, reasons[$0.reason] ?? $0.reason]
+        }
+        var parts: [String] = []
+        if !rows.isEmpty { parts.append(Table.render(header: ["NO ANSWER", "ZONE", "VERSION", "REASON"], rows: rows)) }
+        if reply.ageSeconds >= 5 { parts.append("Collected \(Table.seconds(reply.ageSeconds)) ago.") }
+        return parts
+    }
+}

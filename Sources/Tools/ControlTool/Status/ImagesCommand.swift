@@ -1,0 +1,129 @@
+import ArgumentParser
+import ChunkModel
+import ControlAPI
+import OCISpec
+import Settings
+
+struct ImagesCommand: AsyncParsableCommand {
+    static let configuration: CommandConfiguration = CommandConfiguration(
+        commandName: "images",
+        abstract: "List the images on this node or all nodes, and how much of each is cached.",
+        discussion: """
+            EXAMPLES:
+              chunkctl images
+              chunkctl images -o json | jq -r '.images[].references[]'
+              chunkctl images --cluster
+              chunkctl images --cluster --wait --timeout 30m registry.example/team/model:2
+
+            With --wait, exits 1 if preheating is incomplete at the timeout, or if there is nothing to preheat.
+            """)
+
+    @Argument(
+        help: ArgumentHelp("With --cluster: show only these references or digests, node by node.", valueName: "image"))
+    var images: [String] = []
+
+    @Flag(help: "Show the images and preheat progress of all nodes.")
+    var cluster: Bool = false
+
+    @Flag(help: "With --cluster: wait until the preheated images are ready on all selected nodes.")
+    var wait: Bool = false
+
+    @Option(help: ArgumentHelp("Time limit for --wait (default: 10m).", valueName: "duration"))
+    var timeout: String?
+
+    @OptionGroup var common: CommonOptions
+
+    func validate() throws {
+        if wait, !cluster { throw ValidationError("--wait requires --cluster") }
+        if let image = images.first, !cluster {
+            throw ValidationError("Unexpected argument '\(image.prefix(80))': selecting images requires --cluster")
+        }
+        if timeout != nil, !wait { throw ValidationError("--timeout requires --wait") }
+        if wait, images.contains(where: { DigestPrefix($0) != nil }) {
+            throw ValidationError("--wait takes references as they appear in the preheat list, not digests")
+        }
+    }
+
+    func run() async throws {
+        guard cluster else { return try await Self.show(common) }
+        let references: [Reference] = try images.filter { DigestPrefix($0) == nil }.map { try Reference($0) }
+        guard let limit = Units.duration(timeout ?? "10m"), limit > .zero else {
+            throw ToolError("usage", "--timeout: expected a positive duration such as 30s or 10m", exit: .usage)
+        }
+        let client: ControlClient = try common.client()
+        let request: ClusterRequest = ClusterRequest(images: images)
+        guard wait else {
+            let reply: ClusterReply = try await client.cluster(request)
+            try show(reply)
+            guard !images.isEmpty, reply.images.isEmpty, reply.preheat.isEmpty else { return }
+            throw ToolError(
+                "notFound", "no node reports \(ClusterText.list(images))",
+                hint: "a private image is found only if this node can pull it")
+        }
+        let (reply, obstacles): (ClusterReply?, [String]) = try await PreheatWait(references: references)
+            .run(timeout: limit, isQuiet: common.output == .json) { try await client.cluster(request) }
+        if let reply { try show(reply) }
+        guard obstacles.isEmpty else {
+            throw ToolError("deadline", "timed out after \(timeout ?? "10m"): " + obstacles.joined(separator: "; "))
+        }
+        guard reply?.preheat.isEmpty == true else { return }
+        throw ToolError(
+            "notFound", "no node has an image to preheat",
+            hint: "to wait for an entry that is being added, name its image")
+    }
+
+    private func show(_ reply: ClusterReply) throws {
+        try Console.show(reply, as: common.output) { ClusterText.images(reply, listsNodes: !images.isEmpty && !wait) }
+    }
+
+    static func show(_ common: CommonOptions) async throws {
+        let reply: ImagesReply = try await common.client().images()
+        try Console.show(reply, as: common.output) { ImagesText.text(reply) }
+    }
+}
+
+/// The table of images, in `images` and `stat`.
+enum ImagesText {
+    static func text(_ reply: ImagesReply) -> String {
+        let entries: [PreheatStatus] = reply.preheat?.images ?? []
+        let preheated: Set<Digest> = Set(entries.filter { $0.state == .ready }.compactMap(\.manifestDigest))
+        var parts: [String] = [table(reply.images, preheated: preheated)]
+        let rows: [[String]] = entries.map { entry in
+            [
+                entry.reference, entry.state == .notSelected ? "not selected" : entry.state.rawValue,
+                entry.totalBytes == 0 ? "-" : Table.percent(entry.doneBytes, of: entry.totalBytes), entry.error ?? "",
+            ]
+        }
+        if !rows.isEmpty {
+            parts.append(Table.render(header: ["PREHEAT", "STATE", "%", "ERROR"], rows: rows, right: [2]))
+        }
+        if let error = reply.preheat?.error { parts.append(Table.pairs([("preheat error", error)])) }
+        return parts.joined(separator: "\n\n")
+    }
+
+    static func table(_ images: [ImageSummary], preheated: Set<Digest> = []) -> String {
+        let rows: [[String]] = images.map { image in
+            [
+                name(image.references), image.manifestDigest.short,
+                state(of: image) + (preheated.contains(image.manifestDigest) ? ", preheated" : ""),
+                Table.bytes(image.rawBytes),
+                Table.bytes(image.residentBytes), Table.percent(image.residentChunks, of: image.chunks),
+            ]
+        }
+        return Table.render(
+            header: ["IMAGE", "DIGEST", "STATE", "SIZE", "HERE", "%"], rows: rows, right: [3, 4, 5])
+    }
+
+    /// The first reference, and the number of others.
+    static func name(_ references: [String]) -> String {
+        (references.first ?? "-") + (references.count > 1 ? " (+\(references.count - 1))" : "")
+    }
+
+    private static func state(of image: ImageSummary) -> String {
+        if image.tainted { return "TAINTED" }
+        if image.quarantined { return "QUARANTINED" }
+        let complete: Bool = !image.blobs.isEmpty && image.blobs.allSatisfy(\.graduated)
+        return (image.mounted ? "mounted" : "cached") + (complete ? ", complete" : "")
+            + (image.pinned ? ", pinned" : "")
+    }
+}

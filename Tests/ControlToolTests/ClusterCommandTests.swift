@@ -1,0 +1,67 @@
+import ControlAPI
+import Synchronization
+import Testing
+
+@Suite(.timeLimit(.minutes(5))) struct ClusterCommandTests {
+    private func run(_ command: String, _ reply: ClusterReply?, gap: Bool = false) async throws -> ChunkctlRun {
+        let agent = try await ScriptedAgent(integrityGap: gap)
+        agent.cluster.withLock { $0 = reply }
+        let run = try await ChunkctlRun.run(
+            command.split(separator: " ").map(String.init) + ["--socket", agent.socket])
+        await agent.end()
+        return run
+    }
+
+    private func reply(_ state: String = "ready", unanswered: String = "dead") -> ClusterReply {
+        var reply = ClusterReply(node: "a")
+        reply.nodes = [ClusterNodeStat(name: "a", zone: "z\n\u{1B}[2J", version: "1")]
+        reply.unanswered = [UnansweredNode(name: "gone", zone: "", version: "1", reason: unanswered)]
+        (reply.totals.traffic.peerBytes, reply.totals.traffic.registryBytes) = (3 << 20, 1 << 20)
+        var entry = ClusterPreheat(reference: "r.example/a:latest")
+        (entry.listed, entry.nodeCount, entry.completeCount) = (true, 1, state == "ready" ? 1 : 0)
+        entry.nodes = [PreheatProgress(node: "a", state: state)]
+        reply.preheat = [entry]
+        return reply
+    }
+
+    @Test func statLeadsWithHealthAndTheShareOfPeersEvenWithAnOlderAgent() async throws {
+        let healthy = try await run("stat", nil).output.split(separator: "\n")
+        #expect(healthy.starts(with: ["health:           healthy", "from peers:       0% of 2 MiB downloaded"]))
+        #expect(try await run("stat", nil, gap: true).output.hasPrefix("health:           UNHEALTHY\nproblem:"))
+        let cluster = try await run("stat --cluster", nil)
+        #expect(cluster.status == 1 && cluster.errors.contains("has no cluster view"))
+    }
+
+    @Test func theClusterViewNamesMissingNodesAndEscapesTheirText() async throws {
+        var reply = reply()
+        let text = try await run("stat --cluster", reply).output
+        for part in ["1 of 2 nodes healthy, 1 did not answer", "75% of 4 MiB", "z??[2J", "gone", "declared dead"] {
+            #expect(text.contains(part), "\(text)")
+        }
+        reply.nodes[0].problems = ["integrity_gap"]
+        let json = try await run("stat --cluster -o json", reply)
+        #expect(json.status == 1)
+        #expect(try AnswerSchema.read().problems(of: JSONValue(json.output), as: "ClusterReply") == [])
+    }
+
+    @Test func waitingSucceedsOnlyWhenEverySelectedNodeIsKnownToBeReady() async throws {
+        #expect(try await run("images --cluster --wait r.example/a", reply()).status == 0)
+        #expect(try await run("images --cluster --wait", ClusterReply(node: "a")).status == 1)
+        var stale = reply()
+        stale.ageSeconds = 600
+        for (image, reply) in [
+            ("", reply("failed")), ("", reply(unanswered: "timeout")), ("r.example/a:2", reply()), ("", stale),
+        ] {
+            let run = try await run("images --cluster --wait --timeout 500ms \(image)", reply)
+            #expect(run.status == 1 && run.errors.contains("timed out after 500ms"), "\(run.errors)")
+        }
+    }
+
+    @Test(arguments: [
+        "--wait", "r.example/a", "--cluster --timeout 1s", "--cluster --wait --timeout soon", "--cluster r.example/A::",
+        "--cluster --wait abcdef",
+    ])
+    func invalidArgumentsAreUsageErrors(arguments: String) async throws {
+        #expect(try await run("images " + arguments, reply()).status == 2)
+    }
+}
