@@ -83,6 +83,42 @@ extension EndToEnd {
             return errno
         }
 
+        @Test("a reload preheats it, and it can then be read without the registry", arguments: [false, true])
+        func preheated(isIndexed: Bool) throws {
+            let source = try Source([("big", 6 << 20)])
+            if isIndexed { try source.index() }
+            let node = try source.node()
+            let configuration = TemporaryDirectory.text(of: node.configFile)
+            func reload(_ images: String) throws {
+                let text = configuration + "preheat: {images: [\(images)]}\n"
+                try Directory.replaceFile(node.configFile, Array(text.utf8), mode: 0o644)
+                node.signalAgent(SIGHUP)
+            }
+            func reaches(_ state: PreheatStatus.State?) -> Bool {
+                Wait.until(.seconds(60)) {
+                    (try? node.control(ImagesReply.self, "images"))?.preheat?.images.first?.state == state
+                }
+            }
+            try reload("'\(source.reference)'")
+            try #require(reaches(.ready), "\(node.agentLog.suffix(3000))")
+            #expect(try node.registryChunks() > 0 || !isIndexed)
+            source.registry.stop()
+            try node.killAgent()
+            try node.startAgent()
+            try reload("nginx")
+            #expect(Wait.until(.seconds(20)) { node.agentLog.contains("names no registry") })
+            // chunkctl reads the same file.
+            try Directory.replaceFile(node.configFile, Array(configuration.utf8), mode: 0o644)
+            #expect(try node.control(GarbageReply.self, "gc").removed.isEmpty)
+            let image = try #require(try node.stat().images.first)
+            let mount = try node.mount("\(image.manifestDigest)")
+            try source.compare(mount)
+            try node.unmount(mount)
+            try reload("")
+            #expect(reaches(nil))
+            #expect(try node.control(GarbageReply.self, "gc").removed.count == 1)
+        }
+
         @Test("without an index it comes as a whole, and reads right through restarts, damage and removal")
         func whole() throws {
             let source = try Source()

@@ -65,6 +65,7 @@ package final class AgentRuntime: Sendable {
     private let indexOffers: IndexOffers?
     /// Nil when no metrics are served.
     private let metricsEndpoint: MetricsEndpoint?
+    private let preheater: Preheater
     private let ports: PortKeeper
     private let stopping: (stream: AsyncStream<Never>, continuation: AsyncStream<Never>.Continuation) =
         AsyncStream.makeStream()
@@ -139,6 +140,7 @@ package final class AgentRuntime: Sendable {
         images = ImageService(
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers)
+        preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
         ports = PortKeeper(
             [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort].compactMap { $0 }, gate: gate,
@@ -193,6 +195,7 @@ package final class AgentRuntime: Sendable {
     }
 
     private func serve() async throws {
+        await preheater.restore()
         let onShortage: @Sendable () -> Void = { [weak self] in self?.noteShortage() }
         let control = try await ControlServer.start(
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
@@ -213,6 +216,8 @@ package final class AgentRuntime: Sendable {
             tasks.addTask { try await notices.followGate() }
             tasks.addTask { await notices.answerEngine() }
             tasks.addTask { await self.maintain() }
+            tasks.addTask { await self.preheater.run() }
+            tasks.addTask { await self.service.clusterStatus.recordHistory() }
             if let scrubber { tasks.addTask { await scrubber.run() } }
             if let cluster { tasks.addTask { await cluster.maintain() } }
             tasks.addTask { for await _ in self.stopping.stream {} }
@@ -235,6 +240,7 @@ package final class AgentRuntime: Sendable {
         mirror?.reconfigure(configuration.registry)
         pipeline.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
         await images.take(settings)
+        await preheater.reload(settings)
         service.bandwidth.reload(settings, changedFrom: old)
     }
 

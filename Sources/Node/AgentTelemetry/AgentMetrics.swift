@@ -10,6 +10,8 @@ package final class AgentMetrics: Sendable {
     package let registry: MetricsRegistry
     package let events = EventLog()
     let fetchedBytes: MetricFamily<Counter>
+    /// Unlike those of `fetchedBytes`, its series exist from the start, so a rate includes a node's first download.
+    package let downloadedBytes: MetricFamily<Counter>
     let fetchedChunks: MetricFamily<Counter>
     let fetchErrors: MetricFamily<Counter>
     let failedReads: MetricFamily<Counter>
@@ -30,6 +32,8 @@ package final class AgentMetrics: Sendable {
     let gateGauges: [GateProtocol.Counter: Gauge]
     package let evictedBytes: Counter
     package let diskShort: Gauge
+    package let preheatImages: MetricFamily<Gauge>
+    package let preheatListInvalid: Gauge
     package let strandedImages: Gauge
     package let scrubbedBytes: Counter
     package let spansDropped: Counter
@@ -59,6 +63,9 @@ package final class AgentMetrics: Sendable {
         let source = MetricLabel("source", upTo: Self.maxHosts)
         let reasons = MetricLabel("reason", upTo: 48)
         let host = MetricLabel("host", upTo: Self.maxHosts)
+        downloadedBytes = registry.counters(
+            "chunkd_downloaded_bytes_total", "Bytes of chunks, layers and mirrored blobs, as transferred.",
+            labels: [MetricLabel("source", values: ["peer", "registry", "store"])])
         fetchedBytes = registry.counters(
             "chunkd_fetched_bytes_total", "Chunk bytes as transferred, by source.", labels: [source])
         fetchedChunks = registry.counters(
@@ -94,6 +101,11 @@ package final class AgentMetrics: Sendable {
         evictedBytes = registry.counter("chunkd_evicted_bytes_total", "Bytes freed by removing unmounted images.")
         diskShort = registry.gauge(
             "chunkd_disk_short", "1 while free disk space is below the minimum and no image can be evicted.")
+        preheatImages = registry.gauges(
+            "chunkd_preheat_images", "Images that the preheat list selects for this node, by state.",
+            labels: [MetricLabel("state", values: ["pending", "downloading", "ready", "failed"])])
+        preheatListInvalid = registry.gauge(
+            "chunkd_preheat_list_invalid", "1 while preheat.file or preheat.labelsFile cannot be loaded.")
         strandedImages = registry.gauge(
             "chunkd_stranded_images",
             "Mounted images that cannot be completed: their sources or the disk space are gone.")
@@ -166,6 +178,7 @@ package final class AgentMetrics: Sendable {
     package func noteRange(_ source: String, chunks: Int, bytes: UInt64, elapsed: Duration) {
         note(source: source)
         fetchedBytes[source].increment(by: bytes)
+        downloadedBytes[String(source.prefix { $0 != "/" })].increment(by: bytes)
         fetchedChunks[source].increment(by: UInt64(chunks))
         rangeSeconds[source].observe(elapsed)
     }

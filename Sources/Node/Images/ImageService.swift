@@ -51,6 +51,7 @@ package struct ImageService: Sendable {
     package let parts: ImageDependencies
     package let table: ImageTable = ImageTable()
     package let locks: ImageLocks = ImageLocks()
+    package let preheat: PreheatHolds = PreheatHolds()
     package let recorder: ImageRecorder
     package let resolver: ImageResolver
     package let queries: ImageQueries
@@ -80,7 +81,8 @@ package struct ImageService: Sendable {
             parts, table, sources.exchange, policy: sharing, isEnabled: settings.trace.isLearning)
         replayer = TraceReplayer(parts, traces, learner, isEnabled: settings.trace.replay)
         evictor = Evictor(
-            parts: parts, table: table, locks: locks, recorder: recorder, hydrator: hydrator, replayer: replayer)
+            parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
+            replayer: replayer)
         space = SpaceManager(parts, evictor, hydrator, exchange, settings)
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,

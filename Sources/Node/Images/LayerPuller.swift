@@ -22,6 +22,8 @@ package struct LayerPuller: Sendable {
     /// and one in the gate. With few CPUs, an image has as many as containerd fetches.
     private static let layersAtOnce: Int = min(8, max(3, Processors.usable / 2))
     private static let (layersPerRegistry, allLayersAtOnce) = (layersAtOnce + 1, 16)
+    /// Layers of one background pull at once. Two such pulls leave ten of all turns to others.
+    private static let backgroundLayersAtOnce: Int = 3
     /// Files with decompressed bytes per layer. While the gate reads one, the next is filled.
     private static let files = 2
     /// Bytes in one file, about. The gate takes at most 16 MiB.
@@ -47,6 +49,7 @@ package struct LayerPuller: Sendable {
     let metrics: AgentMetrics
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     private let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
+    private let priority: PullPriority
     private let extraRanges: SharedAllowance = SharedAllowance(Self.maxExtraRanges)
 
     package init(
@@ -54,6 +57,7 @@ package struct LayerPuller: Sendable {
         pipeline: FetchPipeline? = nil
     ) {
         fetcher = LayerFetcher(registry, metrics: metrics, pipeline: pipeline)
+        priority = PullPriority { await pipeline?.hasWaitingReaders() ?? false }
         self.gate = gate
         self.layers = layers
         self.work = work
@@ -67,7 +71,10 @@ package struct LayerPuller: Sendable {
         _ layers: [OrdinaryImage.Layer], of origins: [ImageOrigin], with shared: SharedPull?,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
-        try await layers.concurrentMap(width: Self.layersAtOnce) { try await pull($0, of: origins, shared, progress) }
+        let width: Int = PullPriority.background == nil ? Self.layersAtOnce : Self.backgroundLayersAtOnce
+        try await priority.pulling(layers.map(\.archive)) {
+            _ = try await layers.concurrentMap(width: width) { try await pull($0, of: origins, shared, progress) }
+        }
     }
 
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
@@ -81,7 +88,10 @@ package struct LayerPuller: Sendable {
             // The call that began this may be cancelled before it ends.
             shared?.begin([layer.descriptor.digest])
             defer { shared?.end() }
-            try await turns.run(origins.first?.reference.registry ?? "") {
+            // A background pull has its own queue, so that no pod waits for the end of its layers.
+            let source: Reference? = origins.first?.reference
+            let queue: String? = PullPriority.background == nil ? source?.registry : source?.description
+            try await turns.run(queue ?? "") {
                 try await fetch(layer, of: origins, shared, progress)
             }
         }
@@ -179,6 +189,7 @@ package struct LayerPuller: Sendable {
                 let range = asked..<min(size, asked + Self.rangeSize)
                 fetches.append(
                     Task {
+                        try await priority.admit(UInt64(range.count), of: layer.archive)
                         let begun: ContinuousClock.Instant = .now
                         let bytes: [UInt8] = try await fetch(layer, range, reference, shared, isPastCaches)
                         return Piece(bytes: bytes, begun: begun, ended: .now)

@@ -53,6 +53,17 @@ package struct AgentSettings: Equatable, Sendable {
         package var wholeImages: [RepositoryPattern] = []
     }
 
+    /// Images that are downloaded ahead of their use, and kept.
+    package struct Preheat: Equatable, Sendable {
+        package var images: [PreheatEntry] = []
+        package var file: String = ""
+        package var labels: [String: String] = [:]
+        package var labelsFile: String = ""
+        package var zoneLabel: String = ""
+        /// Time between two checks of a tag; zero for none.
+        package var refresh: Duration = .zero
+    }
+
     /// Access traces.
     package struct Trace: Equatable, Sendable {
         package var replay = false
@@ -234,6 +245,7 @@ package struct AgentSettings: Equatable, Sendable {
     package var proxy = Proxy()
     package var hydrate = Hydrate()
     package var trace = Trace()
+    package var preheat: Preheat = Preheat()
     package var readAheadWindowMaxBytes: UInt64 = 0
     /// Whether `readAhead.windowMax` was left at `auto`.
     package var isReadAheadWindowAutomatic: Bool = false

@@ -331,6 +331,28 @@ extension Setting {
         }
     }
 
+    /// References, with commas. `YAMLDocument` parses the form that the file has.
+    static func images(_ key: String, _ field: any Field<[PreheatEntry]>, _ doc: String) -> Setting {
+        Setting(key: key, form: "list of images", defaultText: "", doc: doc, isSame: same(field)) { text, settings in
+            let parts: [Substring] = text.split(whereSeparator: { $0 == "," || $0 == " " })
+            let images: [Reference] = parts.compactMap { try? Reference($0) }
+            guard images.count == parts.count, images.count <= PreheatEntry.maxCount else {
+                return "up to \(PreheatEntry.maxCount) images as HOST[:PORT]/NAME[:TAG][@DIGEST], comma-separated"
+            }
+            settings[keyPath: field] = images.map { PreheatEntry(image: $0) }
+            return nil
+        }
+    }
+
+    /// `KEY=VALUE` pairs, with commas.
+    static func labels(_ key: String, _ field: any Field<[String: String]>, _ doc: String) -> Setting {
+        Setting(key: key, form: listForm, defaultText: "", doc: doc, isSame: same(field)) { text, settings in
+            guard let labels = NodeLabels.parse(text) else { return "KEY=VALUE \(NodeLabels.form)" }
+            settings[keyPath: field] = labels
+            return nil
+        }
+    }
+
     /// The name of one repository, or nothing.
     static func repository(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
         Setting(key: key, form: "HOST[:PORT]/NAME", defaultText: "", doc: doc, isSame: same(field)) { text, settings in

@@ -42,6 +42,7 @@ package struct SettingsLoader: Sendable {
                     .wrongValue, key: setting.key, origin: given?.origin ?? "default",
                     "expected \(expected), found \"\(value.prefix(80))\"")
             }
+            if setting.key == YAMLDocument.preheatKey, given == nil { settings.preheat.images = document.preheat }
         }
         for host in document.hosts { settings.registries.append(try sources.registry(host)) }
         settings.derive()

@@ -110,6 +110,28 @@ package enum SettingsTable {
             "trace.learn", \.trace.learn, true,
             "Record the start of an image that has no access trace, and exchange the result with peers. Needs trace.replay."
         ).reloaded(),
+        .images(
+            "preheat.images", \.preheat.images,
+            "Images to download and keep. An entry is a reference, or has the keys `image`, `nodeSelector` and `zones`."
+        ).reloaded(),
+        .path(
+            "preheat.file", \.preheat.file, "",
+            "YAML file with a list of further entries for `preheat.images`. It is checked every second."
+        ).reloaded(),
+        .labels("preheat.labels", \.preheat.labels, "Labels of this node for `nodeSelector`, as `KEY=VALUE`.")
+            .reloaded(),
+        .path(
+            "preheat.labelsFile", \.preheat.labelsFile, "",
+            "File with further labels, one `KEY=VALUE` per line. It is checked every second."
+        ).reloaded(),
+        .text(
+            "preheat.zoneLabel", \.preheat.zoneLabel,
+            "Label that `zones` is matched against if `cluster.zone` is empty."
+        ).reloaded(),
+        .duration(
+            "preheat.refresh", \.preheat.refresh, "5m", .zero...(.seconds(31_536_000)),
+            "How often to check whether the tag of a preheated image has moved. 0: never."
+        ).reloaded(),
         .size(
             "quota.highWater", \.quota.highWaterBytes, "0", 0...(1 << 50),
             "Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit."
@@ -146,7 +168,8 @@ package enum SettingsTable {
             "Address to serve peers on. `0.0.0.0` includes IPv6 if the advertised address is IPv6."),
         .text(
             "cluster.advertise", \.cluster.advertise,
-            "Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses."),
+            "Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses, chosen again if the host loses it."
+        ),
         .text("cluster.zone", \.cluster.zone, "Zone of this node. Peers in the same zone are preferred."),
         .text(
             "cluster.seeds", \.cluster.seeds,

@@ -16,6 +16,8 @@ struct YAMLDocument {
     private(set) var lines: [String: Int] = [:]
     /// Hosts under `registries`, sorted.
     private(set) var hosts: [String] = []
+    /// The entries of `preheat.images`.
+    private(set) var preheat: [PreheatEntry] = []
     /// Mistakes that earlier releases accepted.
     private(set) var warnings: [String] = []
     private var nodes = 0
@@ -47,6 +49,10 @@ struct YAMLDocument {
             if prefix.isEmpty, name.hasPrefix("x-") { continue }
             if path == ["registries"] {
                 try walkRegistries(value, line: line)
+            } else if key == Self.preheatKey {
+                // Commenting out the last entry leaves the key without a value.
+                let list: [PreheatEntry] = Self.isNull(value) ? [] : try preheatList(value, line: line)
+                preheat += list
             } else if let setting = SettingsTable.all.first(where: { $0.key == key }) {
                 // A key can occur twice: in its section, and with dots.
                 let earlier: String? = values[key]?.first
@@ -85,7 +91,7 @@ struct YAMLDocument {
 
     /// The entries of a section, with those of its merge key `<<` (yaml.org/type/merge.html): the section's own keys win
     /// over merged ones, and an earlier merged section over a later one.
-    private mutating func entries(
+    mutating func entries(
         of mapping: Node.Mapping, depth: Int = 0
     ) throws(SettingsError) -> [(key: Node, value: Node)] {
         var result: [(key: Node, value: Node)] = mapping.filter { $0.key.scalar?.string != "<<" }
@@ -150,7 +156,7 @@ struct YAMLDocument {
         }
     }
 
-    private func text(of value: Node, _ key: String, line: Int) throws(SettingsError) -> String {
+    func text(of value: Node, _ key: String, line: Int) throws(SettingsError) -> String {
         guard case .scalar(let scalar) = value, !Self.isNull(value) else {
             let found =
                 if case .sequence = value { "a list" } else if case .mapping = value { "a section" } else { "none" }
@@ -160,7 +166,7 @@ struct YAMLDocument {
         return scalar.string
     }
 
-    private mutating func name(of node: Node, prefix: [String]) throws(SettingsError) -> (String, line: Int) {
+    mutating func name(of node: Node, prefix: [String]) throws(SettingsError) -> (String, line: Int) {
         let line = node.mark?.line ?? 0
         nodes += 1
         guard nodes <= Self.maxNodes else {

@@ -22,6 +22,16 @@ struct Prefetcher {
         let start = Monotonic.now
         try await images.sync.waitUntilSynced()
         let (resolved, name) = try await images.resolver.resolve(request.reference)
+        return try await fetch(resolved, name: name, requestedAs: request.reference, since: start, progress: progress)
+    }
+
+    /// - Parameter admit: gets the least number of bytes that the next phase will write, and throws to prevent it.
+    func fetch(
+        _ resolved: ImageManifest, name: String?, requestedAs reference: String, since start: Monotonic = .now,
+        admit: @Sendable (UInt64) async throws -> Void = { _ in }, progress: @escaping ControlCall.Progress
+    ) async throws -> PrefetchReply {
+        // The sizes come from the registry, so their sum must not overflow.
+        try await admit(resolved.missingLayers.reduce(0) { $0 + min($1.descriptor.size, 1 << 50) })
         let pulled = Mutex<UInt64>(0)
         let manifest = try await images.opener.pull(resolved) { done, total in
             pulled.withLock { $0 = total }
@@ -41,6 +51,7 @@ struct Prefetcher {
         }
         report(BulkJob.Outcome())
         let wait: Duration? = resident < chunks ? images.parts.cluster?.images.headStart(for: manifest.digest) : nil
+        try await admit(resident == chunks ? 0 : total - min(total, before))
         let outcome = await images.locks.holding(manifest.digest) { [pipeline] in
             // A cancellation also ends the prefetch.
             if let wait { try? await Task.sleep(for: wait) }
@@ -49,13 +60,13 @@ struct Prefetcher {
         try Task.checkCancellation()
         guard outcome.failed == 0 else {
             throw await incomplete(
-                request.reference, manifest, "\(outcome.failed) of \(chunks) chunks are missing", since: start)
+                reference, manifest, "\(outcome.failed) of \(chunks) chunks are missing", since: start)
         }
         // Layers that were missing and are complete have come as a whole.
         let missing = Set(resolved.missingLayers.map(\.archive))
         let whole = info.blobs.filter { missing.contains($0.digest) && $0.residentCount == $0.chunkCount }
         return PrefetchReply(
-            reference: request.reference, manifestDigest: manifest.digest, chunks: chunks,
+            reference: reference, manifestDigest: manifest.digest, chunks: chunks,
             filledChunks: whole.reduce(outcome.filled) { $0 + UInt64($1.chunkCount) },
             fetchedBytes: outcome.fetchedBytes + pulled.withLock { $0 }, seconds: start.secondsElapsed)
     }

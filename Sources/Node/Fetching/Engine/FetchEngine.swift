@@ -33,7 +33,7 @@ package final class FetchEngine {
     private let start = Monotonic.now
     private var gate: GateConnection?
     private(set) var book = BlobBook()
-    private var scheduler: FetchScheduler
+    private(set) var scheduler: FetchScheduler
     private let locator: ChunkLocator
     private var sources: SourceTable
     private var ranges: RangeRunner

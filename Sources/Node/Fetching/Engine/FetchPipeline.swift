@@ -165,6 +165,9 @@ package final class FetchPipeline: Sendable {
 
     package func snapshot() async -> Snapshot { await ask(otherwise: Snapshot()) { $0.snapshot() } }
 
+    /// Whether readers wait for chunks, other than those of a source that hangs.
+    package func hasWaitingReaders() async -> Bool { await ask(otherwise: false) { $0.scheduler.urgentDemand > 0 } }
+
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }
 

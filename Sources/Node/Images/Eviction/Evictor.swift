@@ -18,6 +18,7 @@ package struct Evictor {
     let parts: ImageDependencies
     let table: ImageTable
     let locks: ImageLocks
+    let preheat: PreheatHolds
     let recorder: ImageRecorder
     let hydrator: Hydrator
     let replayer: TraceReplayer
@@ -54,7 +55,8 @@ package struct Evictor {
         var removed: [GarbageItem] = []
         var busy: [Digest] = []
         let candidates: [GateProtocol.ImageInfo] = collection.candidates(
-            among: images, records: byDigest, held: Set(locks.held.keys), dryRun: dryRun, now: WallClock.seconds)
+            among: images, records: byDigest, held: preheat.images.union(locks.held.keys), dryRun: dryRun,
+            now: WallClock.seconds)
         for info in candidates {
             if goal == 0 { break }
             guard !locks.isBusy(info.manifest) else {
@@ -102,6 +104,7 @@ package struct Evictor {
             guard try await parts.catalogue.image(digest)?.isPinned != true else {
                 throw AgentError(.conflict, "image \(digest) is pinned")
             }
+            guard !preheat.images.contains(digest) else { throw AgentError(.conflict, "image \(digest) is preheated") }
             await replayer.learner.finish(digest)
             let freed = try await parts.gate.removeImage(digest)
             let keys = table.states[digest]?.keys ?? []
@@ -133,6 +136,9 @@ package struct Evictor {
     /// Removes one image on a user's request. `name` is the user's name for it. Returns the bytes freed. Throws an
     /// error that says what keeps the image, if something does.
     package func removeOnRequest(_ digest: Digest, name: String) async throws -> UInt64 {
+        guard !preheat.images.contains(digest) else {
+            throw AgentError(.conflict, "\(name) is preheated: remove it from the preheat list first")
+        }
         guard locks.held[digest] == nil else {
             throw AgentError(.conflict, "\(name) is being fetched: stop its prefetch first")
         }
@@ -150,9 +156,10 @@ package struct Evictor {
         }
     }
 
-    /// Unmounts and removes an image, unless it is in use, pinned or being fetched. Returns the bytes freed, or nil if the image
-    /// stays.
+    /// Unmounts and removes an image, unless it is in use, pinned, preheated or being fetched. Returns the bytes freed,
+    /// or nil if the image stays.
     func removeIfUnused(_ digest: Digest) async throws -> UInt64? {
+        if preheat.images.contains(digest) { return nil }
         guard locks.held[digest] == nil, try await parts.catalogue.image(digest)?.isPinned != true else { return nil }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError
             where error.refusal == .busy || error.code == .conflict

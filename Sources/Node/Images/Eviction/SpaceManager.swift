@@ -83,7 +83,7 @@ package final class SpaceManager {
         guard let missing = Self.missing(in: space, percent: quota.minFreePercent) else { return setSpaceShort(nil) }
         do {
             if try await !evictor.collect(.free(missing), dryRun: false).isEmpty { return setSpaceShort(nil) }
-            setSpaceShort("all cached images are in use, pinned, or were used in the last two minutes")
+            setSpaceShort("all cached images are in use, pinned, preheated, or were used in the last two minutes")
         } catch { setSpaceShort("\(error)") }
     }
 
@@ -123,6 +123,36 @@ package final class SpaceManager {
         isWriteRefused = true
         await rationSpace()
         return isDropped
+    }
+
+    /// Makes room for a download that nobody waits for. Throws if it would exceed the quota or use the space that must
+    /// stay free. No image is evicted for a download that would not fit anyway.
+    package func makeRoom(forOptional bytes: UInt64) async throws {
+        guard try await shortfall(for: bytes) != nil else { return }
+        _ = await dropLeftovers()
+        guard let short = try await shortfall(for: bytes) else { return }
+        let unused: [GarbageItem] = try await evictor.collect(.free(short.bytes), dryRun: true)
+        let evictable: UInt64 = unused.reduce(0) { $0 + $1.freedBytes }
+        if evictable >= short.bytes { _ = try await evictor.collect(.free(short.bytes), dryRun: false) }
+        guard let left = try await shortfall(for: bytes) else { return }
+        throw AgentError(
+            .state,
+            "not enough space in \(directory): \(left.bytes >> 20 + 1) MiB more are needed to keep \(left.setting)")
+    }
+
+    /// The bytes to free before `bytes` can be written, and the setting that requires it. Nil if they fit.
+    private func shortfall(for bytes: UInt64) async throws -> (bytes: UInt64, setting: String)? {
+        var (disk, cache): (UInt64, UInt64) = (0, 0)
+        if let space: FileSystemSpace = await space() {
+            let wanted: UInt64 = space.total / 100 * UInt64(quota.minFreePercent) + bytes
+            disk = wanted - min(wanted, SpaceRation.room(in: space))
+        }
+        if quota.highWaterBytes > 0 {
+            let resident: UInt64 = try await parts.gate.counters()[.residentBytes] ?? 0
+            cache = resident + bytes - min(resident + bytes, quota.highWaterBytes)
+        }
+        if disk == 0, cache == 0 { return nil }
+        return disk > cache ? (disk, "quota.minFree") : (cache, "quota.highWater")
     }
 
     /// Notes the reason why no image could be removed although space is short, or nil when there is enough. Each change

@@ -12,7 +12,8 @@ struct ImagePeers: Sendable {
     func join(_ manifest: ImageManifest, isMounting: Bool) async {
         guard let cluster = parts.cluster, let sharing = await sharing(of: manifest) else { return }
         await cluster.images.join(
-            manifest.digest, blobs: manifest.keys, digests: manifest.sharedParts, key: sharing.key,
+            manifest.digest, from: manifest.reference.name, blobs: manifest.keys, digests: manifest.sharedParts,
+            key: sharing.key,
             isMounting: isMounting)
     }
 

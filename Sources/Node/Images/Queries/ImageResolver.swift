@@ -45,6 +45,13 @@ package struct ImageResolver {
         }
     }
 
+    /// Whether a reference still resolves to this image. It takes a HEAD request, which pull limits do not count.
+    package func resolves(_ reference: Reference, to manifest: Digest) async throws -> Bool {
+        let named: Digest = try await parts.registry.resolve(reference).digest
+        if named == manifest { return true }
+        return await parts.disk.run { [content = parts.content] in content.parents(of: manifest).contains(named) }
+    }
+
     private static func isOutage(_ error: any Error) -> Bool {
         guard let error = error as? RegistryError else { return error is CancellationError }
         return switch error.code {
