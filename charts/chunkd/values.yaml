@@ -48,7 +48,7 @@ gate:
   leaseSeconds: 86400
   # -- Also delete the cached data when chunkgate uninstalls itself. If null, follows `containerd.defaultSnapshotter`.
   removeState: null
-  # -- Resource requests and limits of the container that installs and supervises chunkgate.
+  # -- Resource requests and limits of the containers that install and supervise chunkgate and read the node's labels.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 128Mi}
@@ -88,6 +88,13 @@ indexer:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
+
+preheat:
+  # -- Images that nodes download ahead of their use, and keep. An entry is a full reference, or has the keys `image`,
+  # `nodeSelector` and `zones`. Changes apply without a restart. See docs/use/preheat.md.
+  images: []
+  #   - registry.example/team/base:1
+  #   - {image: "registry.example/team/model:7", nodeSelector: {pool: gpu}, zones: [eu-west-1a]}
 
 zone:
   # -- Source of a node's zone: `nodeLabel` (read from the API server at startup), `podLabel` (copied to the pod by
@@ -137,7 +144,8 @@ certificates:
       limits: {memory: 128Mi}
 
 serviceAccount:
-  # -- Create a ServiceAccount. Its only permission is to read nodes, and only with `zone.from: nodeLabel`.
+  # -- Create a ServiceAccount. Its only permission is to read nodes, and only with `zone.from: nodeLabel` or a
+  # `nodeSelector` in `preheat.images`.
   create: true
   # -- Name of the ServiceAccount. Defaults to the full name of the resources.
   name: ""

@@ -92,6 +92,20 @@
 #   # Record the start of an image that has no access trace, and exchange the result with peers. Needs trace.replay.
 #   learn: true
 
+# preheat:
+#   # Images to download and keep. An entry is a reference, or has the keys `image`, `nodeSelector` and `zones`.
+#   images: []
+#   # YAML file with a list of further entries for `preheat.images`. It is checked every second.
+#   file: ""
+#   # Labels of this node for `nodeSelector`, as `KEY=VALUE`.
+#   labels: []
+#   # File with further labels, one `KEY=VALUE` per line. It is checked every second.
+#   labelsFile: ""
+#   # Label that `zones` is matched against if `cluster.zone` is empty.
+#   zoneLabel: ""
+#   # How often to check whether the tag of a preheated image has moved. 0: never.
+#   refresh: 5m
+
 # quota:
 #   # Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit.
 #   highWater: 0
@@ -121,7 +135,7 @@
 #   trustDomain: chunkd.local
 #   # Address to serve peers on. `0.0.0.0` includes IPv6 if the advertised address is IPv6.
 #   listen: "0.0.0.0:4710"
-#   # Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses.
+#   # Address at which peers reach this node, `ip[:port]`. Empty: the address that the default route uses, chosen again if the host loses it.
 #   advertise: ""
 #   # Zone of this node. Peers in the same zone are preferred.
 #   zone: ""

@@ -35,6 +35,7 @@
 {{- if and $indexer (not $canSign) -}}
 {{- fail "indexer.enabled needs certificates.mode issuer, certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/use/indexes.md" -}}
 {{- end -}}
+{{- $preheat := include "chunkd.preheatImages" . -}}
 isDefault: {{ $isDefault }}
 registryAccess: {{ $access }}
 snapshots: {{ $snapshots }}
@@ -43,6 +44,7 @@ certificates: {{ $certificates }}
 peers: {{ $peers }}
 indexer: {{ $indexer }}
 zoneFromNode: {{ and $peers (eq .Values.zone.from "nodeLabel") }}
+labelsFromNode: {{ or (contains "nodeSelector:" $preheat) (and (eq .Values.zone.from "nodeLabel") (or $peers (contains "zones:" $preheat))) }}
 removeState: {{ ternary $isDefault .Values.gate.removeState (kindIs "invalid" .Values.gate.removeState) }}
 {{- end -}}
 
@@ -98,7 +100,14 @@ caFile: /etc/chunkd/tls/ca.crt
 {{- $store := ternary "cluster" "registry" (and $mode.registryAccess (not .Values.indexer.repository)) -}}
 {{- $_ := set $needed "indexer" (dict "store" $store "repository" .Values.indexer.repository) -}}
 {{- end -}}
+{{- $_ := set $needed "preheat" (dict "file" "/etc/chunkd/preheat/images.yaml") -}}
+{{- /* Set even without the container `labels`, so that an old pod waits if a selector arrives before its successor. */ -}}
+{{- $_ := set $needed.preheat "labelsFile" "/run/labels/labels" -}}
+{{- if eq .Values.zone.from "nodeLabel" -}}
+{{- $_ := set $needed.preheat "zoneLabel" .Values.zone.label -}}
+{{- end -}}
 {{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
+{{- $_ := unset $all.preheat "images" -}}
 {{- if dig "snapshotter" "enabled" false $all -}}
 {{- $unpacked := dig "snapshotter" "unpacked" (list "registry.k8s.io/*") $all -}}
 {{- if kindIs "string" $unpacked -}}
@@ -114,4 +123,17 @@ caFile: /etc/chunkd/tls/ca.crt
 {{- $all := fromYaml (include "chunkd.configuration" .) -}}
 {{- $_ := set $all "cluster" (pick $all.cluster "listen" "trustDomain") -}}
 {{- toYaml (pick $all "cluster" "issuer" "log" "metrics") -}}
+{{- end -}}
+
+{{/* The preheat list, as YAML. */}}
+{{- define "chunkd.preheatImages" -}}
+{{- include "chunkd.completeValues" . -}}
+{{- concat (.Values.preheat.images | default list) (dig "preheat" "images" list .Values.chunkd) | default list | toYaml -}}
+{{- end -}}
+
+{{/* The configuration with the preheat list in it, so that the upgrade hook checks both. */}}
+{{- define "chunkd.checkedConfiguration" -}}
+{{- $all := fromYaml (include "chunkd.configuration" .) -}}
+{{- $_ := set $all.preheat "images" (fromYamlArray (include "chunkd.preheatImages" .)) -}}
+{{- toYaml $all -}}
 {{- end -}}

@@ -9,6 +9,7 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- if not (hasKey .Values.containerd "runtimeClass") -}}
 {{- $_ := set .Values.containerd "runtimeClass" "chunkd" -}}
 {{- end -}}
+{{- $_ := set .Values "preheat" (.Values.preheat | default dict) -}}
 {{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}
 {{- $indexer := .Values.indexer | default dict -}}
 {{- if not (hasKey $indexer "repository") -}}

@@ -149,9 +149,26 @@ spec:
             {{- if $fromNode }}
             - {name: zone, mountPath: /run/zone, readOnly: true}
             {{- end }}
+            - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
+            - {name: labels, mountPath: /run/labels, readOnly: true}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- if $is.labelsFromNode }}
+        - name: labels
+          command: [/usr/bin/node-labels]
+          {{- include "chunkd.imageFields" . | nindent 10 }}
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+          securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
+          resources: {{- toYaml .Values.gate.resources | nindent 12 }}
+          volumeMounts:
+            - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
+            - {name: labels, mountPath: /run/labels}
+            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+        {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
+        - {name: preheat, configMap: {name: {{ $name }}-preheat}}
+        - {name: labels, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: host, hostPath: {path: /}}
         - {name: run, hostPath: {path: {{ include "chunkd.runDir" . | quote }}, type: DirectoryOrCreate}}
         - {name: state, hostPath: {path: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}, type: DirectoryOrCreate}}
@@ -161,6 +178,8 @@ spec:
         - {name: doctor, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- if $fromNode }}
         - {name: zone, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- end }}
+        {{- if $is.labelsFromNode }}
         - name: api
           projected:
             sources:

@@ -103,7 +103,7 @@ spec:
             - {name: NAMESPACE, value: {{ $.Release.Namespace | quote }}}
             - {name: DAEMONSET, value: {{ $daemonSet }}}
             {{- if eq $action "pulled" }}
-            - {name: CONFIGURATION, value: {{ include "chunkd.configuration" $ | quote }}}
+            - {name: CONFIGURATION, value: {{ include "chunkd.checkedConfiguration" $ | quote }}}
             {{- end }}
           securityContext: {{- include "chunkd.unprivileged" $ | nindent 12 }}
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 256Mi}}

@@ -10,7 +10,7 @@ metadata:
   {{- end }}
 automountServiceAccountToken: false
 {{- end }}
-{{- if (fromYaml (include "chunkd.mode" .)).zoneFromNode }}
+{{- if (fromYaml (include "chunkd.mode" .)).labelsFromNode }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
