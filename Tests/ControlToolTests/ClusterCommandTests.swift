@@ -38,6 +38,8 @@ import Testing
         for part in ["1 of 2 nodes healthy, 1 did not answer", "75% of 4 MiB", "z??[2J", "gone", "declared dead"] {
             #expect(text.contains(part), "\(text)")
         }
+        reply.nodes[0].problems = ["unresponsive"]
+        #expect(try await run("stat --cluster", reply).output.contains("-  unresponsive"))
         reply.nodes[0].problems = ["integrity_gap"]
         let json = try await run("stat --cluster -o json", reply)
         #expect(json.status == 1)

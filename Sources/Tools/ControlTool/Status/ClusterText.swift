@@ -15,7 +15,12 @@ enum ClusterText {
         var rows: [[String]] = (unhealthy + healthy).map { node in
             let problems: String = node.problems.joined(separator: ", ").replacing("_", with: " ")
             let identity: [String] = [node.name, node.zone.isEmpty ? "-" : node.zone, node.version]
-            return identity + cells(node.counters) + [problems.isEmpty ? "ok" : problems]
+            var figures: [String] = cells(node.counters)
+            // Without its gate, a node knows only its downloads. Zeros would look like a full disk.
+            if node.problems.contains("unresponsive") || node.problems.contains("gate_unavailable") {
+                for column in 2..<figures.count { figures[column] = "-" }
+            }
+            return identity + figures + [problems.isEmpty ? "ok" : problems]
         }
         rows.append(["total", "", ""] + cells(reply.totals))
         let header: [String] = [
