@@ -106,6 +106,17 @@ struct PreheatTests {
         }
     }
 
+    @Test("nothing is downloaded into the space that must stay free")
+    func fullDisk() async throws {
+        let image = try await push("large", seed: 1)
+        var settings = try listing(image.reference)
+        settings.quota.minFreePercent = 100
+        try await workshop.run(settings) { agent in
+            try await wait(agent, for: [.failed]) { $0.images[0].error?.contains("quota.minFree") == true }
+            #expect(workshop.gate.resident(image.blob) == 0)
+        }
+    }
+
     @Test("a missing image is retried, and a moved tag releases the old image only when the new one is complete")
     func movingTag() async throws {
         var settings = try listing("\(workshop.host)/test/moving:1")
