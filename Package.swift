@@ -92,6 +92,7 @@ let package = Package(
             name: "COpenSSL", path: path("COpenSSL"), pkgConfig: "libcrypto", providers: [.apt(["libssl-dev"])]),
         .target(name: "CNoLocales", path: path("CNoLocales")),
         .target(name: "CCommit", path: path("CCommit")),
+        .target(name: "CWebPage", path: path("CWebPage")),
         .systemLibrary(
             name: "CIsal", path: path("CIsal"), pkgConfig: "libisal", providers: [.apt(["libisal-dev"])]),
         .systemLibrary(
@@ -206,10 +207,10 @@ let package = Package(
         ours(
             "ControlTool",
             [
-                "CLinux", "ChunkModel", "Concurrency", "ControlAPI", "HTTPTransfer", "ImageBuild", "ImageFormat",
-                "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PreContent",
-                "RegistryClient", "Settings", "Zstandard", argumentParser,
-            ]),
+                "CLinux", "CWebPage", "ChunkModel", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
+                "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork",
+                "PreContent", "RegistryClient", "Settings", "Zstandard", argumentParser, http1, nioCore,
+            ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
             ["ChunkModel", "ChunkResolution", "Gossip", "HTTPServing", "HTTPTransfer", "PeerNetwork", heap]),
@@ -253,7 +254,7 @@ let package = Package(
             "ControlToolTests",
             [
                 "ChunkModel", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
-                "RegistryClient", "TestSupport", "chunkctl", "chunkd", logging, nioPosix,
+                "RegistryClient", "Settings", "TestSupport", "chunkctl", "chunkd", logging, nioPosix,
             ]),
         tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
         tests(

@@ -33,7 +33,7 @@ struct Chunkctl: AsyncParsableCommand {
                 ]),
             CommandGroup(
                 name: "Monitoring",
-                subcommands: [StatCommand.self, TopCommand.self, PeersCommand.self, EventsCommand.self]),
+                subcommands: [StatCommand.self, TopCommand.self, PeersCommand.self, EventsCommand.self, UICommand.self]),
             CommandGroup(
                 name: "Troubleshooting",
                 subcommands: [

@@ -1,0 +1,29 @@
+// Numbers and names as the page displays them.
+
+export const sum = (items, value) => items.reduce((total, item) => total + value(item), 0);
+export const number = (value) => value.toLocaleString("en-US");
+export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+export const time = (unixSeconds) => new Date(unixSeconds * 1000).toLocaleTimeString("en-GB");
+export const shortDigest = (digest) => digest.replace("sha256:", "").slice(0, 12);
+
+/** Turns an identifier such as `peerJoined` or `older_version` into words. */
+export const words = (code) => code.replace(/(?<=[a-z])(?=[A-Z])|_/g, " ").toLowerCase();
+
+export function bytes(value) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), units.length - 1);
+  const scaled = value / 1024 ** power;
+  return `${scaled.toFixed(power === 0 || scaled >= 100 ? 0 : 1)} ${units[power]}`;
+}
+
+export function seconds(value) {
+  if (value < 0.001) return `${Math.round(value * 1e6)} µs`;
+  return value < 1 ? `${(value * 1000).toFixed(1)} ms` : `${value.toFixed(2)} s`;
+}
+
+/** Never rounds to 0% or 100%, which would claim that something is empty or complete. */
+export function percent(part, whole) {
+  if (!whole) return "–";
+  const share = (100 * part) / whole;
+  return share > 0 && share < 1 ? "<1%" : `${share >= 100 ? 100 : Math.min(99, Math.round(share))}%`;
+}

@@ -1,0 +1,105 @@
+// The cluster's images with a map of their chunks on this node, and the progress of preheating.
+import { PagedTable, badge, bar, compare, details, find, html, note, svg } from "./dom.js";
+import { bytes, count, number, percent, shortDigest, words } from "./format.js";
+
+const MAP_COLUMNS = 64;
+const MAX_LISTED_NODES = 50;
+
+let clusterImages = [];
+let localImages = [];
+
+const nameOf = (image) => image.references[0] ?? (image.manifestDigest ? "Untagged image" : "Private image");
+const idOf = (image) => image.manifestDigest ?? image.id;
+
+function chunkMap({ local }) {
+  if (!local) return note("Not on this node");
+  const square = (index) => `M${(index % MAP_COLUMNS) * 6} ${Math.floor(index / MAP_COLUMNS) * 6}h5v5h-5z`;
+  const layer = (style, matches) =>
+    svg("path", { class: style, d: local.cells.map((cell, index) => (matches(cell) ? square(index) : "")).join("") });
+  const rows = Math.max(1, Math.ceil(local.cells.length / MAP_COLUMNS));
+  return [
+    svg("svg", { class: "map", viewBox: `0 0 ${MAP_COLUMNS * 6} ${rows * 6 + 2}`, "aria-hidden": true },
+      layer("track", (cell) => cell === 0),
+      layer("good partial", (cell) => cell > 0 && cell < 100),
+      layer("good full", (cell) => cell === 100)),
+    note(`${number(local.residentChunks)} of ${count(local.chunks, "chunk")}`,
+      ` (${percent(local.residentChunks, local.chunks)})`),
+  ];
+}
+
+function holders({ nodes, nodeCount, completeCount }, describe) {
+  const listed = nodes.slice(0, MAX_LISTED_NODES);
+  return details(`Complete on ${number(completeCount)} of ${count(nodeCount, "node")}`,
+    listed.map((holder) => [holder.node, describe(holder)]),
+    nodeCount > listed.length && note(`${number(nodeCount - listed.length)} more: chunkctl images --cluster IMAGE`));
+}
+
+const imageTable = new PagedTable({
+  section: "#images",
+  pageSize: 8,
+  whenEmpty: "No images yet.",
+  text: (image) => [nameOf(image), ...image.references, idOf(image)].join(" "),
+  columns: [
+    {
+      title: "Image",
+      style: "name",
+      key: nameOf,
+      cell: (image) => [html("strong", {}, nameOf(image)), note(html("code", {}, shortDigest(idOf(image))))],
+    },
+    {
+      title: "Size",
+      style: "number",
+      key: (image) => image.rawBytes ?? 0,
+      cell: (image) => (image.nodes ? bytes(image.rawBytes) : "–"),
+    },
+    {
+      title: "In the cluster",
+      style: "name",
+      key: (image) => image.nodeCount ?? 0,
+      cell: (image) => (image.nodes ? holders(image, (holder) => percent(holder.residentBytes, image.rawBytes)) : "–"),
+    },
+    { title: "Chunks on this node", style: "graphic", cell: chunkMap },
+  ],
+});
+
+function preheatState({ state, reason, residentBytes, rawBytes }) {
+  return `${words(state)}, ${reason ?? percent(residentBytes, rawBytes || 1)}`;
+}
+
+const preheatTable = new PagedTable({
+  section: "#preheat",
+  pageSize: 8,
+  columns: [
+    {
+      title: "Image",
+      style: "name",
+      cell: (entry) => [
+        html("strong", {}, entry.reference ?? "Private image", " "),
+        entry.failedCount > 0 && badge("bad", `failed on ${count(entry.failedCount, "node")}`),
+      ],
+    },
+    { title: "Nodes", style: "name", cell: (entry) => holders(entry, preheatState) },
+    { title: "Progress", style: "graphic", cell: ({ progress }) => [bar("good", progress), note(percent(progress, 1))] },
+  ],
+});
+
+/** Local images come first. They appear even before a survey of the cluster includes them. */
+function drawImages() {
+  const images = new Map(clusterImages.map((image) => [idOf(image), image]));
+  for (const local of localImages) images.set(idOf(local), { ...local, ...images.get(idOf(local)), local });
+  const rank = (image) => (image.local ? 0 : image.manifestDigest ? 1 : 2);
+  imageTable.show([...images.values()].sort((a, b) =>
+    rank(a) - rank(b) || compare(nameOf(a), nameOf(b)) || compare(idOf(a), idOf(b))));
+}
+
+export function showImages(cluster) {
+  clusterImages = cluster.images;
+  drawImages();
+  find("#preheat").hidden = cluster.preheat.length === 0;
+  preheatTable.show(cluster.preheat);
+}
+
+export function showResidency(residency) {
+  localImages = residency.images;
+  drawImages();
+}
