@@ -15,6 +15,7 @@ import Testing
     private func page() throws -> PrometheusText {
         let metrics = AgentMetrics()
         let (cluster, mirror) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
+        IndexerMetrics(metrics.registry).ready.set(1)
         metrics.fetchedBytes["registry/a:5000"].increment(by: 1 << 40)
         metrics.fetchedChunks["local"].increment()
         metrics.fetchErrors["a\"b\\c\nd", "reset"].increment()

@@ -80,6 +80,19 @@ def check_pod(pod, values):
     expect("hostPID" not in pod and "hostIPC" not in pod, "the pod shares more with the host than it needs")
 
 
+def check_scrapes(documents, monitor):
+    """The ServiceMonitor reaches the agents, the issuer and the indexer, each through exactly one Service."""
+    ports = {endpoint["port"] for endpoint in monitor["endpoints"]}
+    selectors = [service["spec"]["selector"] for service in documents if service["kind"] == "Service"
+                 and monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
+                 for port in service["spec"]["ports"] if port["name"] in ports and port["targetPort"] == "metrics"]
+    for document in documents:
+        if document["kind"] in ("DaemonSet", "Deployment") and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
+            labels = document["spec"]["template"]["metadata"]["labels"]
+            count = sum(selector.items() <= labels.items() for selector in selectors)
+            expect(count == 1, f"{document['metadata']['name']} is scraped {count} times")
+
+
 def rendered(values_file, rendered_file):
     over = yaml.safe_load(pathlib.Path(values_file).read_text()) or {}
     values = values_with(over)
@@ -93,6 +106,8 @@ def rendered(values_file, rendered_file):
         kind, labels = document["kind"], document["metadata"]["labels"]
         for label, value in values["commonLabels"].items():
             expect(labels.get(label) == value, f"{kind}: lacks the common label {label}")
+        if kind == "ServiceMonitor":
+            check_scrapes(documents, document["spec"])
         if kind in CUSTOM:
             expect(CUSTOM[kind] <= set(document["spec"]), f"{kind}: lacks {CUSTOM[kind] - set(document['spec'])}")
             continue

@@ -70,8 +70,10 @@ final class IndexerEnrollment: Sendable {
     private func serveProbes(until arrivals: AsyncStream<Void>) async throws {
         var telemetry: HTTPServer?
         if let address: AgentSettings.ListenAddress = configuration.settings.metricsAddress {
+            let registry: MetricsRegistry = MetricsRegistry()
+            IndexerMetrics(registry).ready.set(0)
             telemetry = try await TelemetryServer.start(
-                host: address.host, port: address.port, group: EventLoops.metrics, registry: MetricsRegistry(),
+                host: address.host, port: address.port, group: EventLoops.metrics, registry: registry,
                 readiness: { [self] in
                     .notReady(reason: "waiting for the issuer: \(missing.withLock { $0.values.min() } ?? "starting")")
                 })

@@ -106,6 +106,11 @@ final class IndexerRuntime: Sendable {
             }
         let server = try await PeerServer.start(
             host: listen.host, port: listen.port, group: EventLoops.peers, store: store, handler: handler)
+        let ready: Gauge = IndexerMetrics(metrics.registry).ready
+        metrics.registry.onCollect { [store] in
+            let isValid: Bool = Double(store.current?.notAfter ?? 0) > WallClock.seconds
+            ready.set(isValid ? 1.0 : 0.0)
+        }
         var telemetry: HTTPServer?
         if let address = settings.metricsAddress {
             telemetry = try await TelemetryServer.start(

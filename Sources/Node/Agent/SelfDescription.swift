@@ -54,6 +54,7 @@ struct SelfDescription: Encodable {
         let registry: MetricsRegistry = AgentMetrics().registry
         _ = ClusterMetrics(registry)
         _ = MirrorMetrics(registry)
+        _ = IndexerMetrics(registry)
         metrics = registry.declarations
     }
 }

@@ -129,7 +129,9 @@ extension MirrorService {
         let peer: NodeName? = try await LayerFetcher(access.client)
             .fetch(blob, of: reference, peers: peers, into: download)
         let lease: BlobCache.Lease = try await disk.run { try cache.commit(download.draft, blob.digest) }
-        parts.mirrorMetrics.bytes[peer == nil ? "registry" : "peer"].increment(by: blob.size)
+        let source: String = peer == nil ? "registry" : "peer"
+        parts.mirrorMetrics.bytes[source].increment(by: blob.size)
+        parts.metrics.downloadedBytes[source].increment(by: blob.size)
         parts.mirrorMetrics.cacheBytes.set(cache.bytes)
         await note(blob.digest, in: reference)
         parts.cluster?.wholes.note(whole: blob.digest, isHere: true)

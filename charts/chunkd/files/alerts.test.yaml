@@ -394,3 +394,191 @@ tests:
       - eval_time: 40m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: the registry serves nearly everything
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_downloaded_bytes_total{source="registry", instance="n1", job="c"}', values: 0+1000000000x60}
+      - {series: 'chunkd_downloaded_bytes_total{source="peer", instance="n1", job="c"}', values: 0+100000000x60}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 5x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdOffloadLow"}', value: 1}
+  - name: peers serve half
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_downloaded_bytes_total{source="registry", instance="n1", job="c"}', values: 0+1000000000x60}
+      - {series: 'chunkd_downloaded_bytes_total{source="peer", instance="n1", job="c"}', values: 0+1000000000x60}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 5x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: a quiet cluster uses the registry
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_downloaded_bytes_total{source="registry", instance="n1", job="c"}', values: 0+1000000x60}
+      - {series: 'chunkd_downloaded_bytes_total{source="peer", instance="n1", job="c"}', values: 0+0x60}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 5x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: a single node uses the registry
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_downloaded_bytes_total{source="registry", instance="n1", job="c"}', values: 0+1000000000x60}
+      - {series: 'chunkd_downloaded_bytes_total{source="peer", instance="n1", job="c"}', values: 0+0x60}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 1x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: preheating fails between retries
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_preheat_images{state="failed", instance="n1", job="c"}', values: 1x50 0 1x10}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdPreheatFailing"}', value: 1}
+  - name: the preheat list is invalid
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_preheat_list_invalid{instance="n1", job="c"}', values: 1x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdPreheatListInvalid"}', value: 1}
+  - name: the issuer's pod is gone
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_ca_expiry_seconds{instance="n1", job="c"}', values: 900000000x10 stale}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIssuerDown"}', value: 1}
+  - name: the issuer never started
+    interval: 1m
+    input_series:
+      - {series: 'up{component="chunkd-issuer", instance="n1", job="c"}', values: 0x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIssuerDown"}', value: 1}
+  - name: the issuer has no CA
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_ca_expiry_seconds{instance="n1", job="c"}', values: 0x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIssuerDown"}', value: 1}
+  - name: the issuer's pod was replaced
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_ca_expiry_seconds{instance="n1", job="c"}', values: 900000000x10 stale}
+      - {series: 'chunkd_issuer_ca_expiry_seconds{instance="n2", job="c"}', values: _x12 900000000x50}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: the CA cannot be loaded
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_ca_sync_errors_total{instance="n1", job="c"}', values: 0+60x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIssuerSyncFailing"}', value: 1}
+  - name: the API server restarted once
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_ca_sync_errors_total{instance="n1", job="c"}', values: 0x44 30x15}
+      - {series: 'chunkd_issuer_requests_total{result="unavailable", instance="n1", job="c"}', values: 0x44 30x15}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: certificate requests are refused
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_requests_total{result="forbidden", instance="n1", job="c"}', values: 0+2x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIssuerRequestsFailing"}', value: 1}
+  - name: the CA expires in ten days
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_issuer_ca_expiry_seconds{instance="n1", job="c"}', values: 864000x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIssuerCAExpiring"}', value: 1}
+  - name: the indexer needs no gate
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_indexer_ready{instance="n1", job="c"}', values: 1x60}
+      - {series: 'chunkd_gate_connected{instance="n1", job="c"}', values: 0x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: a dead indexer is not a dead agent
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_indexer_ready{instance="n1", job="c"}', values: 1x10 stale}
+      - {series: 'chunkd_gate_connected{instance="n1", job="c"}', values: 0x10 stale}
+      - {series: 'up{instance="n1", job="c"}', values: 1x10 0x50}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIndexerDown"}', value: 1}
+  - name: the indexer has no certificate
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_indexer_ready{instance="n1", job="c"}', values: 0x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIndexerDown"}', value: 1}
+  - name: nodes cannot reach the indexer
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_lazy_indexes_total{result="unasked", instance="n1", job="c"}', values: 0+1x60}
+      - {series: 'chunkd_lazy_indexes_total{result="asked", instance="n1", job="c"}', values: 5x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIndexerUnreachable"}', value: 1}
+  - name: most requests reach the indexer
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_lazy_indexes_total{result="unasked", instance="n1", job="c"}', values: 0+1x60}
+      - {series: 'chunkd_lazy_indexes_total{result="asked", instance="n1", job="c"}', values: 0+9x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: indexing keeps failing
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_lazy_indexes_total{result="failed", instance="n1", job="c"}', values: 0+1x60}
+    promql_expr_test:
+      - eval_time: 55m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdIndexingFailing"}', value: 1}

@@ -1,5 +1,5 @@
 # Alert rules of chunkd. Usable as a rule file of Prometheus as it is; docs/operate/alerts.md has a runbook for each.
-# Tested by alerts.test.yaml (make chart).
+# Tested by alerts.test.yaml (make chart), and in a live Prometheus by Tests/Monitoring.
 groups:
   - name: chunkd-integrity
     rules:
@@ -54,7 +54,8 @@ groups:
   - name: chunkd-reads
     rules:
       - alert: ChunkdGateAway
-        expr: chunkd_gate_connected == 0
+        # The indexer exports the agent's metrics, but has no gate.
+        expr: chunkd_gate_connected == 0 unless chunkd_indexer_ready
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -62,7 +63,9 @@ groups:
           description: Misses are not served, and fail after gate.agentAwayDeadline.
       - alert: ChunkdAgentDown
         # Only for targets that were once chunkd, since the job may have any name.
-        expr: up == 0 and on (instance, job) count_over_time(chunkd_gate_connected[6h])
+        expr: >-
+          up == 0 and on (instance, job) count_over_time(chunkd_gate_connected[6h])
+          unless on (instance, job) count_over_time(chunkd_indexer_ready[6h])
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -188,3 +191,87 @@ groups:
         annotations:
           summary: 'Layers of OCI images bypass the mirror on {{ $labels.instance }}: {{ $labels.reason }}'
           description: Pulls fall back to the registry, which then serves each node separately.
+      - alert: ChunkdOffloadLow
+        # Only nodes with at least two peers count, and only once the registry has served them 10 GiB in an hour.
+        expr: >-
+          sum by (job) (increase(chunkd_downloaded_bytes_total{source="registry"}[1h])
+          and on (instance, job) chunkd_cluster_members{state="alive"} >= 3) > 10 * 2^30
+          > 4 * sum by (job) (increase(chunkd_downloaded_bytes_total{source!="registry"}[1h]))
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Registries served {{ $value | humanize1024 }}B in the last hour, over 80% of all downloads
+          description: The nodes see each other but share little. This is expected if each image runs on only one node.
+      - alert: ChunkdPreheatFailing
+        # A retry takes an image out of this state for a moment.
+        expr: max_over_time(chunkd_preheat_images{state="failed"}[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot preheat {{ $value }} images'
+          description: The node keeps retrying. chunkctl images --cluster shows the cause.
+      - alert: ChunkdPreheatListInvalid
+        expr: chunkd_preheat_list_invalid == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.instance }} cannot load its preheat list or labels'
+          description: Changes to the list do not take effect on this node.
+  # A job belongs to the issuer or the indexer if it has the chart's component label, or recently had their metrics.
+  - name: chunkd-issuer
+    rules:
+      - alert: ChunkdIssuerDown
+        expr: >-
+          count by (job) (up{component="chunkd-issuer"} or count_over_time(chunkd_issuer_ca_expiry_seconds[1d]))
+          unless count by (job) (chunkd_issuer_ca_expiry_seconds > 0)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: No replica of the certificate issuer {{ $labels.job }} is ready
+          description: New nodes cannot join, and the others lose their peers when their certificates expire.
+      - alert: ChunkdIssuerSyncFailing
+        expr: increase(chunkd_issuer_ca_sync_errors_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The issuer {{ $labels.instance }} cannot load or publish the CA
+          description: It keeps using the CA that it has in memory, if any, and would not become ready after a restart.
+      - alert: ChunkdIssuerRequestsFailing
+        expr: sum by (job, result) (increase(chunkd_issuer_requests_total{result!="issued"}[10m])) > 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Certificate requests to {{ $labels.job }} keep failing: {{ $labels.result }}'
+          description: Some client gets no certificate. The issuer's log has the reason.
+      - alert: ChunkdIssuerCAExpiring
+        expr: min by (job) (chunkd_issuer_ca_expiry_seconds > 0) - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The CA of {{ $labels.job }} expires in {{ $value | humanizeDuration }}
+          description: It is not renewed automatically. When it expires, all nodes lose their peers.
+  - name: chunkd-indexer
+    rules:
+      - alert: ChunkdIndexerDown
+        expr: >-
+          count by (job) (up{component="chunkd-indexer"} or count_over_time(chunkd_indexer_ready[1d]))
+          unless count by (job) (chunkd_indexer_ready == 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The indexer {{ $labels.job }} is down or has no valid certificate
+          description: Images without a reachable index are downloaded in full before their containers start.
+      - alert: ChunkdIndexerUnreachable
+        expr: >-
+          sum by (job) (increase(chunkd_lazy_indexes_total{result="unasked"}[30m])) > 2.5
+          > sum by (job) (increase(chunkd_lazy_indexes_total{result="asked"}[30m]))
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Most requests from the nodes of {{ $labels.job }} to the indexer fail
+          description: The indexer is unreachable, overloaded or out of disk space, so new images get no index.
+      - alert: ChunkdIndexingFailing
+        expr: increase(chunkd_lazy_indexes_total{result="failed"}[1h]) > 2.5
+        labels: {severity: warning}
+        annotations:
+          summary: Indexing failed at least three times on {{ $labels.instance }} in the last hour
+          description: The affected images do not start lazily. The indexer's log names them.
