@@ -26,7 +26,7 @@ package struct PreheatEntry: Equatable, Sendable {
 }
 
 /// Node labels, with the characters and lengths that Kubernetes allows.
-enum NodeLabels {
+package enum NodeLabels {
     static let form: String = "labels of letters, digits and - _ . (and / in a key)"
 
     static func isValid(key: String, value: String) -> Bool {
@@ -35,7 +35,7 @@ enum NodeLabels {
     }
 
     /// Parses `KEY=VALUE` pairs that are separated by commas or white space. Nil if one is invalid.
-    static func parse(_ text: String) -> [String: String]? {
+    package static func parse(_ text: String) -> [String: String]? {
         var labels: [String: String] = [:]
         for pair in text.split(whereSeparator: { $0 == "," || $0.isWhitespace }) {
             let parts: [String] = pair.split(separator: "=", omittingEmptySubsequences: false).map(String.init)

@@ -30,6 +30,7 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "mirror-request", run: fuzzMirrorRequest),
         FuzzTarget(name: "node-report", run: fuzzNodeReport),
         FuzzTarget(name: "ui-request", run: UIRequestTarget.run),
+        FuzzTarget(name: "node-labels", run: fuzzNodeLabels),
     ] + layerFuzzTargets + deflateFuzzTargets + peerFuzzTargets + gossipFuzzTargets + traceFuzzTargets
     + textFuzzTargets + fstabFuzzTargets
 
