@@ -160,7 +160,7 @@ struct PreheatScheduleTests {
             }
         }
         let admit: @Sendable () async throws -> Void = {
-            let check: PullPriority.Check = { _ in }
+            let check = PullPriority.Check { _ in }
             try await PullPriority.$background.withValue(check) { try await priority.admit(1, of: layer) }
         }
         try await admit()

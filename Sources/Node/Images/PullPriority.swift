@@ -4,7 +4,12 @@ import Synchronization
 /// Makes background downloads of whole layers yield to readers and to other pulls. The scheduler does not see these
 /// downloads. Thread-safe.
 package final class PullPriority: Sendable {
-    package typealias Check = @Sendable (_ bytes: UInt64) async throws -> Void
+    /// A struct, because a task-local value of this function type crashes in optimized builds of Swift 6.3.
+    package struct Check: Sendable {
+        let run: @Sendable (_ bytes: UInt64) async throws -> Void
+
+        package init(_ run: @escaping @Sendable (_ bytes: UInt64) async throws -> Void) { self.run = run }
+    }
 
     /// Marks the pulls of a task as background work. It is called before each piece, and throws to end the download.
     @TaskLocal package static var background: Check?
@@ -39,6 +44,6 @@ package final class PullPriority: Sendable {
             if pulls.isEmpty, await !hasWaitingReaders() { break }
             try await Task.sleep(for: Self.pollInterval)
         }
-        try await check(bytes)
+        try await check.run(bytes)
     }
 }

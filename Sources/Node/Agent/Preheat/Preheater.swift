@@ -237,7 +237,7 @@ actor Preheater {
         async throws
     {
         // The unpacked size of a layer without an index is unknown, so space is checked during its download too.
-        let check: PullPriority.Check = { [images] in try await images.space.makeRoom(forOptional: $0) }
+        let check: PullPriority.Check = .init { [images] in try await images.space.makeRoom(forOptional: $0) }
         _ = try await PullPriority.$background.withValue(check) {
             try await prefetcher.fetch(
                 manifest, name: name, requestedAs: name, admit: { try await self.reserve($0, for: name) },
