@@ -45,7 +45,9 @@ package struct DevelopmentAuthority: Sendable {
             throw PKIError(.noAuthority, error.message)
         }
         guard let domain = report.trustDomain.flatMap({ TrustDomain($0) }) ?? stated else {
-            throw PKIError(.noAuthority, "\(path) names no trust domain (URI spiffe://TRUST-DOMAIN)")
+            throw PKIError(
+                .noAuthority,
+                "\(path) names no trust domain (URI spiffe://TRUST-DOMAIN); chunkctl pki issue takes --trust-domain")
         }
         if let stated, stated != domain {
             throw PKIError(.noAuthority, "\(path) is for the trust domain \(domain), not \(stated)")

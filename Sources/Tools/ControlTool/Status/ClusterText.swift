@@ -60,6 +60,7 @@ enum ClusterText {
         var parts: [String] = [
             Table.render(header: ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "NODES"], rows: rows, right: [2, 3])
         ]
+        if rows.isEmpty, !reply.preheat.isEmpty { parts = [] }
         if listsNodes, !reply.images.isEmpty { parts.append(holders(reply.images)) }
         if !reply.preheat.isEmpty { parts.append(preheat(reply.preheat)) }
         if reply.preheat.contains(where: { $0.failedCount > 0 }) {

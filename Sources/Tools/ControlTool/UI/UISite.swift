@@ -1,5 +1,6 @@
 import CWebPage
 import ControlAPI
+import Glibc
 import HTTPServing
 import NIOCore
 import NIOHTTP1
@@ -43,8 +44,9 @@ final class UISite: Sendable {
                 limits: RequestFlowLimits(idle: .seconds(30), stall: .seconds(30)), onLoss: { _ in }, onShortage: {},
                 makeHandler: { UIHandler(site: self) })
         } catch {
+            let reason: String = (error as? IOError).map { String(cString: strerror($0.errnoCode)) } ?? "\(error)"
             throw ToolError(
-                "system", "cannot listen on 127.0.0.1:\(port): \(error)",
+                "system", "cannot listen on 127.0.0.1:\(port): \(reason)",
                 hint: "choose another port with --port; 0 picks a free one")
         }
     }
