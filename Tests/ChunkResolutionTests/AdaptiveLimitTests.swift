@@ -186,6 +186,19 @@ import Testing
         #expect(rig.open.count == requests && rig.estimate.latency == .milliseconds(1))
     }
 
+    /// One node with a wide window makes the whole cluster request it from the registry.
+    @Test func aPeerThatWaitedForItsOwnDownloadDoesNotWidenReadAhead() throws {
+        var rig = Rig()
+        let peer = try #require(NodeName("a"))
+        rig.source = .peer(peer, fetch: false)
+        rig.measure(latency: 700, rate: 1e9)
+        #expect(rig.estimate.isFar)
+        #expect(16 * rig.estimate.bandwidthDelayBytes <= ReadAheadDetector.Limits().maxWindowBytes)
+        rig.source = .peer(peer, fetch: true)
+        rig.want(0..<1)
+        #expect(!rig.estimate.isFar)
+    }
+
     @Test func aFullPeerHoldsUpNoOtherAndKeepsItsOrder() throws {
         var rig = Rig()
         let (slow, fast) = (try #require(NodeName("slow")), try #require(NodeName("fast")))

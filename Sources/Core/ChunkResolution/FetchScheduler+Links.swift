@@ -35,6 +35,8 @@ struct BlobRoute {
 
     private(set) var registry: (number: Int, at: Duration)?
     private(set) var peers: Duration?
+    /// The last request to a parent. While it is set, the cluster is still downloading the blob.
+    private(set) var parent: Duration?
     private var current: (begun: Duration, bytes: Int) = (.zero, 0)
     private var lastRate: Double = 0
     /// The earliest time for `FetchScheduler.relocateQueued`, and the pause after it.
@@ -55,6 +57,7 @@ struct BlobRoute {
         if let origin: Origin = source.origin { registry = (origin.registry, now) } else { peers = now }
         if let registry, now - registry.at > Self.overlap.registry { self.registry = nil }
         if let peers, now - peers > Self.overlap.peers { self.peers = nil }
+        if source.isParent { parent = now } else if let parent, now - parent > Self.overlap.peers { self.parent = nil }
     }
 }
 
@@ -63,8 +66,10 @@ extension FetchScheduler {
     /// Peers whose measurements are kept. Beyond it, those without a request are forgotten.
     private static var maxMeters: Int { 1024 }
 
-    /// The highest bandwidth that `estimate(for:)` reports for peers.
+    /// The highest bandwidth and latency that `estimate(for:)` reports for peers. Sixteen such round trips fit the
+    /// read-ahead window of a near source.
     private static var maxPeerBandwidth: Double { 200e6 }
+    private static var maxPeerLatency: Duration { .milliseconds(40) }
 
     /// The link over which a blob's chunks come, within the download limits.
     ///
@@ -84,8 +89,9 @@ extension FetchScheduler {
             link = estimate(of: MeteredLink.peers)
             var narrow: FetchLimits = limits
             narrow.maxRanges = limits.speculativeRanges
-            link = LinkEstimate(
-                latency: link.latency, bandwidth: min(link.bandwidth, Self.maxPeerBandwidth), limits: narrow)
+            // While the cluster downloads, a peer's first byte may have waited for the registry. That is not distance.
+            let latency: Duration = route.parent == nil ? min(link.latency, Self.maxPeerLatency) : .zero
+            link = LinkEstimate(latency: latency, bandwidth: min(link.bandwidth, Self.maxPeerBandwidth), limits: narrow)
         }
         let kind: DownloadRates.Kind = DownloadRates.Kind(rank: .readAhead, isRegistry: route.peers == nil)
         guard let rate: UInt64 = rates.bytesPerSecond(kind), Double(rate) < link.bandwidth else { return link }
