@@ -49,6 +49,7 @@ def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str
     with rig.Node([registry.host], [DEFAULT_SETTINGS]) as node:
         # Before the mount, which starts the countdown to hydration.
         usage.prepare(image.blobs, MEMORY)
+        usage.back_large_pages(MEMORY)
         file = Path(node.mount(image.reference(registry.host)), "data")
         threads, start = usage.ThreadTimes([node.agent.pid, *node.gate_pids()]), time.monotonic()
         if way == "prefetch":
@@ -125,6 +126,7 @@ def baseline(bench: Bench, registry: ShapedRegistry, connections: int, last_stag
     with unguarded_mount(bench) as (device, file):
         files = {"receive": [], "write": [device], "read": [device, file]}[last_stage]
         usage.prepare([bench.storage.data_file(blob)], MEMORY if files else 1)
+        usage.back_large_pages(MEMORY if files else 1)
         result = json.loads(rig.run(f"{rig.BIN}/floor_cold", connections, registry.port, f"/v2/raw/blobs/{blob['digest']}",
                                     LARGE_FILE, *files))
         cached = usage.cached_bytes(files)

@@ -14,6 +14,7 @@ from pathlib import Path
 GIBIBYTE = 1 << 30
 LIBC = ctypes.CDLL(None, use_errno=True)
 SYS_CACHESTAT = 451
+MADV_POPULATE_WRITE = 23
 # A thread of a pool exits after one idle second, and /proc then forgets its CPU time.
 SAMPLE_SECONDS = 0.7
 # Thread groups whose size follows the number of CPUs. Every other group counts as a stage that cannot use more cores.
@@ -102,3 +103,10 @@ def prepare(blobs: Iterable[str], memory: int) -> None:
                 while os.sendfile(sink.fileno(), file.fileno(), None, GIBIBYTE):
                     pass
     mmap.mmap(-1, memory, flags=mmap.MAP_PRIVATE | mmap.MAP_POPULATE).close()
+
+
+def back_large_pages(memory: int) -> None:
+    """Follows `prepare` for a large file. Its page cache uses large folios, which come from other free lists than single pages."""
+    with mmap.mmap(-1, memory, flags=mmap.MAP_PRIVATE) as pages:
+        pages.madvise(mmap.MADV_HUGEPAGE)
+        pages.madvise(MADV_POPULATE_WRITE)
