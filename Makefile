@@ -43,7 +43,7 @@ PACKAGES ?= .build/packages
 BUILT ?= .build/release
 
 .PHONY: help deps build release test test-engines test-kubernetes demo bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images \
-	chaos power-cuts mutants simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
+	bench-models chaos power-cuts mutants simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -56,7 +56,7 @@ deps-%:
 	@scripts/install-deps $*
 
 test test-engines test-kubernetes bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
-	mutants chart units try-host try-kernel: deps-test
+	bench-models mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
 	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS))
@@ -98,6 +98,9 @@ bench-cluster: release ## benchmark eight nodes, and the peer server and client 
 bench-containers: release ## benchmark chunkd's snapshotter against containerd's overlayfs (root)
 	@Benchmarks/containers/run
 	@Benchmarks/containers/run ordinary
+
+bench-models: release ## benchmark hf:// mounts against the Hub's own client, on a local stand-in of the Hub (root)
+	@Benchmarks/models/run --save Benchmarks/model-results.json
 
 bench-kubernetes: release ## benchmark pods on a real cluster, with chunkd and with overlayfs (root)
 	@Benchmarks/kubernetes/run

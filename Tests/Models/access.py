@@ -1,0 +1,107 @@
+"""Tokens, and who gets a gated or private model."""
+
+import json
+from contextlib import closing
+from pathlib import Path
+
+import rig
+from hub import Hub
+from hub_cluster import HOST, TIMEOUT, Node
+from support import (
+    OTHER_TOKEN, SAMPLES, SECRET, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
+    sha256)
+
+
+def post(node: Node, route: str, body: Json) -> Json:
+    """The last line of the control API's reply."""
+    output = rig.run("curl", "-sS", "--unix-socket", node.directory / "run/control.sock", "--json", "@-", f"http://localhost/v1/{route}",
+                     input=json.dumps(body).encode(), env=node.cluster.environment, timeout=TIMEOUT)
+    return json.loads(output.splitlines()[-1])
+
+
+@scenario
+def tokens(bed: Testbed) -> None:
+    """the token comes from where the standard client looks, and appears in no output or world-readable file"""
+    home = bed.write({".cache/huggingface/token": f"{TOKEN}\n".encode()})
+    for number, variables in enumerate([
+        {"HF_TOKEN": TOKEN}, {"HOME": str(home)}, {"HF_HOME": f"{home}/.cache/huggingface"},
+        {"HF_TOKEN_PATH": f"{home}/.cache/huggingface/token"},
+    ]):
+        files, reference = bed.model(0), f"{bed.reference}-{number}"
+        bed.publish(files, "private", suffix=f"-{number}")
+        expect_refusal(bed.node, "token", reference, **variables | {"HF_TOKEN": OTHER_TOKEN})
+        expect_files(bed.node.mount(reference, **variables), files)
+    expect_equal(bed.node.attempt("image", "cat", reference, WEIGHTS, HOME=str(home)).stdout, files[WEIGHTS])
+    assert SECRET not in json.dumps([bed.node.images(), bed.node.control("stat"), bed.node.metrics()])
+    for path in bed.node.directory.glob("state/agent/**/*"):
+        assert not (path.is_file() and path.stat().st_mode & 0o044 and SECRET.encode() in path.read_bytes()), path
+
+
+@scenario
+def gated_peers(bed: Testbed) -> None:
+    """a node with its own access gets a gated model from a peer, and a node without gets nothing"""
+    first, second, third = bed.nodes
+    files = bed.model(9)
+    bed.publish(files, "gated")
+    bed.hub.restrict(bed.repository, "gated", [TOKEN, f"{SECRET}Second"])
+    reply = first.control("mount", bed.reference, first.mount_point(), HF_TOKEN=TOKEN)
+    expect_files(second.mount(reply["pinnedReference"], HF_TOKEN=f"{SECRET}Second"), files)
+    expect_at_most(bed.origin_bytes(client=second.address), SAMPLES)
+    for reference in (bed.reference, reply["pinnedReference"], f"{bed.reference}?exclude=*.json"):
+        expect_refusal(third, "gated", reference)
+        expect_refusal(third, "gated", reference, HF_TOKEN=OTHER_TOKEN)
+    expect_equal(third.blobs(len(files[WEIGHTS])), [])
+    expect_equal({entry["client"] for entry in bed.requests(authorization=f"Bearer {TOKEN}")}, {first.address})
+    bed.hub.options.mask_sha256 = True
+    bed.publish(files, "gated", suffix="-masked")
+    expect_refusal(third, "gated", f"{bed.reference}-masked")
+    expect_files(third.mount(f"{bed.reference}-masked", HF_TOKEN=TOKEN), files)
+
+
+@scenario
+def claimed_digest(bed: Testbed) -> None:
+    """an artifact that merely names a gated file's digest gets it neither from the node nor from a peer"""
+    files = {WEIGHTS: bed.weights(5)}
+    bed.publish(files, "gated")
+    gated = bed.node.mount(bed.reference, HF_TOKEN=TOKEN)
+    artifact = bed.push_modelpack(bed.raw_layers(files))
+    stored = bed.registry_file(sha256(files[WEIGHTS]))
+    stored.write_bytes(bytes(len(files[WEIGHTS])))
+    for node in bed.nodes[:2]:
+        expect_refusal(node, "digest|match|sha256", artifact)
+    expect_files(gated, files)
+    stored.write_bytes(files[WEIGHTS])
+    expect_files(bed.node.mount(artifact), files)
+    expect_equal(len(bed.node.blobs(len(files[WEIGHTS]))), 1)
+
+
+@scenario
+def volumes(bed: Testbed) -> None:
+    """a volume needs its own valid token every time, although the node has both the model and a token"""
+    def request(reference: str, token: str | None) -> Json:
+        return post(node, "volumes", {"reference": reference} | ({"credentials": {"token": token}} if token else {}))
+
+    node, files, node_token = bed.nodes[2], bed.model(), f"{SECRET}Node"
+    bed.publish(files)
+    bed.hub.restrict(bed.repository, "gated", [TOKEN, node_token])
+    token_file = node.directory / "hub-token"
+    token_file.write_text(node_token)
+    node.configure(f"hub.tokenFile: {token_file}")
+    bed.restart(node)
+    expect_files(node.mount(bed.reference), files)
+    granted = request(bed.reference, TOKEN)
+    assert "result" in granted, granted
+    expect_files(Path(granted["result"]["mountPath"]), files)
+    bed.hub.restrict(bed.repository, "gated", [node_token])
+    for reference in (bed.reference, granted["result"]["pinnedReference"], f"{bed.reference}?exclude=*.json"):
+        for token in (None, OTHER_TOKEN, TOKEN):
+            reply = request(reference, token)
+            assert reply.get("error", {}).get("code") == "unauthorized", (reference, token, reply)
+    digest = granted["result"]["manifestDigest"]
+    bed.publish(bed.model(0), suffix="-public")
+    for reference in (digest, f"{bed.reference}-public@{digest}"):
+        assert "error" in request(reference, None), reference
+    # The node's token is for the node's Hub only.
+    with closing(Hub(HOST)) as other:
+        expect_refusal(node, "token", f"{bed.reference}-other", HF_ENDPOINT=other.endpoint)
+        expect_equal({entry["authorization"] for entry in other.log}, {None})

@@ -1,0 +1,187 @@
+"""What a user does with an hf:// reference on one node."""
+
+import json
+import mmap
+import os
+import re
+import signal
+from pathlib import Path
+
+import rig
+import usage
+from hub_cluster import ENDPOINT, TIMEOUT
+from support import (
+    MIB, MINILM, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario)
+
+
+@scenario
+def real_model(bed: Testbed) -> None:
+    """MiniLM loads with safetensors, and with huggingface_hub from the hub-cache layout, online and offline"""
+    commit = bed.hub.commit(MINILM, bed.minilm)
+    bed.client("compare", bed.node.mount(f"hf://{MINILM}"), bed.minilm)
+    bed.hub.log.clear()
+    cache = bed.node.mount(f"hf://{MINILM}", "--layout", "hub-cache")
+    for offline in "01":
+        bed.client("from_cache", MINILM, commit, bed.minilm, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE=offline)
+    expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
+
+
+@scenario
+def revisions(bed: Testbed) -> None:
+    """a branch and its commit have one digest on every node, and the printed reference survives a moved branch"""
+    old, new = bed.model(), bed.model()
+    commit = bed.publish(old)
+    bed.publish(new, ref="refs/pr/1")
+    reply = bed.node.control("mount", bed.reference, bed.node.mount_point())
+    digest = reply["manifestDigest"]
+    expect_equal(reply["commit"], commit)
+    printed = bed.nodes[1].attempt("mount", f"{bed.reference}@{commit}", bed.nodes[1].mount_point())
+    assert commit.encode() in printed.stdout and digest.encode() in printed.stdout, printed
+    expect_files(bed.node.mount(f"{bed.reference}@refs/pr/1"), new)
+    bed.publish(new)
+    expect_files(bed.node.mount(bed.reference), new)
+    expect_refusal(bed.nodes[2], digest[7:19], f"{bed.reference}@main@{digest}")
+    expect_files(bed.nodes[2].mount(reply["pinnedReference"]), old)
+    expect_files(bed.node.mount(bed.reference, "--digest", digest), old)
+    expect_refusal(bed.node, "revision", f"{bed.reference}@absent")
+    expect_refusal(bed.node, "private|not found|exist", f"{bed.reference}-absent")
+
+
+@scenario
+def selection(bed: Testbed) -> None:
+    """--include and --exclude decide what is downloaded and shown"""
+    files = bed.model() | {"onnx/model.onnx": bed.weights(1), "onnx/config.json": b"{}", "pooling/config.json": b"[]"}
+    bed.publish(files)
+    target = bed.node.mount(bed.reference, "--include", "*.json", "--include", "*.safetensors", "--exclude", "onnx/")
+    expect_files(target, {path: files[path] for path in ("config.json", "pooling/config.json", WEIGHTS)})
+    expect_equal([entry for entry in bed.hub.log if "onnx" in entry["path"]], [])
+    expect_files(bed.node.mount(bed.reference), files)
+    expect_refusal(bed.node, "match|select", bed.reference, "--include", "*.gguf")
+
+
+@scenario
+def unusual_files(bed: Testbed) -> None:
+    """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
+    files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}
+    files["copy/of.bin"] = files[f"{MIB + 1}.bin"]
+    files["zeros.bin"] = bytes(3 * MIB)
+    files["large.json"] = bed.weights(5)
+    names = ["a b+c%20#?&.bin", 'quote".txt', "模型/é.txt", "模型/e\u0301.txt", ".gitattributes", ".wh.1.bin", "n" * 255, "a/b/c/d/e"]
+    files |= {name: name.encode() for name in names}
+    bed.publish(files)
+    for node in bed.nodes[:2]:
+        expect_files(node.mount(bed.reference), files)
+
+
+@scenario
+def many_files(bed: Testbed) -> None:
+    """a model has more files than an image may have layers"""
+    files = {f"model-{number:05}.safetensors": bed.weights(0) for number in range(200)}
+    bed.publish(files)
+    expect_files(bed.node.mount(bed.reference), files)
+
+
+@scenario
+def lifecycle(bed: Testbed) -> None:
+    """prefetch, pin, verify, unpin and image rm take the reference"""
+    node, files = bed.node, bed.model(3)
+    size = len(files[WEIGHTS])
+    bed.publish(files)
+    arguments = ["--exclude", "*.md", bed.reference]
+    del files["README.md"]
+    node.control("prefetch", *arguments)
+    node.control("pin", *arguments)
+    expect_equal(node.control("gc")["removed"], [])
+    reply = node.control("verify", *arguments)
+    expect_equal((reply["checkedChunks"], reply["absentChunks"], reply["badChunks"]), (5, 0, 0))
+    invert_bytes(node.blobs(size)[0], MIB, size - 1)
+    bed.restart(node)
+    expect_equal(node.control("verify", "--repair", *arguments)["repairedChunks"], 2)
+    bed.hub.log.clear()
+    target = node.mount(bed.reference, *arguments[:2])
+    expect_files(target, files)
+    expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
+    node.control("umount", target)
+    expect_error(node, "pinned", "image", "rm", *arguments)
+    node.control("unpin", *arguments)
+    node.control("image", "rm", *arguments)
+    rig.until(TIMEOUT, "the file is removed", lambda: not node.blobs(size))
+
+
+@scenario
+def without_mount(bed: Testbed) -> None:
+    """image ls, inspect, cat and extract download only what they need"""
+    files = bed.model() | {"sub/empty": b""}
+    commit = bed.publish(files)
+    entries = bed.node.control("image", "ls", "-R", bed.reference, HF_ENDPOINT=ENDPOINT)["entries"]
+    expect_equal({entry["path"].lstrip("/") for entry in entries}, {*files, "sub"})
+    assert commit in json.dumps(bed.node.control("image", "inspect", bed.reference))
+    expect_equal(bed.node.attempt("image", "cat", bed.reference, "/config.json").stdout, files["config.json"])
+    expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
+    expect_equal(bed.node.attempt("image", "cat", bed.reference, WEIGHTS).stdout, files[WEIGHTS])
+    bed.node.control("image", "extract", "--exclude", "*.md", bed.reference, bed.scratch / "out")
+    del files["README.md"]
+    expect_files(bed.scratch / "out", files)
+
+
+@scenario
+def persist(bed: Testbed) -> None:
+    """the fstab line of --persist mounts the same files after a reboot, while the Hub refuses every request"""
+    node, files, fstab = bed.node, bed.model(), bed.scratch / "fstab"
+    bed.publish(files)
+    target = node.mount(bed.reference, "--persist", "--exclude", "*.md", "--exclude", "a, b", LIBMOUNT_FSTAB=str(fstab))
+    del files["README.md"]
+    bed.script("scenarios/reboot", node.number)
+    bed.restart(node)
+    assert not os.path.ismount(target)
+    bed.hub.options.api_limit = bed.hub.options.resolve_limit = 0
+    bed.hub.options.window = 1
+    (line,) = json.loads(rig.run("findmnt", "--json", "--fstab", "--tab-file", fstab))["filesystems"]
+    helper = re.sub(r"/usr/\S*bin/chunkctl", f"{rig.PROGRAMS}/chunkctl", Path(rig.TOP, "packaging/systemd/mount.chunkd").read_text())
+    rig.run("sh", "-c", helper, "mount.chunkd", line["source"], line["target"], "-o", line["options"], env=bed.environment, timeout=TIMEOUT)
+    expect_files(target, files)
+    node.control("umount", target, LIBMOUNT_FSTAB=str(fstab))
+    expect_equal(fstab.read_text(), "")
+
+
+@scenario
+def preheat(bed: Testbed) -> None:
+    """the preheat list takes the reference"""
+    def reload(extra: str) -> None:
+        for node, config in configs.items():
+            node.config.write_text(config + extra)
+            os.kill(int((node.directory / "agent.pid").read_text()), signal.SIGHUP)
+
+    def is_emptied() -> bool:
+        for node in bed.nodes:
+            node.clear()
+        return not any(node.images() for node in bed.nodes)
+
+    files, configs = bed.model(), {node: node.config.read_text() for node in bed.nodes}
+    bed.publish(files)
+    reference = f"{bed.reference}?include=*.safetensors"
+    reload(f'preheat.images: ["{reference}"]\n')
+    rig.until(TIMEOUT, "preheating begins", bed.node.images)
+    bed.node.control("images", "--cluster", "--wait", "--timeout", "90s", reference)
+    expect_equal([node.resident_bytes() for node in bed.nodes], [len(files[WEIGHTS])] * 3)
+    expect_files(bed.node.mount(reference), {WEIGHTS: files[WEIGHTS]})
+    reload("")
+    rig.until(TIMEOUT, "the model is no longer kept", is_emptied)
+
+
+@scenario
+def direct_io(bed: Testbed) -> None:
+    """a complete large file supports O_DIRECT, and is in the page cache once"""
+    files = bed.model(64)
+    size = len(files[WEIGHTS])
+    bed.publish(files)
+    target = bed.node.mount(bed.reference)
+    with open(os.open(target / WEIGHTS, os.O_RDONLY | os.O_DIRECT), "rb", buffering=0) as file, mmap.mmap(-1, 2 * MIB) as buffer:
+        for offset in (0, 5 * MIB + 4096, 63 * MIB):
+            count = os.preadv(file.fileno(), [buffer], offset)
+            assert buffer[:count] == files[WEIGHTS][offset:offset + 2 * MIB], offset
+    expect_files(target, files)
+    copies = [target / WEIGHTS, *bed.node.blobs(size)]
+    expect_equal(len(copies), 2)
+    rig.until(TIMEOUT, "only one copy is cached", lambda: usage.cached_bytes(copies) <= 1.25 * size)
+    expect_at_most(bed.origin_bytes(file=WEIGHTS), size)

@@ -1,0 +1,66 @@
+"""Wrong bytes and crashes."""
+
+import rig
+from hub_cluster import TIMEOUT
+from support import MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree, scenario
+
+
+@scenario
+def corrupt_origin(bed: Testbed) -> None:
+    """one wrong byte from the origin fails mount, cat and extract; a later attempt succeeds"""
+    files = bed.model(5)
+    bed.publish(files)
+    for path in ("config.json", WEIGHTS):
+        bed.hub.options.corrupt = [path]
+        expect_refusal(bed.node, path, bed.reference)
+        expect_equal(expect_error(bed.node, path, "image", "cat", bed.reference, path), b"")
+        expect_error(bed.node, path, "image", "extract", bed.reference, bed.scratch / path)
+        assert read_tree(bed.scratch / path).items() <= files.items()
+    bed.hub.options.corrupt = []
+    expect_files(bed.node.mount(bed.reference), files)
+
+
+@scenario
+def restarts(bed: Testbed) -> None:
+    """a mount is readable without its agent, and the restarted agent serves peers again"""
+    files = bed.model(9)
+    bed.publish(files)
+    target = bed.node.mount(bed.reference)
+    bed.script("scenarios/kill", bed.node.number)
+    expect_files(target, files)
+    bed.restart(bed.node)
+    bed.hub.log.clear()
+    expect_files(bed.nodes[1].mount(bed.reference), files)
+    expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
+
+
+@scenario
+def killed_download(bed: Testbed) -> None:
+    """a node that crashes in a shared download does not stop its peer, and mounts the model afterwards"""
+    files, (first, second, _) = bed.model(33), bed.nodes
+    bed.publish(files)
+    bed.hub.options.stall_after = 12 * MIB
+    lost, target = first.mount_point(), second.mount_point()
+    with bed.background(first.command("mount", bed.reference, lost)) as victim, \
+            bed.background(second.command("mount", bed.reference, target)) as survivor:
+        bed.await_stall()
+        rig.until(TIMEOUT, "both nodes have begun", lambda: all(bed.requests(client=node.address) for node in (first, second)))
+        bed.script("scenarios/reboot", first.number)
+        bed.resume()
+        expect_equal((victim.wait(TIMEOUT), survivor.wait(TIMEOUT)), (1, 0))
+    expect_files(target, files)
+    expect_files(lost, {})
+    bed.restart(first)
+    expect_files(first.mount(bed.reference), files)
+
+
+@scenario
+def corrupt_peer(bed: Testbed) -> None:
+    """a peer's damaged copy never reaches a reader"""
+    bed.is_reusable = False
+    files, second = bed.model(9), bed.nodes[1]
+    bed.publish(files)
+    bed.node.mount(bed.reference)
+    invert_bytes(bed.node.blobs(len(files[WEIGHTS]))[0], 5 * MIB)
+    expect_files(second.mount(bed.reference), files)
+    assert "a peer sent a corrupt segment" in (second.directory / "agent.log").read_text()

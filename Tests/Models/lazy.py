@@ -1,0 +1,79 @@
+"""Later nodes, which have the cluster's index."""
+
+import errno
+from unittest import TestCase
+
+from support import (
+    MIB, MINILM, SAMPLES, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario, sha256)
+
+
+def index(bed: Testbed, reference: str, **variables: str) -> None:
+    """Mounts a model on the first node, and waits for its index."""
+    if not (bed.directory / "indexer.pid").exists():
+        # Lets the read of a corrupt chunk fail soon.
+        bed.nodes[2].configure("fetch.deadline: 5s")
+        bed.start_indexer()
+    with bed.awaiting_index():
+        bed.node.mount(reference, **variables)
+
+
+@scenario
+def lazy_model(bed: Testbed) -> None:
+    """MiniLM mounts without its weights, also in another layout, and then loads"""
+    commit, later = bed.hub.commit(MINILM, bed.minilm), bed.nodes[1]
+    index(bed, f"hf://{MINILM}")
+    before = later.received_bytes()
+    cache = later.mount(f"hf://{MINILM}", "--layout", "hub-cache")
+    expect_at_most(later.received_bytes() - before, 4 * MIB)
+    bed.client("from_cache", MINILM, commit, bed.minilm, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1")
+
+
+@scenario
+def lazy_revision(bed: Testbed) -> None:
+    """a revision with one unindexed file waits for that file only, and reads the other from a peer"""
+    files, later = bed.model(12), bed.nodes[1]
+    bed.publish(files)
+    index(bed, bed.reference)
+    files["adapter.bin"] = bed.weights(2)
+    bed.publish(files)
+    with bed.awaiting_index():
+        target = later.mount(bed.reference)
+    expect_at_most(later.resident_bytes(), 3 * MIB)
+    bed.hub.options.stall_after = 0
+    expect_files(target, files)
+    bed.resume()
+
+
+@scenario
+def lazy_gated(bed: Testbed) -> None:
+    """a gated model is lazy only with access, and is read from the origin after the agent restarts"""
+    files, (first, second, third) = bed.model(9), bed.nodes
+    bed.publish(files, "gated")
+    index(bed, bed.reference, HF_TOKEN=TOKEN)
+    target = second.mount(bed.reference, HF_TOKEN=TOKEN)
+    expect_at_most(second.resident_bytes(), SAMPLES)
+    expect_refusal(third, "gated", bed.reference)
+    artifact = bed.push_modelpack(bed.raw_layers({WEIGHTS: files[WEIGHTS]}))
+    bed.registry_file(sha256(files[WEIGHTS])).write_bytes(bytes(len(files[WEIGHTS])))
+    for node in (second, third):
+        expect_refusal(node, "digest|match|sha256", artifact)
+    first.clear()
+    bed.restart(second)
+    expect_files(target, files)
+
+
+@scenario
+def lazy_corrupt(bed: Testbed) -> None:
+    """a corrupt chunk from the origin fails its read with EIO"""
+    bed.is_reusable = False
+    files = bed.model(5)
+    bed.publish(files)
+    index(bed, bed.reference)
+    bed.node.clear()
+    bed.hub.options.corrupt = [WEIGHTS]
+    target = bed.nodes[2].mount(bed.reference)
+    with (target / WEIGHTS).open("rb", buffering=0) as file, TestCase().assertRaises(OSError) as raised:
+        file.seek(len(files[WEIGHTS]) // 2)
+        file.read(1)
+    expect_equal(raised.exception.errno, errno.EIO)
+    assert bed.origin_bytes(client=bed.nodes[2].address, file=WEIGHTS) >= MIB
