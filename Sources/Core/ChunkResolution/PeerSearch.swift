@@ -67,18 +67,20 @@ package struct PeerSearch: Sendable {
     private var timeLeft: Duration
     /// The peers that were asked, and the time from which each may be asked again.
     private var resting: [NodeName: Duration] = [:]
-    /// The root of a piece's tree asks its first child once: that node may have begun first, and its record lags.
-    private var mayAskChild: Bool
+    /// The root of a piece's tree asks this many children: one may have begun first, and its record lags.
+    private var childrenLeft: Int
     private var began: Duration = .zero
 
     /// Searches for object `number` of the `count` that the content index tracks as the chunks of `id`.
+    /// - Parameter segment: the tree that fetches it, if that is not the usual one of its kind.
     package init(
         _ kind: Kind, _ round: Round, number: Int = 0, of count: Int = 1, in id: WireID, bytes: Int = 0,
-        within time: Duration? = nil
+        within time: Duration? = nil, segment: UInt64? = nil, children: Int = 1
     ) {
         (self.kind, self.round, timeLeft) = (kind, round, time ?? Self.forever)
-        item = .init(blob: id, segment: kind.segment(of: number), chunk: number, chunkCount: count, bytes: bytes)
-        mayAskChild = kind == .piece && round == .first
+        let tree: UInt64 = segment ?? kind.segment(of: number)
+        item = .init(blob: id, segment: tree, chunk: number, chunkCount: count, bytes: bytes)
+        childrenLeft = kind == .piece && round == .first ? children : 0
     }
 
     /// How long one request waits for a peer that is getting the object. A live node responds by then.
@@ -117,13 +119,13 @@ package struct PeerSearch: Sendable {
         timeLeft -= now - began
         resting[request.peer] = Self.forever
         let isChild: Bool = request.wait > .zero && !request.fetch
-        if isChild { mayAskChild = false }
+        if isChild { childrenLeft -= 1 }
         switch outcome {
         case .failed where kind == .piece: resting[request.peer] = now + Self.pieceRest
         case .busy(let retryAfter) where kind.isRelayed:
             // A peer that waited before it responded is fetching the object. Any other has too many requests.
             let hasWaited: Bool = now - began >= wait / 2
-            if isChild { mayAskChild = hasWaited }
+            if isChild, hasWaited { childrenLeft += 1 }
             resting[request.peer] = hasWaited ? .zero : now + min(max(retryAfter, Self.pause), .seconds(2))
         default: break
         }
@@ -147,7 +149,7 @@ package struct PeerSearch: Sendable {
         if round == .first, let parent = selector.ancestors(of: item, index, now, where: isOpen).first {
             return (parent, .parent)
         }
-        if mayAskChild {
+        if childrenLeft > 0 {
             return index.rendezvous(item.blob, segment: item.segment, where: isFree).first.map { ($0, .child) }
         }
         guard round == .last || kind == .document else { return nil }

@@ -79,6 +79,7 @@ package final class ClusterNode: Sendable {
     package let images: ImageSharing
     package let metadata: MetadataSharing
     package let wholes: WholeSharing
+    package let files: FileSharing
     let view: ClusterView
     let advertised: Mutex<AdvertisedAddress>
     let blobs: SharedBlobs
@@ -133,12 +134,14 @@ package final class ClusterNode: Sendable {
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
-        images = ImageSharing(
-            view, client: client, trackers: trackers, blobs: blobs, metadata: metadata, waiting: waiting)
         wholes = WholeSharing(
             view, client: PeerClient(store: store, observer: observer), trackers: trackers)
+        files = FileSharing(view, client: wholes.client, trackers: trackers, blobs: blobs)
+        images = ImageSharing(
+            view, client: client, trackers: trackers, blobs: blobs, files: files, metadata: metadata, waiting: waiting)
         responder = PeerResponder(
-            view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, wholes: wholes, parts: parts)
+            view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, wholes: wholes, files: files,
+            parts: parts)
     }
 
     /// Whether this node knows no other one that lives.
@@ -238,7 +241,9 @@ package final class ClusterNode: Sendable {
         }
     }
 
-    private func announce() { trackers.announce(fetching: blobs.publishChanges().union(wholes.publishChanges())) }
+    private func announce() {
+        trackers.announce(fetching: blobs.publishChanges().union(wholes.publishChanges()).union(files.publishChanges()))
+    }
 
     private func again(every interval: Duration, _ body: () async -> Void) async {
         while !Task.isCancelled {

@@ -23,6 +23,8 @@ struct PartDownload {
     let size: UInt64
     let file: File
     var offset: UInt64 = 0
+    /// Each priority has its own connections.
+    var priority: TransferPriority = .onDemand
 
     /// Sends one request. Returns nil when the verified bytes are in the file, and otherwise the outcome for the search.
     func attempt(_ request: PartRequest, to peer: PeerEndpoint, within time: Duration) async throws -> PeerSearch
@@ -30,7 +32,7 @@ struct PartDownload {
     {
         let taken = PartTaker(file, at: offset, isHashed: digest != nil)
         let result: ChunkFetchResult = try await withPeerTimeout(time, peer.name) {
-            try await client.fetch(request, from: peer, size: size) { taken.take($0) }
+            try await client.fetch(request, from: peer, size: size, priority: priority) { taken.take($0) }
         }
         switch result {
         case .delivered: break

@@ -22,7 +22,15 @@ final class Trackers: MountHandler {
 
     /// Tells one tracker per name that this node is interested, and learns of other interested nodes from it. If the
     /// tracker does not answer or names no node, the next one is asked.
-    func seek(_ ids: [WireID]) async {
+    func seek(_ ids: [WireID]) async { await Self.batches(ids).concurrentMap { await self.seek(batch: $0) } }
+
+    /// A model can have more files than one call can name.
+    private static func batches(_ ids: [WireID]) -> [[WireID]] {
+        let size: Int = Announcements.Limits().itemsPerCall
+        return stride(from: 0, to: ids.count, by: size).map { Array(ids[$0...].prefix(size)) }
+    }
+
+    private func seek(batch ids: [WireID]) async {
         let end = view.now + TrackerSchedule.trackersPatience
         var open = ids
         let turns = view.state.withLock { $0.announcements.turns($0.index) }
@@ -44,8 +52,8 @@ final class Trackers: MountHandler {
                 try? await Task.sleep(for: pause)
                 guard let self else { return }
                 publish()
-                let calls = view.state.withLock { [now = view.now] in
-                    $0.announcements.ask(ids, turn: turn, $0.index, now: now)
+                let calls = view.state.withLock { [now = view.now] state in
+                    Self.batches(ids).flatMap { state.announcements.ask($0, turn: turn, state.index, now: now) }
                 }
                 await make(calls, within: Self.announcePatience)
             }

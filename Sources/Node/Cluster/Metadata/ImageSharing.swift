@@ -20,15 +20,16 @@ package final class ImageSharing: Sendable {
     private let client: PeerClient
     private let trackers: Trackers
     private let blobs: SharedBlobs
+    private let files: FileSharing
     private let metadata: MetadataSharing
     private let waiting: WaitingRoom
 
     init(
-        _ view: ClusterView, client: PeerClient, trackers: Trackers, blobs: SharedBlobs, metadata: MetadataSharing,
-        waiting: WaitingRoom
+        _ view: ClusterView, client: PeerClient, trackers: Trackers, blobs: SharedBlobs, files: FileSharing,
+        metadata: MetadataSharing, waiting: WaitingRoom
     ) {
         (self.view, self.client, self.trackers) = (view, client, trackers)
-        (self.blobs, self.metadata, self.waiting) = (blobs, metadata, waiting)
+        (self.blobs, self.files, self.metadata, self.waiting) = (blobs, files, metadata, waiting)
     }
 
     /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
@@ -36,9 +37,12 @@ package final class ImageSharing: Sendable {
     /// little.
     package func join(
         _ image: Digest, from repository: String, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
-        isMounting: Bool = true
+        fileKeys: [Digest: ManifestKey] = [:], isMounting: Bool = true
     ) async {
-        guard let shared = SharedImage(image, from: repository, keys: keys, digests: digests, key: key) else { return }
+        guard
+            let shared = SharedImage(
+                image, from: repository, keys: keys, digests: digests, key: key, fileKeys: fileKeys)
+        else { return }
         let isNew: Bool = images.withLock { images in
             guard images[image] == nil else { return false }
             images[image] = shared
@@ -62,8 +66,9 @@ package final class ImageSharing: Sendable {
     package func share(_ blobs: [(key: BlobKey, layout: BlobLayout)], of image: Digest) {
         images.withLock { images in
             guard let shared = images[image] else { return }
-            for (blob, id) in zip(blobs, shared.blobs) {
-                self.blobs.table.withLock { $0.share(blob.key, as: id, key: shared.key, layout: blob.layout) }
+            for (blob, (id, key)) in zip(blobs, zip(shared.blobs, shared.blobKeys)) {
+                self.blobs.table.withLock { $0.share(blob.key, as: id, key: key, layout: blob.layout) }
+                if let content = blob.layout.index.file { files.noteStored(SharedFile(content, key: key), as: id) }
             }
         }
     }

@@ -11,6 +11,8 @@ struct SharedImage {
     let identity: ImageIdentity
     /// Its blobs' ids, in order. Never empty: an image without blobs has nothing to share.
     let blobs: [WireID]
+    /// The key of each blob: the image's, or a model file's own.
+    let blobKeys: [ManifestKey?]
     /// The digests of its parts, by their numbers on the wire: the bootstrap, then chunk index and seek table of each
     /// blob. Nil where a raw blob has no seek table. An ordinary image has none.
     let digests: [Digest?]
@@ -18,9 +20,13 @@ struct SharedImage {
     var parts: [Digest: @Sendable () async throws -> File] = [:]
 
     /// Nil for an image without blobs.
-    init?(_ image: Digest, from repository: String, keys: [BlobKey], digests: [Digest?], key: ManifestKey?) {
+    init?(
+        _ image: Digest, from repository: String, keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
+        fileKeys: [Digest: ManifestKey]
+    ) {
         identity = ImageIdentity(id: .wholeImage(image, key: key), publicRepository: key == nil ? repository : nil)
-        blobs = keys.map { WireID.blob($0.blob, index: $0.index, key: key) }
+        blobKeys = keys.map { fileKeys[$0.blob] ?? key }
+        blobs = zip(keys, blobKeys).map { WireID.blob($0.blob, index: $0.index, key: $1) }
         self.digests = digests
         self.key = key
         if blobs.isEmpty { return nil }

@@ -19,6 +19,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     private let images: ImageSharing
     private let metadata: MetadataSharing
     private let wholes: WholeSharing
+    private let files: FileSharing
     private let parts: ClusterNode.Dependencies
     private let reporter: Mutex<WeakReporter> = Mutex(WeakReporter())
 
@@ -27,10 +28,10 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
 
     init(
         _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing, metadata: MetadataSharing,
-        wholes: WholeSharing, parts: ClusterNode.Dependencies
+        wholes: WholeSharing, files: FileSharing, parts: ClusterNode.Dependencies
     ) {
         (self.view, self.blobs, self.waiting, self.parts) = (view, blobs, waiting, parts)
-        (self.images, self.metadata, self.wholes) = (images, metadata, wholes)
+        (self.images, self.metadata, self.wholes, self.files) = (images, metadata, wholes, files)
     }
 
     func chunks(_ request: ChunkRequest, for peer: NodeName) async -> ChunkAnswer {
@@ -64,6 +65,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     func part(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
         var isLeaving: Bool { blobs.table.withLock { $0.isLeaving } }
         guard !isLeaving else { return .refused(.leaving) }
+        if let answer = await files.answer(request, for: peer) { return answer }
         if let answer = await wholes.answer(request, for: peer) { return answer }
         if let answer = await metadata.answer(request, for: peer) { return answer }
         let answer: ChunkAnswer = await images.answer(request, for: peer)

@@ -90,11 +90,11 @@ package final class PeerClient: Sendable {
 
     /// Fetches a part of an image; `size` is its size in bytes. The bytes are **not** verified.
     package func fetch(
-        _ request: PartRequest, from peer: PeerEndpoint, size: UInt64,
+        _ request: PartRequest, from peer: PeerEndpoint, size: UInt64, priority: TransferPriority = .onDemand,
         sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     ) async throws(PeerError) -> ChunkFetchResult {
         try await stream(
-            .part(request), priority: .onDemand, firstByte: limits.firstByte + request.wait, from: peer, limit: size,
+            .part(request), priority: priority, firstByte: limits.firstByte + request.wait, from: peer, limit: size,
             handle: try bulk.begin(), sink: sink)
     }
 

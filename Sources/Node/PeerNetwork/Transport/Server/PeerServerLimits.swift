@@ -15,7 +15,7 @@ package struct PeerServerLimits: Sendable {
     /// New handshakes per address, per second and in a burst. A client opens up to 20 connections for chunks.
     package var handshakesPerSecondPerAddress = 20
     package var handshakeBurstPerAddress = 64
-    /// Connections per node name. A client opens at most 32 (8 on demand, 12 ahead, 8 for layers, 4 for gossip).
+    /// Connections per node name. A client opens at most 44 (20 for chunks, 20 for layers and files, 4 for gossip).
     /// The rest is room for a client that has restarted or reloads its certificate.
     package var connectionsPerName = 96
     /// Time from accepting a connection to the end of its handshake.
