@@ -29,6 +29,8 @@ final class LayerGate: Sendable {
     /// Bytes that were given in all, and bytes that the disk has for a layer.
     let taken = Mutex(0)
     let room = Mutex(Int.max)
+    /// The files of models that are being written, by layer ID.
+    private let models = Mutex<[Digest: (content: FileContent, draft: File)]>([:])
     private let complete = Mutex<Set<Digest>>([])
 
     init(path: String) throws {
@@ -47,7 +49,11 @@ final class LayerGate: Sendable {
                         let errno = self.take(request, message.descriptors)
                         answer = .reply(errno: UInt32(errno), value: 0, message: "")
                     }
-                    try? socket.send(GateProtocol.encode(answer, number: number))
+                    var draft: File?
+                    if case .beginFile(let file, _) = request {
+                        draft = self.models.withLock { $0[file.layerID]?.draft }
+                    }
+                    try? socket.send(GateProtocol.encode(answer, number: number), descriptors: draft.map { [$0] } ?? [])
                 }
             }
         }
@@ -65,6 +71,11 @@ final class LayerGate: Sendable {
         switch request {
         case .appendLayer(let layer, count: 0): drafts.withLock { $0[layer] = nil }
         case .beginLayer(let layer): drafts.withLock { $0[layer] = [] }
+        case .beginFile(let file, let again):
+            if !again, layers.contains(file.layerID) { return EEXIST }
+            guard let draft = try? File.memory(name: "draft") else { return ENOMEM }
+            models.withLock { $0[file.layerID] = (file, draft) }
+            drafts.withLock { $0[file.layerID] = [] }
         case .appendLayer(let layer, let count):
             guard let bytes = try? files.first?.bytes(at: 0, count: Int(count)) else { return EINVAL }
             taken.withLock { $0 += bytes.count }
@@ -73,8 +84,10 @@ final class LayerGate: Sendable {
                 return drafts[layer]?.count ?? 0
             }
             if size > room.withLock({ $0 }) { return ENOSPC }
+            try? models.withLock { $0[layer]?.draft }?.writeAll(bytes, at: UInt64(max(0, size - bytes.count)))
         case .endLayer(let layer):
-            guard let bytes = drafts.withLock({ $0.removeValue(forKey: layer) }), SHA256.hash(bytes) == layer else {
+            let digest = models.withLock { $0.removeValue(forKey: layer)?.content.digest } ?? layer
+            guard let bytes = drafts.withLock({ $0.removeValue(forKey: layer) }), SHA256.hash(bytes) == digest else {
                 return EIO
             }
             complete.withLock { _ = $0.insert(layer) }
@@ -92,7 +105,9 @@ final class PullRig: Sendable {
     let gate: LayerGate
     private let client: GateClient
     let registry: RegistryClient
-    private let puller: LayerPuller
+    let puller: LayerPuller
+    let files: FilePuller
+    let directory: String
     private let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     private let work: WorkQueue
     private let maintenance: Task<Void, Never>
@@ -134,6 +149,10 @@ final class PullRig: Sendable {
             layers: KnownLayers(
                 gate: client, content: try ContentStore(directory: directory + "/content"), disk: work), work: work,
             metrics: metrics)
+        self.directory = directory
+        self.files = FilePuller(
+            puller, ledger: FileLedger(content: try ContentStore(directory: directory + "/content"), disk: work),
+            scratchDirectory: directory, extraPieces: 32)
         try await cluster.run(group)
         maintenance = Task { await cluster.maintain() }
     }

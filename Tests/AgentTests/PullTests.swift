@@ -24,7 +24,7 @@ import Testing
     init() throws { directory = try TemporaryDirectory(prefix: "chunkd-pull") }
 
     /// Nodes of one cluster that see each other.
-    private func with(
+    func with(
         _ count: Int, _ registry: RegistryFixture, credential: RegistryCredential? = nil,
         _ body: ([PullRig]) async throws -> Void
     ) async throws {

@@ -126,14 +126,15 @@ package final class AgentRuntime: Sendable {
         }
         let puller: LayerPuller = LayerPuller(
             registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, pipeline: pipeline)
-        if let indexer, let exchange {
-            indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, logger: logger)
-        } else {
-            indexOffers = nil
-        }
         let parts: ImageDependencies = ImageDependencies(
             registry: registry, gate: gate, pipeline: pipeline, catalogue: catalogue, content: content, disk: disk,
             metrics: metrics, logger: logger, cluster: cluster)
+        if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata)) }
+        if let indexer, let exchange {
+            indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, node: parts)
+        } else {
+            indexOffers = nil
+        }
         let indexes: IndexSources = IndexSources(
             parts, indexer: indexer, indexPlace: try? Reference(settings.indexer.repository),
             onMissingIndex: { indexRequests?.ask($0) })
@@ -149,7 +150,8 @@ package final class AgentRuntime: Sendable {
             settings.scrub.enabled
             ? Scrubber(settings.scrub, file: directory + "/scrub", parts, images: images.sync) : nil
         let sources: SourceTable = try SourceTable(
-            configuration, registry: registry, peers: cluster?.chunks, layers: layers, work: layerWork)
+            configuration, registry: registry, peers: cluster?.chunks, layers: layers, work: layerWork,
+            auditor: images.auditor)
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
             spans: spans)
@@ -272,6 +274,9 @@ package final class AgentRuntime: Sendable {
     func forgetUnneededCredentials() async {
         for source in service.puller.manifests.takeSources() {
             await images.recorder.addSource(source.repository, of: source.layers)
+        }
+        if await registry.areRecordsDue(), let repositories = await images.sync.allRepositories() {
+            await registry.keepRecords(only: repositories)
         }
         guard let store = registry.pullCredentials, await store.isCheckDue(),
             let needed = await images.sync.incompleteRepositories()

@@ -4,6 +4,7 @@ import ChunkModel
 import Cluster
 import Concurrency
 import Fetching
+import LinuxSystem
 import Logging
 import RegistryClient
 import Settings
@@ -44,6 +45,16 @@ package struct ImageDependencies: Sendable {
     func store(_ kind: ContentStore.Kind, _ digest: Digest, _ bytes: [UInt8]) async throws {
         try await disk.run { [content] in try content.write(kind, digest, bytes) }
     }
+
+    /// A file of an opened model, for reading only; nil unless it is complete.
+    func storedFile(_ archive: Digest) async throws -> File? {
+        guard let connection = gate.current else { return nil }
+        let blobs: [GateProtocol.BlobInfo] = try await gate.list().flatMap(\.blobs)
+        guard let blob = blobs.first(where: { $0.digest == archive && $0.residentCount == $0.chunkCount }) else {
+            return nil
+        }
+        return try await gate.blobFile(blob.handle, on: connection)
+    }
 }
 
 /// Creates the image types, each from those before it, and runs their periodic work.
@@ -63,6 +74,7 @@ package struct ImageService: Sendable {
     package let containers: ContainerImages
     package let sync: GateSync
     package let stranded: StrandedImages
+    package let auditor: IndexAuditor
 
     package init(
         _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
@@ -87,8 +99,14 @@ package struct ImageService: Sendable {
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             exchange: exchange, offers: offers)
+        let files: FilePuller = FilePuller(
+            puller, ledger: FileLedger(content: parts.content, disk: parts.disk),
+            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
+        auditor = IndexAuditor(parts, files)
+        let models: ModelPuller = ModelPuller(
+            parts: parts, table: table, recorder: recorder, images: images, files: files)
         opener = ImageOpener(
-            parts: parts, table: table, locks: locks, kinds: ImageKinds(parts: parts, puller: images),
+            parts: parts, table: table, locks: locks, kinds: ImageKinds(parts: parts, puller: images, models: models),
             resolver: resolver, recorder: recorder, peers: peers, space: space, hydrator: hydrator, replayer: replayer)
         containers = ContainerImages(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)

@@ -48,8 +48,8 @@ package struct LayerPuller: Sendable {
     let layers: KnownLayers
     let metrics: AgentMetrics
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
-    private let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
-    private let priority: PullPriority
+    let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
+    let priority: PullPriority
     private let extraRanges: SharedAllowance = SharedAllowance(Self.maxExtraRanges)
 
     package init(

@@ -155,6 +155,11 @@ final class ContainerPuller: Sendable {
                 manifests.noteOrdinary(digest)
                 if isLeftIfOrdinary { throw LeftToContainerd(plan) }
             }
+            if document.isModel {
+                var artifact: PullPlan.Facts = known
+                artifact.obstacle = "it is an artifact, not a container image"
+                throw LeftToContainerd(PullPlan(artifact))
+            }
             return try await images.containers.manifest(document, by: reference)
         }
     }

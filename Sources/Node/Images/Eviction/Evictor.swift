@@ -123,7 +123,10 @@ package struct Evictor {
             let (content, others) = (parts.content, Array(table.states.keys))
             // Layers with equal data have one chunk index.
             let indexes = Set(alone.map(\.index)).subtracting(table.states.values.flatMap(\.keys).map(\.index))
+            let layers: Set<Digest> = Set(alone.map(\.blob)).subtracting(locks.neededLayers.joined())
+                .subtracting(table.states.values.flatMap(\.names))
             await parts.disk.run {
+                for layer in layers { content.remove(.access, layer) }
                 content.removeTables(of: digest, others: others)
                 content.removeDocuments(of: digest, others: others)
                 content.remove(.image, digest)

@@ -30,13 +30,13 @@ struct ImagePuller {
         }
     }
 
-    /// Downloads the missing layers in full. The caller protects the image's layers.
+    /// Downloads the missing tar layers in full. The caller protects the image's layers.
     func download(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
         try manifest.checkDeviceLimit()
-        var missing = manifest.missingLayers
+        var missing = manifest.missingArchives
         guard !missing.isEmpty else { return manifest }
         // When room is made, the gate spares layers that were asked for.
-        for layer in manifest.layers where !missing.contains(where: { $0.archive == layer.archive }) {
+        for layer in manifest.layers where !layer.isFile && !missing.contains(where: { $0.archive == layer.archive }) {
             if try await parts.gate.beginLayer(layer.archive) { missing.append(layer) }
         }
         let total = missing.reduce(0) { $0 + $1.descriptor.size }
@@ -51,22 +51,28 @@ struct ImagePuller {
             }
         }
         let pulled = await loader.located(manifest)
-        guard pulled.missingLayers.isEmpty else {
+        guard pulled.missingArchives.isEmpty else {
             throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
         }
         parts.metrics.layers["pulled"].increment(by: UInt64(missing.count))
         parts.logger.info(
             "layers pulled",
             metadata: ["manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)"])
-        if let offers, await peers.sharing(of: manifest) != nil { offers.begin(pulled) }
+        // A model is offered once it is open, since its files are uploaded from the gate.
+        if !pulled.isModel { await offerToIndexer(pulled) }
         return pulled
+    }
+
+    func offerToIndexer(_ manifest: ImageManifest) async {
+        if let offers, await peers.sharing(of: manifest) != nil { offers.begin(manifest) }
     }
 
     /// Finds peers that pull the image too. Nil when the registry alone gives its layers.
     private func share(_ manifest: ImageManifest, _ missing: [OrdinaryImage.Layer]) async -> SharedPull? {
         guard let exchange, let sharing = await peers.sharing(of: manifest) else { return nil }
         return await exchange.join(
-            manifest.digest, manifest.layers.map(\.descriptor), missing: missing.map(\.descriptor.digest),
+            manifest.digest, manifest.layers.filter { !$0.isFile }.map(\.descriptor),
+            missing: missing.map(\.descriptor.digest),
             of: manifest.reference, key: sharing.key)
     }
 }

@@ -13,9 +13,11 @@ struct OCIImageKind: ImageKind {
     let config: [UInt8]
     let parts: ImageDependencies
     let puller: ImagePuller
+    let models: ModelPuller
 
     func pull(progress: @escaping PullProgress) async throws -> ImageManifest {
-        try await puller.pull(manifest, progress: progress)
+        if manifest.isModel { return try await models.pull(manifest, progress: progress) }
+        return try await puller.pull(manifest, progress: progress)
     }
 
     func documents() throws -> [File] {
@@ -30,7 +32,7 @@ struct OCIImageKind: ImageKind {
         await puller.loader.exchange?.announce(manifest)
         var blobs: [BlobParts] = []
         for (layer, index) in manifest.devices {
-            let places = await puller.indexes.layers.places(of: layer.descriptor.digest)?.table
+            let places = layer.isFile ? nil : await puller.indexes.layers.places(of: layer.descriptor.digest)?.table
             blobs.append(try BlobParts(layer, index, places, of: manifest))
         }
         return blobs
@@ -41,11 +43,11 @@ struct OCIImageKind: ImageKind {
     }
 
     /// `blobs` has announced its metadata.
-    func offerToPeers() {}
+    func offerToPeers() { if manifest.isModel { Task { await puller.offerToIndexer(manifest) } } }
 
     /// Read-ahead stops at the end of a file.
     func guideReadAhead() {
-        for (layer, index) in manifest.devices {
+        for (layer, index) in manifest.devices where !layer.isFile {
             Task {
                 // Without them, read-ahead may fetch more than is read.
                 guard let data = try? await puller.indexes.layers.data(of: layer.archive) else { return }

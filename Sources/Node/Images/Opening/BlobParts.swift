@@ -13,6 +13,9 @@ struct BlobParts: Sendable {
     let indexBytes: [UInt8]
     let description: BlobDescription
 
+    /// Whether it is a file of a model.
+    var isFile: Bool { description.layout.index.file != nil }
+
     /// Checks that index, seek table and manifest belong together.
     init(
         _ blob: ChunkdImage.Blob, key: BlobKey, of manifest: ImageManifest, index bytes: [UInt8], seek: [UInt8]?
@@ -20,6 +23,9 @@ struct BlobParts: Sendable {
         let digest = blob.descriptor.digest
         do {
             let index = try ChunkIndex(caibx: bytes)
+            guard index.file == nil else {
+                throw AgentError(.image, "blob \(digest) has the chunk index of a model's file")
+            }
             guard index.rawSize == blob.rawSize else {
                 throw AgentError(
                     .image, "chunk index of blob \(digest) describes \(index.rawSize) bytes, expected \(blob.rawSize)")
@@ -50,6 +56,12 @@ struct BlobParts: Sendable {
     ) throws(AgentError) {
         key = BlobKey(blob: layer.archive, index: known.digest)
         indexBytes = known.bytes
+        if layer.isFile {
+            description = BlobDescription(
+                layout: BlobLayout(raw: known.index), origins: manifest.origins, stored: layer.descriptor,
+                form: .chunks(.raw), manifest: manifest.digest)
+            return
+        }
         let count = known.index.count
         // zstd is entered at its beginning only. If reading stopped early, each further chunk would cost all before it.
         let places = layer.compression == .zstd ? nil : places

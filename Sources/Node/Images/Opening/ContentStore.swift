@@ -16,6 +16,8 @@ package struct ContentStore: Sendable {
         case parents
         /// The learned access trace that peers get, named by the image's manifest.
         case trace
+        /// The rights under which a model's file was obtained, named by its layer ID.
+        case access
     }
 
     let directory: String
@@ -71,7 +73,9 @@ package struct ContentStore: Sendable {
     /// A stored manifest, with the config if the image is an ordinary one; nil when either is missing or damaged.
     package func documents(of manifest: Digest) -> (manifest: [UInt8], config: [UInt8])? {
         guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
-        guard let config = ordinaryManifest(manifest)?.config.digest else { return (bytes, []) }
+        guard let config = ordinaryManifest(manifest)?.config.digest, ImageManifest.needsConfig(bytes) else {
+            return (bytes, [])
+        }
         return verified(.config, config, limit: OCILimits.maxConfigSize).map { (bytes, $0) }
     }
 

@@ -24,11 +24,13 @@ protocol ImageKind: Sendable {
 struct ImageKinds: Sendable {
     let parts: ImageDependencies
     let puller: ImagePuller
+    let models: ModelPuller
 
     func of(_ manifest: ImageManifest) -> any ImageKind {
         switch manifest.content {
         case .chunkd(let image): NativeImageKind(manifest: manifest, image: image, parts: parts)
-        case .ordinary(_, let config, _): OCIImageKind(manifest: manifest, config: config, parts: parts, puller: puller)
+        case .ordinary(_, let config, _):
+            OCIImageKind(manifest: manifest, config: config, parts: parts, puller: puller, models: models)
         }
     }
 }

@@ -2,6 +2,7 @@ import Catalogue
 import ChunkModel
 import ControlAPI
 import Fetching
+import Integrity
 import OCISpec
 import RegistryClient
 
@@ -30,6 +31,7 @@ package struct ImageManifest: Sendable {
 
     package let digest: Digest
     package let bytes: [UInt8]
+    package let document: Manifest
     package private(set) var content: Content
     /// Repositories that name it, by digest references, the best first; never empty.
     package private(set) var origins: [ImageOrigin]
@@ -39,6 +41,13 @@ package struct ImageManifest: Sendable {
 
     /// The image index by which the image was asked for, if it was. It may name a lazy index.
     package private(set) var imageIndex: Reference?
+
+    /// The repository from which it was requested. Unlike `reference`, it stays when other origins are added.
+    let requested: Reference
+    /// The key of each file of a model, by layer ID. Empty for a public model, and before `ModelPuller` has set it.
+    var fileKeys: [Digest: ManifestKey] = [:]
+    /// Whether `requested` has shown access to all files of the model.
+    var isAdmitted: Bool = false
 
     /// The best of the repositories.
     package var reference: Reference { origins[0].reference }
@@ -51,18 +60,18 @@ package struct ImageManifest: Sendable {
         guard !origins.isEmpty else { throw AgentError(.image, "image \(digest): no repository is known for it") }
         do {
             let manifest = try OCIJSON.decode(Manifest.self, from: bytes)
+            document = manifest
             content =
                 Self.isOrdinary(manifest)
-                ? .ordinary(try OrdinaryImage(manifest: manifest, config: config), config: config, indexes: [:])
+                ? .ordinary(
+                    try OrdinaryImage(manifest: manifest, bytes: bytes, config: config), config: config, indexes: [:])
                 : .chunkd(try ChunkdImage(manifest: manifest, bytes: bytes))
-            self.origins = try origins.map { origin in
-                let reference = origin.reference
-                return ImageOrigin(
-                    reference: try Reference(
-                        registry: reference.registry, repository: reference.repository, digest: digest),
-                    provenAt: origin.provenAt)
-            }
-        } catch { throw AgentError(.image, "image \(digest): \(error)") }
+        } catch {
+            guard FileList.isModel(manifest: bytes) else { throw AgentError(.image, "image \(digest): \(error)") }
+            throw AgentError(.ordinaryImage, "\(origins[0].reference.name) cannot be mounted: \(error)")
+        }
+        self.origins = origins.map { ImageOrigin(reference: $0.reference.byDigest(digest), provenAt: $0.provenAt) }
+        requested = origins[0].reference.byDigest(digest)
         self.digest = digest
         self.bytes = bytes
         imageIndex = Self.imageIndex(origins, of: digest)
@@ -75,6 +84,16 @@ package struct ImageManifest: Sendable {
     package static func isOrdinary(_ manifest: Manifest) -> Bool {
         manifest.layers.first?.mediaType != MediaTypes.bootstrap
     }
+
+    /// Whether the config is needed to mount an ordinary image. Most models are described by their manifest alone.
+    static func needsConfig(_ bytes: [UInt8]) -> Bool {
+        !FileList.isModel(manifest: bytes) || FileList.needsConfig(manifest: bytes)
+    }
+
+    package var isModel: Bool { if case .ordinary(let image, _, _) = content { image.files != nil } else { false } }
+
+    /// The files of a model, without those in its tar layers.
+    var files: [FileList.File] { if case .ordinary(let image, _, _) = content { image.files?.files ?? [] } else { [] } }
 
     /// The manifest with further repositories. The repository that was proven last comes first. Repositories that were
     /// never proven come last, the manifest's own before `others`.
@@ -125,6 +144,9 @@ package struct ImageManifest: Sendable {
         return image.layers.filter { indexes[$0.archive] == nil && seen.insert($0.archive).inserted }
     }
 
+    /// The missing layers that are tar archives.
+    var missingArchives: [OrdinaryImage.Layer] { missingLayers.filter { !$0.isFile } }
+
     /// The layers of an ordinary image that have a device, in the order of the devices.
     package var devices: [(layer: OrdinaryImage.Layer, index: LayerIndex)] {
         guard case .ordinary(let image, _, let indexes) = content else { return [] }
@@ -137,7 +159,7 @@ package struct ImageManifest: Sendable {
 
     /// Throws once more layers are known to have file data than a mount can have devices.
     package func checkDeviceLimit() throws(AgentError) {
-        guard devices.count > Limits.maxBlobsPerImage else { return }
+        guard !isModel, devices.count > Limits.maxBlobsPerImage else { return }
         throw AgentError(.image, "image \(digest): \(ImageDocument.tooManyDataLayers)")
     }
 

@@ -21,13 +21,18 @@ package struct ImageOpener {
     let replayer: TraceReplayer
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
-    package func open(_ manifest: ImageManifest, name: String?, mount: Bool) async throws -> GateProtocol.ImageInfo {
+    package func open(
+        _ manifest: ImageManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
+    ) async throws -> GateProtocol.ImageInfo {
         try await space.keepingLayers(of: manifest) {
-            try await locks.exclusively(manifest.digest) {
-                do { return try await pullAndOpen(manifest, name: name, mount: mount) } catch
+            // A model can take an hour, and a request that waited for its lock would show no progress.
+            let manifest: ImageManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
+            return try await locks.exclusively(manifest.digest) {
+                do { return try await pullAndOpen(manifest, name: name, mount: mount, progress) } catch
                     where Self.hasLostLayer(manifest, error)
                 {
-                    return try await pullAndOpen(await resolver.loader.located(manifest), name: name, mount: mount)
+                    return try await pullAndOpen(
+                        await resolver.loader.located(manifest), name: name, mount: mount, progress)
                 }
             }
         }
@@ -57,9 +62,10 @@ package struct ImageOpener {
     }
 
     private func pullAndOpen(
-        _ manifest: ImageManifest, name: String?, mount: Bool
+        _ manifest: ImageManifest, name: String?, mount: Bool, _ progress: @escaping PullProgress
     ) async throws -> GateProtocol.ImageInfo {
-        try await openNow(try await pull(await recorder.withOrigins(manifest)), name: name, mount: mount)
+        let pulled: ImageManifest = try await pull(await recorder.withOrigins(manifest), progress: progress)
+        return try await openNow(pulled, name: name, mount: mount)
     }
 
     private func openNow(
@@ -156,7 +162,8 @@ package struct ImageOpener {
     }
 
     /// Joins the peers of an image that the gate already has, and offers it to them.
-    func share(_ manifest: ImageManifest) async throws {
+    func share(_ stored: ImageManifest) async throws {
+        let manifest: ImageManifest = stored.isModel ? await kinds.models.withKeys(stored) : stored
         let kind: any ImageKind = kinds.of(manifest)
         await peers.join(manifest, isMounting: table.isMounted(manifest.digest))
         let blobs: [BlobParts] = try await kind.blobs(isNew: false)

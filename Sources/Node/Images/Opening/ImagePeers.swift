@@ -13,14 +13,14 @@ struct ImagePeers: Sendable {
         guard let cluster = parts.cluster, let sharing = await sharing(of: manifest) else { return }
         await cluster.images.join(
             manifest.digest, from: manifest.reference.name, blobs: manifest.keys, digests: manifest.sharedParts,
-            key: sharing.key,
-            isMounting: isMounting)
+            key: sharing.key, fileKeys: manifest.fileKeys, isMounting: isMounting)
     }
 
-    /// Nil when the image is not shared with peers.
-    func sharing(of manifest: ImageManifest) async -> SharingPolicy.SharingKey? {
-        await policy.sharing(of: manifest.reference.name, manifest: manifest.bytes) {
-            await parts.registry.isAnonymous(manifest.reference)
+    /// Nil when the image is not shared with peers. The repository that decides is `origin`, or else its best one.
+    func sharing(of manifest: ImageManifest, at origin: Reference? = nil) async -> SharingPolicy.SharingKey? {
+        let reference: Reference = origin ?? manifest.reference
+        return await policy.sharing(of: reference.name, manifest: manifest.bytes) {
+            await parts.registry.isAnonymous(reference)
         }
     }
 }

@@ -16,6 +16,7 @@ package struct RawManifest: Sendable {
     var named: Digest?
 
     package var isOrdinary: Bool { ordinary != nil }
+    package var isModel: Bool { FileList.isModel(manifest: bytes) }
     fileprivate var ordinary: Manifest? {
         (try? OCIJSON.decode(Manifest.self, from: bytes)).flatMap { ImageManifest.isOrdinary($0) ? $0 : nil }
     }
@@ -43,7 +44,7 @@ struct ManifestLoader: Sendable {
     }
 
     func download(_ digest: Digest, from reference: Reference) async throws -> RawManifest {
-        try await download(Reference(registry: reference.registry, repository: reference.repository, digest: digest))
+        try await download(reference.isHub ? reference.pinned(to: digest) : reference.byDigest(digest))
     }
 
     private func download(_ reference: Reference) async throws -> RawManifest {
@@ -59,7 +60,10 @@ struct ManifestLoader: Sendable {
         let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
         let manifest: ImageManifest
         if let part = document.ordinary?.config {
-            let config = try await config(part, of: digest, manifest: bytes, origins)
+            for origin in origins { await parts.registry.restoreRecords(from: bytes, of: origin.reference) }
+            let config: [UInt8] =
+                ImageManifest.needsConfig(bytes)
+                ? try await self.config(part, of: digest, manifest: bytes, origins) : []
             manifest = await located(try ImageManifest(digest: digest, bytes: bytes, origins: origins, config: config))
         } else {
             manifest = try ImageManifest(digest: digest, bytes: bytes, origins: origins)

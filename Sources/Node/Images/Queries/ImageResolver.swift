@@ -16,33 +16,72 @@ package struct ImageResolver {
     let loader: ManifestLoader
 
     /// How long a registry may take to resolve a tag when the node has an earlier answer.
-    static let resolvePatience = Duration.seconds(5)
+    nonisolated static let resolvePatience = Duration.seconds(5)
+    /// The same for the Hub, where resolving includes the download of small files. Retries still end earlier.
+    private nonisolated static let hubPatience: Duration = .seconds(60)
 
     /// The image that a reference stands for. The registry is asked for a tag. If it cannot be reached, the tag's last
     /// known image is taken, if the node has one. A digest alone, or the beginning of one, stands for an image on this
     /// node.
     package func resolve(_ text: String) async throws -> (manifest: ImageManifest, name: String?) {
+        if RegistryClient.requester?.isExclusive == true { return try await resolveAtOrigin(try Reference(text)) }
         if DigestPrefix(text) != nil { return (try await stored(text), nil) }
         let reference = try Reference(text)
         let name = Self.canonical(reference)
-        let known = await recorder.knownManifest(of: name)
+        var known = await recorder.knownManifest(of: name)
         // A reference with a digest does not prove that its registry has given the image, so proven repositories come
         // first.
         let origin = ImageOrigin(reference: reference, provenAt: 0)
-        if let digest = known ?? reference.digest, reference.digest != nil {
-            return (try await loader.manifest(digest, [origin]), name)
+        let named: Digest? = await imageDigest(in: reference)
+        if let digest = known ?? named, reference.digest != nil {
+            // A request's credentials are kept for later reads only once the origin has accepted them.
+            guard RegistryClient.requester != nil else { return (try await loader.manifest(digest, [origin]), name) }
+            if let info = table.states[digest]?.info {
+                if info.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) {
+                    return (try await loader.manifest(digest, [origin]), name)
+                }
+                known = digest
+            }
         }
         guard let known else { return (try await loader.fetchManifest(reference), name) }
         do {
-            return (
-                try await withTimeout(Self.resolvePatience) { try await loader.fetchManifest(reference) }, name
-            )
+            return (try await fetchPromptly(reference), name)
         } catch  where Self.isOutage(error) {
             parts.logger.warning(
                 "registry is not responding: using the last known image for the reference",
                 metadata: ["reference": "\(name)", "manifest": "\(known)", "error": "\(error)"])
             return (try await loader.manifest(known, [origin]), name)
         }
+    }
+
+    private nonisolated func fetchPromptly(_ reference: Reference) async throws -> ImageManifest {
+        guard reference.isHub else {
+            return try await withTimeout(Self.resolvePatience) { try await loader.fetchManifest(reference) }
+        }
+        return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.resolvePatience) {
+            try await withTimeout(Self.hubPatience) { try await loader.fetchManifest(reference) }
+        }
+    }
+
+    /// Resolves a tenant's reference. Nothing on the node may stand in for the origin's answer to its credentials.
+    private func resolveAtOrigin(_ reference: Reference) async throws -> (manifest: ImageManifest, name: String?) {
+        let manifest: ImageManifest = try await loader.fetchManifest(reference)
+        // A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.
+        let inline: Set<Digest> = Set(manifest.files.filter { $0.data != nil }.map(\.digest))
+        let layers: [Descriptor] = manifest.document.layers.filter { $0.size > 0 && !inline.contains($0.digest) }
+        if !reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
+            try await parts.registry.proveAccess(to: largest, of: manifest.requested)
+        }
+        return (manifest, Self.canonical(reference))
+    }
+
+    /// The reference's digest, unless that names the whole artifact from which the reference selects files.
+    private func imageDigest(in reference: Reference) async -> Digest? {
+        guard let digest = reference.digest, !reference.isHub, reference.selection != .all else {
+            return reference.digest
+        }
+        guard let stored = await loader.stored(digest, []) else { return nil }
+        return (try? OCIJSON.decode(Manifest.self, from: stored.bytes))?.selectedFrom == nil ? nil : digest
     }
 
     /// Whether a reference still resolves to this image. It takes a HEAD request, which pull limits do not count.
@@ -71,10 +110,11 @@ package struct ImageResolver {
         } else {
             let reference = try Reference(text)
             let known = await recorder.knownManifest(of: Self.canonical(reference))
-            if known == nil, let named = reference.digest, table.states[named] == nil {
+            let named: Digest? = await imageDigest(in: reference)
+            if known == nil, let named, table.states[named] == nil {
                 digest = try await only(await images(inIndex: { $0 == named }), text)
             } else {
-                digest = known ?? reference.digest
+                digest = known ?? named
             }
         }
         guard let digest, table.states[digest] != nil else {
@@ -134,10 +174,5 @@ package struct ImageResolver {
     }
 
     /// The form of a reference in the catalogue: with its tag, its digest, or both.
-    package nonisolated static func canonical(_ reference: Reference) -> String {
-        if let digest = reference.digest {
-            return reference.name + (reference.tag.map { ":" + $0 } ?? "") + "@\(digest)"
-        }
-        return "\(reference.name):\(reference.tag ?? Reference.defaultTag)"
-    }
+    package nonisolated static func canonical(_ reference: Reference) -> String { reference.canonical }
 }

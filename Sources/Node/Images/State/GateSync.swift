@@ -224,6 +224,12 @@ package final class GateSync {
         return repositories
     }
 
+    /// The repositories of all images on this node. Nil while that is unknown, as for `incompleteRepositories`.
+    package func allRepositories() async -> Set<String>? {
+        guard isSynced, locks.neededLayers.isEmpty, let images = try? await parts.catalogue.images() else { return nil }
+        return Set(images.flatMap(\.origins).map(\.repository) + table.states.values.compactMap { $0.repository?.name })
+    }
+
     // MARK: - Reopening
 
     func retryUnserved() async {

@@ -56,6 +56,10 @@ package final class ImageRecorder {
     func record(_ name: String?, of manifest: ImageManifest, _ blobs: [BlobParts]) async {
         guard let name, await knownManifest(of: name) != manifest.digest else { return }
         await record(manifest, blobs, name)
+        // A selection from an artifact is pinned by the artifact's digest, which is not the digest of this image.
+        if manifest.document.selectedFrom != nil, let reference = try? Reference(name) {
+            await record(manifest, blobs, reference.pinned(to: manifest.digest, manifest: manifest.document).canonical)
+        }
     }
 
     /// Records the image before the gate has it. A crash in between leaves an unneeded record, and not an image whose
@@ -72,8 +76,10 @@ package final class ImageRecorder {
             })
         await attempt { catalogue in
             try await catalogue.record(image)
+            // The digest of a model's file is no secret, so other images must not reach its repository by it.
+            let layers: [Digest] = blobs.filter { !$0.isFile }.map(\.description.storedDigest)
             for origin in manifest.origins where origin.provenAt > 0 {
-                await addSource(origin.reference.name, of: blobs.map(\.description.storedDigest))
+                await addSource(origin.reference.name, of: layers)
             }
             let known = try await catalogue.image(manifest.digest) ?? image
             let note = ContentStore.ImageNote(repository: known.repository, references: known.references)
@@ -97,9 +103,12 @@ package final class ImageRecorder {
         parts.pipeline.post(.layerSources(sources.mapValues { $0.compactMap { try? Reference($0) } }))
     }
 
+    /// The chunks of a model's file have no digests of their own, so no other blob can use them.
     func addPlaces(_ blobs: [BlobParts]) {
         Task {
-            for blob in blobs { await attempt { try await $0.addPlaces(of: blob.key, blob.description.layout.index) } }
+            for blob in blobs where !blob.isFile {
+                await attempt { try await $0.addPlaces(of: blob.key, blob.description.layout.index) }
+            }
         }
     }
 
@@ -130,7 +139,7 @@ package final class ImageRecorder {
                 CatalogueImage(
                     manifest: info.manifest, origins: origins, references: note.references,
                     lastUsed: WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: blobs))
-            for (key, device) in zip(manifest.keys, manifest.devices) {
+            for (key, device) in zip(manifest.keys, manifest.devices) where !device.layer.isFile {
                 try await parts.catalogue.addPlaces(of: key, device.index.index)
             }
             for key in manifest.keys where manifest.devices.isEmpty {

@@ -1,0 +1,197 @@
+import ChunkModel
+import Cluster
+import Concurrency
+import ControlAPI
+import Fetching
+import Glibc
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Synchronization
+
+/// Downloads whole files of models to the gate, which verifies them. Thread-safe.
+final class FilePuller: Sendable {
+    struct Job: Sendable {
+        let file: FileList.File
+        let layer: Digest
+        let access: FileAccess
+        /// The gate has the file under another right, and keeps no second copy.
+        var isDuplicate: Bool = false
+
+        init(_ file: FileList.File, _ access: FileAccess) {
+            (self.file, self.access, layer) = (file, access, file.content.layerID)
+        }
+    }
+
+    /// Files at once. Four of the gate's 16 drafts are left to the layers of containers.
+    private static let filesAtOnce: (background: Int, repository: Int, all: Int) = (3, 8, 12)
+    /// Pieces that are being fetched only for peers: 64 MiB of memory.
+    private static let maxRelays: Int = 16
+    private static let progressInterval: Duration = .milliseconds(200)
+
+    let ledger: FileLedger
+    private let layers: LayerPuller
+    private let writer: FileWriter
+    private let directory: String
+    /// By layer ID, since the gate has one draft of each. A download outlives its request, so a retry continues it.
+    private let flights: SingleFlight<Digest, Void> = SingleFlight(idleTimeout: .seconds(60))
+    private let turns: Turns = Turns(each: FilePuller.filesAtOnce.repository, all: FilePuller.filesAtOnce.all)
+    private let relays: SharedAllowance = SharedAllowance(FilePuller.maxRelays)
+    /// The bytes in the draft of each running download.
+    private let written: Mutex<[Digest: UInt64]> = Mutex([:])
+
+    /// - Parameter extraPieces: limit of pieces in memory, beyond two for each running file.
+    init(_ layers: LayerPuller, ledger: FileLedger, scratchDirectory: String, extraPieces: Int) {
+        (self.layers, self.ledger, directory) = (layers, ledger, scratchDirectory)
+        writer = FileWriter(gate: layers.gate, priority: layers.priority, extraPieces: SharedAllowance(extraPieces))
+    }
+
+    /// The bytes that these files have yet to take on disk.
+    func unwritten(_ jobs: [Job]) -> UInt64 {
+        written.withLock { written in jobs.reduce(0) { $0 + $1.file.size - (written[$1.layer] ?? 0) } }
+    }
+
+    /// Returns when the gate has each file, and the ledger admits its job. The gate then spares it in evictions.
+    /// - Parameter progress: gets the number of bytes that are done.
+    func pull(
+        _ jobs: [Job], from origin: Reference, peers: FileSharing?,
+        progress: @escaping @Sendable (UInt64) -> Void = { _ in }
+    ) async throws {
+        let source: FilePieces.Source = FilePieces.Source(
+            origin: origin, fetcher: layers.fetcher, peers: peers, work: layers.work, scratchDirectory: directory,
+            relays: relays)
+        // Every node takes the same order, so that they need the same pieces at about the same time.
+        let queue: [(Job, FilePieces)] = jobs.sorted { ($0.file.size, $0.layer) > ($1.file.size, $1.layer) }.map {
+            ($0, FilePieces(SharedFile($0.file.content, key: $0.access.key), from: source))
+        }
+        defer { for (_, download) in queue { download.release() } }
+        await peers?.join(queue.map { $0.1 })
+        let total: UInt64 = jobs.reduce(0) { $0 + $1.file.size }
+        let finished: Monitor<Set<Digest>> = Monitor([])
+        let reporter: Task<Void, any Error> = Task {
+            var done: UInt64 = 0
+            while true {
+                let left: [Job] = finished.withLock { finished in jobs.filter { !finished.contains($0.layer) } }
+                done = max(done, total - unwritten(left))
+                progress(done)
+                try await Task.sleep(for: Self.progressInterval)
+            }
+        }
+        defer { reporter.cancel() }
+        let width: Int = PullPriority.background == nil ? Self.filesAtOnce.repository : Self.filesAtOnce.background
+        try await layers.priority.pulling(jobs.map(\.layer)) {
+            _ = try await queue.concurrentMap(width: width) { job, download in
+                try await self.pull(job, download)
+                finished.withLock { _ = $0.insert(job.layer) }
+            }
+        }
+        reporter.cancel()
+        _ = await reporter.result
+        progress(total)
+    }
+
+    /// Has the gate spare a stored file in evictions. False if it is gone.
+    func keep(_ job: Job) async throws -> Bool {
+        // Beginning the file again would discard the draft of a running download.
+        let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(job.layer) { [layers] in
+            guard try await layers.gate.beginFile(job.file.content) != nil else { return }
+            await layers.gate.giveUpLayer(job.layer)
+            throw Gone()
+        }
+        do { if isNew { try await flight.wait() } } catch is Gone { return false }
+        return true
+    }
+
+    private struct Gone: Error {}
+
+    /// Sends the gate an attested file in full, so that it can judge its index. This grants no access.
+    /// - Returns: the gate's error if the origin's bytes do not match the digest.
+    func downloadAgain(_ file: FileContent, from origin: Reference) async throws -> AgentError? {
+        let source: FilePieces.Source = FilePieces.Source(
+            origin: origin, fetcher: layers.fetcher, peers: nil, work: layers.work, scratchDirectory: directory,
+            relays: relays)
+        let mismatch: Monitor<AgentError?> = Monitor(nil)
+        let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(file.layerID) { [self] in
+            let download: FilePieces = FilePieces(SharedFile(file, key: nil), from: source, route: .origin)
+            defer {
+                download.abandon()
+                written.withLock { $0[file.layerID] = nil }
+            }
+            try await layers.turns.run("\(file.layerID)") {
+                guard let draft = try await layers.gate.beginFile(file, again: true) else { return }
+                download.start(draft: draft)
+                let error: AgentError? = try await attempt(download)
+                mismatch.withLock { $0 = error }
+            }
+        }
+        guard isNew else { throw AgentError(.incomplete, "file \(file.digest) is being downloaded") }
+        try await flight.wait()
+        return mismatch.withLock { $0 }
+    }
+
+    private func pull(_ job: Job, _ download: FilePieces) async throws {
+        while true {
+            try Task.checkCancellation()
+            download.retain()
+            let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(job.layer) { [self] in
+                let claim: FileLedger.Claim = ledger.claim([job.layer: job.access])
+                defer {
+                    ledger.end(claim)
+                    download.release()
+                    written.withLock { $0[job.layer] = nil }
+                }
+                try await turns.run(download.source.origin.name) {
+                    try await layers.turns.run("\(job.layer)") { try await bring(job, download) }
+                }
+                try await ledger.record(job.access, to: job.layer)
+            }
+            if isNew { return try await flight.wait() }
+            download.release()
+            // The other pull's result does not count: it may have another origin, and other rights.
+            try? await flight.wait()
+        }
+    }
+
+    private func bring(_ job: Job, _ first: FilePieces) async throws {
+        if let data = job.file.data { return try await layers.gate.writeFile(job.file.content, bytes: data) }
+        let isAdmitted: Bool = await ledger.admits(job.access, to: job.layer)
+        var download: FilePieces = first
+        var evidence: [FilePieces.Evidence] = []
+        defer {
+            if job.isDuplicate || download.phase != .verified { download.abandon() }
+            if download !== first { download.release() }
+        }
+        while let draft = try await layers.gate.beginFile(job.file.content, again: !isAdmitted) {
+            download.start(draft: draft)
+            guard let mismatch = try await attempt(download) else { return await download.blame(by: evidence) }
+            guard download.route != .pastCaches else {
+                throw RegistryError(
+                    .digestMismatch,
+                    "\(download.source.origin.name) serves corrupt data for \(job.file.path.debugDescription): "
+                        + mismatch.message)
+            }
+            let fromPeers: [FilePieces.Evidence] = try await download.evidence()
+            evidence += fromPeers
+            download.abandon()
+            download = FilePieces(first.file, from: first.source, route: fromPeers.isEmpty ? .pastCaches : .origin)
+            await first.source.peers?.join([download])
+        }
+    }
+
+    /// Writes a whole file. Returns the gate's error if the bytes do not match the digest.
+    private func attempt(_ download: FilePieces) async throws -> AgentError? {
+        let layer: Digest = download.file.layer
+        do { try await writer.write(download) { bytes in written.withLock { $0[layer] = bytes } } } catch {
+            // A separate task, so that the request is sent even if this one is cancelled.
+            await Task { await layers.gate.giveUpLayer(layer) }.value
+            throw error
+        }
+        do throws(AgentError) { try await layers.gate.endLayer(layer) } catch {
+            guard error.errno == EIO else { throw error }
+            return error
+        }
+        download.noteVerified()
+        return nil
+    }
+}

@@ -1,0 +1,153 @@
+import AgentTelemetry
+import ChunkModel
+import Cluster
+import Concurrency
+import ControlAPI
+import Fetching
+import Integrity
+import Logging
+import OCISpec
+import RegistryClient
+import Telemetry
+
+/// Gives the gate the files of a model, and decides which of its stored files the model may use.
+@ImageActor
+struct ModelPuller {
+    /// Files whose keys are derived at once, with four small requests each.
+    private static let proofsAtOnce: Int = 8
+
+    let parts: ImageDependencies
+    let table: ImageTable
+    let recorder: ImageRecorder
+    let images: ImagePuller
+    let files: FilePuller
+    /// One pull per repository looks for indexes at a time. A second would find files that are not in the ledger yet.
+    let lookups: Turns = Turns(each: 1, all: .max)
+
+    /// The manifest with all its layers and file keys.
+    func pull(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+        if manifest.missingLayers.isEmpty {
+            if manifest.isAdmitted { return manifest }
+            // The node's administrator may use any model on it, even while its origin is unavailable.
+            if table.states[manifest.digest] != nil, RegistryClient.requester?.isExclusive != true {
+                var keyed: ImageManifest = await withKeys(await recorder.withOrigins(manifest))
+                keyed.isAdmitted = true
+                return keyed
+            }
+        }
+        return try await images.space.keepingLayers(of: manifest) { try await admit(manifest, progress: progress) }
+    }
+
+    /// Adds the file keys to a model that is on the node. If they cannot be derived, the manifest's key stands in.
+    func withKeys(_ manifest: ImageManifest) async -> ImageManifest {
+        guard parts.cluster != nil, let key = await images.peers.sharing(of: manifest)?.key else { return manifest }
+        var keyed: ImageManifest = manifest
+        do {
+            keyed.fileKeys = Self.keys(try await jobs(for: manifest, at: manifest.reference, isPublic: false))
+        } catch {
+            parts.logger.warning(
+                "the files of a model are not shared with peers, because access to them could not be shown",
+                metadata: ["manifest": "\(manifest.digest)", "error": "\(error)"])
+            for layer in manifest.layers where layer.isFile { keyed.fileKeys[layer.archive] = key }
+        }
+        return keyed
+    }
+
+    /// Only the requested repository counts here. Others that have the same manifest say nothing about this request.
+    private func admit(_ requested: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+        let origin: Reference = requested.requested
+        let sharing: SharingPolicy.SharingKey? = await images.peers.sharing(of: requested, at: origin)
+        let all: [FilePuller.Job] = try await jobs(
+            for: requested, at: origin, isPublic: sharing.map { $0.key == nil } ?? false)
+        var manifest: ImageManifest = requested
+        manifest.fileKeys = Self.keys(all)
+        try await images.space.inGate {
+            try await files.pull(all.filter { $0.file.data != nil }, from: origin, peers: nil)
+        }
+        manifest = try await indexed(manifest, all)
+        let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
+        let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
+        let archiveBytes: UInt64 = manifest.missingArchives.reduce(0) { $0 + $1.descriptor.size }
+        try await images.space.makeRoom(for: files.unwritten(needed) + archiveBytes, of: origin.name)
+        manifest = try await images.download(manifest) { done, _ in
+            progress(min(done, archiveBytes), archiveBytes + fileBytes)
+        }
+        if !needed.isEmpty {
+            try await images.space.inGate {
+                try await files.pull(needed, from: origin, peers: sharing == nil ? nil : parts.cluster?.files) {
+                    progress(archiveBytes + $0, archiveBytes + fileBytes)
+                }
+            }
+            parts.metrics.layers["pulled"].increment(by: UInt64(needed.count))
+            parts.logger.info(
+                "files pulled",
+                metadata: ["manifest": "\(manifest.digest)", "files": "\(needed.count)", "bytes": "\(fileBytes)"])
+            manifest = await images.loader.located(manifest)
+        }
+        guard manifest.missingLayers.isEmpty else {
+            throw AgentError(.incomplete, "files of \(origin.name) were removed in the meantime: try again")
+        }
+        manifest.isAdmitted = true
+        return manifest
+    }
+
+    /// One job for each distinct file with data. A key that the same repository has shown before is reused.
+    private func jobs(
+        for manifest: ImageManifest, at origin: Reference, isPublic: Bool
+    ) async throws -> [FilePuller.Job] {
+        var seen: Set<FileContent> = []
+        let distinct: [FileList.File] = manifest.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
+        if isPublic { return distinct.map { FilePuller.Job($0, FileAccess(secret: nil, repository: origin.name)) } }
+        return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, parts] file in
+            let known: [FileAccess] = await files.ledger.entries(of: file.content.layerID)
+            if let access = known.last(where: { $0.secret != nil && $0.repository == origin.name }) {
+                return FilePuller.Job(file, access)
+            }
+            return FilePuller.Job(file, try await FileAccess.prove(file, at: origin, parts.registry))
+        }
+    }
+
+    private static func keys(_ jobs: [FilePuller.Job]) -> [Digest: ManifestKey] {
+        jobs.reduce(into: [:]) { $0[$1.layer] = $1.access.key }
+    }
+
+    /// Adds the files that have a trusted index. Only those with access obtain an index, so it counts like a download.
+    private func indexed(_ manifest: ImageManifest, _ jobs: [FilePuller.Job]) async throws -> ImageManifest {
+        try await lookups.run(manifest.requested.name) { @Sendable [files, images] in
+            let claim: FileLedger.Claim = files.ledger.claim(jobs.reduce(into: [:]) { $0[$1.layer] = $1.access })
+            defer { files.ledger.end(claim) }
+            let before: ImageManifest = await images.loader.located(manifest)
+            // A stored file also looks missing when the gate is too busy to answer.
+            var absent: Set<Digest> = []
+            for layer in before.missingLayers {
+                do throws(AgentError) { _ = try await images.parts.gate.layerIndex(layer.archive) } catch {
+                    if error.refusal == .notFound { absent.insert(layer.archive) }
+                }
+            }
+            let after: ImageManifest = await images.indexes.indexed(before)
+            let added: Set<Digest> = absent.subtracting(after.missingLayers.map(\.archive))
+            for job in jobs where added.contains(job.layer) && !claim.isContested(job.layer) {
+                try await files.ledger.record(job.access, to: job.layer)
+            }
+            return after
+        }
+    }
+
+    /// The files to download: those that the gate lacks, and those that it has only under other rights.
+    private func needed(_ jobs: [FilePuller.Job], in manifest: ImageManifest) async throws -> [FilePuller.Job] {
+        let missing: Set<Digest> = Set(manifest.missingLayers.map(\.archive))
+        var needed: [FilePuller.Job] = []
+        for var job in jobs {
+            if !missing.contains(job.layer), try await files.keep(job) {
+                if await files.ledger.admits(job.access, to: job.layer) {
+                    // This only saves deriving the key again, so a full disk is no reason to fail.
+                    try? await files.ledger.record(job.access, to: job.layer)
+                    continue
+                }
+                job.isDuplicate = true
+            }
+            needed.append(job)
+        }
+        return needed
+    }
+}
