@@ -129,16 +129,5 @@ package struct HTTPURL: Hashable, Sendable, CustomStringConvertible {
     }
 
     /// Percent-encodes everything but RFC 3986 unreserved characters, for one query value.
-    package static func encodeQueryValue(_ text: some StringProtocol) -> String {
-        let digits = Array("0123456789ABCDEF".utf8)
-        var out: [UInt8] = []
-        for unit in text.utf8 {
-            if unit.isAlphanumeric || "-._~".utf8.contains(unit) {
-                out.append(unit)
-            } else {
-                out += [UInt8(ascii: "%"), digits[Int(unit >> 4)], digits[Int(unit & 15)]]
-            }
-        }
-        return String(decoding: out, as: UTF8.self)
-    }
+    package static func encodeQueryValue(_ text: some StringProtocol) -> String { PercentEncoding.encode(text) }
 }

@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// The reason why foreign text or a foreign document does not follow the OCI specifications or chunkd's image layout.
 ///
 /// Value type, safe to use from any thread.
@@ -11,6 +13,7 @@ package struct OCISpecError: Error, Equatable, Sendable, CustomStringConvertible
         case invalidDocument = "invalid_document"
         case limitExceeded = "limit_exceeded"
         case noMatchingPlatform = "no_matching_platform"
+        case noMatchingFile = "no_matching_file"
         case notChunkdImage = "not_chunkd_image"
     }
 
@@ -35,11 +38,12 @@ package struct OCISpecError: Error, Equatable, Sendable, CustomStringConvertible
 /// Limits on what OCISpec parses. Documents as a whole are bounded by `Limits.maxManifestSize` before they get here.
 package enum OCILimits {
     /// Bytes of a reference: name 255 + tag 128 + digest 71 + separators, rounded up (distribution/reference).
+    /// A selection comes on top: see `FileSelection.maxLength`.
     package static let maxReferenceLength = 512
     /// Bytes of registry host, port and repository path together (distribution/reference `NameTotalLengthMax`).
     package static let maxNameLength = 255
-    /// Layers in one manifest. Ordinary images have at most 500 (overlayfs); ours 1 + 2 × `Limits.maxBlobsPerImage`.
-    package static let maxLayers = 512
+    /// Layers in one manifest. A model has one for each file; container images have at most 500 (overlayfs).
+    package static let maxLayers = Limits.maxFilesPerModel
     /// Manifests in one image index.
     package static let maxIndexManifests = 512
     /// Annotations on one document or descriptor.

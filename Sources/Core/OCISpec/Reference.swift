@@ -1,17 +1,28 @@
 import ChunkModel
 
-/// The name of an image in a registry: `HOST[:PORT]/REPOSITORY[:TAG][@sha256:…]`.
+/// The name of an image in a registry: `HOST[:PORT]/REPOSITORY[:TAG][@sha256:…]`, or of a model on the Hugging Face
+/// Hub: `hf://ORG/MODEL[@REVISION][@sha256:…]`. A selection of files may follow either.
 ///
 /// The grammar is that of distribution/reference (`reference.go`, `regexp.go`), with one difference: the registry is
 /// never guessed. A reference without a registry host is an error that says so, unless it has skopeo's `docker://`, after
 /// which it means Docker Hub. There, a name of one word is in `library`. Value type, safe on any thread.
 package struct Reference: Hashable, Sendable, CustomStringConvertible {
-    /// Host and optional port, in lower case, as in a URL: `registry.example:5000`, `[::1]:5000`.
+    /// Host and optional port, in lower case, as in a URL: `registry.example:5000`, `[::1]:5000`. For the Hub it is
+    /// `hubRegistry`.
     package let registry: String
     /// Repository path, without leading or trailing slash.
     package let repository: String
+    /// For the Hub, the revision.
     package let tag: String?
     package let digest: Digest?
+    package private(set) var selection: FileSelection = .all
+
+    /// Stands for the Hub, whose address is configured. No registry can have this name.
+    package static let hubRegistry: String = "hf"
+    /// The revision that is used when none is given.
+    package static let defaultRevision: String = "main"
+
+    package var isHub: Bool { registry == Self.hubRegistry }
 
     /// The target of a manifest request.
     package enum Target: Hashable, Sendable, CustomStringConvertible {
@@ -29,21 +40,40 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     /// The tag that is used when none is given.
     package static let defaultTag = "latest"
 
-    /// The digest when there is one (it wins over the tag), else the tag, else `latest`.
+    /// The digest when there is one (it wins over the tag), else the tag, else `latest` or `main`.
     package var target: Target {
         if let digest { return .digest(digest) }
-        return .tag(tag ?? Self.defaultTag)
+        return .tag(tag ?? (isHub ? Self.defaultRevision : Self.defaultTag))
     }
 
     /// Parses a reference; `OCISpecError` with `invalidReference` or `missingRegistry` says what is wrong with it.
     package init(_ string: some StringProtocol) throws(OCISpecError) {
+        let bytes: [UInt8] = Array(string.utf8)
+        let mark: Int? = bytes.firstIndex(of: UInt8(ascii: "?"))
+        let plain: Reference = try Reference(withoutSelection: Array(bytes[..<(mark ?? bytes.endIndex)]))
+        guard let mark else {
+            self = plain
+            return
+        }
+        self = try plain.with(try FileSelection(query: bytes[(mark + 1)...]))
+    }
+
+    private init(_ name: HubName) {
+        (registry, repository, tag, digest) = (Self.hubRegistry, name.repository, name.revision, name.digest)
+    }
+
+    private init(withoutSelection bytes: [UInt8]) throws(OCISpecError) {
+        let string: String = String(decoding: bytes, as: UTF8.self)
         let quoted = OCISpecError.quote(string)
-        let bytes = Array(string.utf8)
         guard !bytes.isEmpty else { throw OCISpecError(.invalidReference, "reference is empty") }
         guard bytes.count <= OCILimits.maxReferenceLength else {
             throw OCISpecError(
                 .invalidReference,
                 "reference \(quoted) has \(bytes.count) bytes, limit \(OCILimits.maxReferenceLength)")
+        }
+        if bytes.starts(with: HubName.scheme.utf8) {
+            self.init(try HubName(bytes.dropFirst(HubName.scheme.utf8.count)))
+            return
         }
         var rest = try Self.withoutScheme(bytes)
         var digest: Digest?
@@ -56,7 +86,7 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
             rest = rest[..<at]
         }
         guard let slash = rest.firstIndex(of: UInt8(ascii: "/")), Self.looksLikeHost(rest[..<slash]) else {
-            let onHub: Reference? = try? Reference(Self.dockerHubHosts[0] + "/" + String(string))
+            let onHub: Reference? = try? Reference(Self.dockerHubHosts[0] + "/" + string)
             throw OCISpecError(
                 .missingRegistry,
                 "reference \(quoted) names no registry: write HOST[:PORT]/REPOSITORY[:TAG][@DIGEST]"
@@ -83,6 +113,9 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         guard let mark = bytes.firstRange(of: Array("://".utf8)) else { return bytes[...] }
         let rest: ArraySlice<UInt8> = bytes[mark.upperBound...]
         guard bytes[..<mark.lowerBound].elementsEqual("docker".utf8) else {
+            if rest.starts(with: "huggingface.co/".utf8) {
+                throw OCISpecError(.invalidReference, "for a model on the Hub, write hf://ORG/MODEL[@REVISION]")
+            }
             // The rest is not quoted if it has user information, which may be a password.
             let hasUser: Bool = rest.prefix { $0 != UInt8(ascii: "/") }.contains(UInt8(ascii: "@"))
             let instead: String =
@@ -126,30 +159,73 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     private init(unchecked other: Reference, tag: String?, digest: Digest?) {
         registry = other.registry
         repository = other.repository
+        selection = other.selection
         self.tag = tag
         self.digest = digest
     }
 
-    /// The same image pinned to a digest; the tag is kept for display.
+    /// The same image pinned to a digest; the tag and the selection are kept.
     package func pinned(to digest: Digest) -> Reference { Reference(unchecked: self, tag: tag, digest: digest) }
 
     /// Another manifest of the same repository.
-    package func byDigest(_ digest: Digest) -> Reference { Reference(unchecked: self, tag: nil, digest: digest) }
+    package func byDigest(_ digest: Digest) -> Reference {
+        Reference(unchecked: withoutSelection, tag: nil, digest: digest)
+    }
+
+    /// The reference that gives this image on any node at any time. A generated manifest cannot be requested by its
+    /// digest, so the reference names what it was generated from.
+    package func pinned(to digest: Digest, manifest: Manifest) -> Reference {
+        if isHub { return Reference(unchecked: self, tag: manifest.hubCommit ?? tag, digest: digest) }
+        return pinned(to: selection == .all ? digest : manifest.selectedFrom ?? digest)
+    }
+
+    /// Adds patterns to the selection, and replaces its layout unless that is nil.
+    package func selecting(
+        include: [String], exclude: [String], layout: FileSelection.Layout?
+    ) throws(OCISpecError) -> Reference {
+        try with(
+            try FileSelection(
+                include: selection.include + include, exclude: selection.exclude + exclude,
+                layout: layout ?? selection.layout))
+    }
+
+    private func with(_ selection: FileSelection) throws(OCISpecError) -> Reference {
+        guard isHub || selection.layout == .plain else {
+            throw OCISpecError(.invalidReference, "the layout \(selection.layout.rawValue) needs an hf:// reference")
+        }
+        var copy: Reference = self
+        copy.selection = selection
+        return copy
+    }
+
+    package var withoutSelection: Reference {
+        var copy: Reference = self
+        copy.selection = .all
+        return copy
+    }
 
     /// The same repository with another target.
     package func at(_ target: Target) throws(OCISpecError) -> Reference {
         switch target {
         case .digest(let digest): return byDigest(digest)
         case .tag(let tag):
+            if isHub { return try Reference("\(name)@\(PercentEncoding.encode(tag))") }
             return try Reference(registry: registry, repository: repository, tag: tag)
         }
     }
 
-    /// `HOST[:PORT]/REPOSITORY`.
-    package var name: String { registry + "/" + repository }
+    /// `HOST[:PORT]/REPOSITORY` or `hf://ORG/MODEL`.
+    package var name: String { (isHub ? HubName.scheme : registry + "/") + repository }
+
+    /// The text with the default tag or revision, unless there is a digest.
+    package var canonical: String {
+        digest == nil ? Reference(unchecked: self, tag: target.description, digest: nil).description : description
+    }
 
     package var description: String {
-        name + (tag.map { ":" + $0 } ?? "") + (digest.map { "@" + $0.description } ?? "")
+        let version: String = tag.map { isHub ? "@" + PercentEncoding.encode($0, keeping: "/") : ":" + $0 } ?? ""
+        let pin: String = digest.map { "@\($0)" } ?? ""
+        return name + version + pin + selection.suffix
     }
 }
 

@@ -1,4 +1,5 @@
-/// A pattern for repositories in settings: `HOST[:PORT]/REPOSITORY`, or the beginning of such a name and `*`.
+/// A pattern for repositories in settings: `HOST[:PORT]/REPOSITORY`, `hf://ORG/MODEL`, or the beginning of such a name
+/// and `*`.
 ///
 /// A pattern that matches no repository is refused, since it would protect nothing in a list of images that must not be
 /// shared. Value type, safe on any thread.
@@ -18,18 +19,24 @@ package struct RepositoryPattern: Hashable, Sendable {
     /// Parses a pattern; nil when no repository's name can match it.
     package init?(_ pattern: some StringProtocol) {
         isPrefix = pattern.hasSuffix("*")
-        text = isPrefix ? String(pattern.dropLast()) : String(pattern)
-        let names = isPrefix ? Self.ends.map { [text] in text + $0 } : [text]
+        let given: String = isPrefix ? String(pattern.dropLast()) : String(pattern)
+        let isHub: Bool = given.hasPrefix(HubName.scheme)
+        text = isHub ? given.lowercased() : given
+        let ends: [String] = isHub ? ["a"] : Self.ends
+        let names = isPrefix ? ends.map { [text] in text + $0 } : [text]
         guard names.contains(where: Self.isName) else { return nil }
     }
 
     /// Whether the pattern matches a repository's name, `HOST[:PORT]/REPOSITORY`.
     package func matches(_ name: String) -> Bool {
-        let name = isInAnyRegistry ? String(name.drop { $0 != "/" }.dropFirst()) : Self.normalForm(name)
+        let full: String = Self.normalForm(name)
+        let name: String = isInAnyRegistry ? String(full.drop { $0 != "/" }.drop { $0 == "/" }) : full
         return isPrefix ? name.utf8.starts(with: text.utf8) : name == text
     }
 
     private static func normalForm(_ name: String) -> String {
+        // Another spelling of a Hub repository must not escape a pattern.
+        if name.hasPrefix(HubName.scheme) { return name.lowercased() }
         guard let other = otherNames.first(where: { name.hasPrefix($0) }) else { return name }
         return dockerHub + name.dropFirst(other.count)
     }
@@ -94,6 +101,12 @@ package struct RepositoryPattern: Hashable, Sendable {
 
         init(_ pattern: some StringProtocol) {
             var text = pattern.lowercased()
+            if text.hasPrefix(HubName.scheme) {
+                let name: Substring = text.prefix { $0 != "@" && $0 != "?" }
+                (isTree, pathWithoutRegistry) = (name.hasSuffix("/"), nil)
+                full = String(name.dropLast(isTree ? 1 : 0))
+                return
+            }
             if let scheme = text.firstRange(of: "://") { text.removeSubrange(..<scheme.upperBound) }
             if let digest = text.firstIndex(of: "@") { text.removeSubrange(digest...) }
             if let slash = text.lastIndex(of: "/") {

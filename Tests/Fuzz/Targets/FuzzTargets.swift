@@ -30,6 +30,10 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "mirror-request", run: fuzzMirrorRequest),
         FuzzTarget(name: "node-report", run: fuzzNodeReport),
         FuzzTarget(name: "ui-request", run: UIRequestTarget.run),
+        FuzzTarget(name: "file-list", run: fuzzFileList),
+        FuzzTarget(name: "hub-listing", run: fuzzHubListing),
+        FuzzTarget(name: "hub-text", run: fuzzHubText),
+        FuzzTarget(name: "volume-attributes", run: fuzzVolumeAttributes),
         FuzzTarget(name: "node-labels", run: fuzzNodeLabels),
     ] + layerFuzzTargets + deflateFuzzTargets + peerFuzzTargets + gossipFuzzTargets + traceFuzzTargets
     + textFuzzTargets + fstabFuzzTargets

@@ -1,0 +1,63 @@
+import ChunkModel
+
+/// What follows `hf://` in a reference: `[ORG/]MODEL[@REVISION][@sha256:…]`.
+struct HubName {
+    static let scheme: String = "hf://"
+    private static let maxComponentLength: Int = 96
+    /// Limit of a revision in bytes, percent-encoded.
+    private static let maxRevisionLength: Int = 200
+
+    let repository: String
+    private(set) var revision: String?
+    private(set) var digest: Digest?
+
+    init(_ bytes: ArraySlice<UInt8>) throws(OCISpecError) {
+        var parts: [ArraySlice<UInt8>] = bytes.split(separator: UInt8(ascii: "@"), omittingEmptySubsequences: false)
+        repository = try Self.repository(parts.removeFirst())
+        if let last = parts.last, last.starts(with: "sha256:".utf8) {
+            digest = Digest(String(decoding: parts.removeLast(), as: UTF8.self))
+            guard digest != nil else { throw Self.invalid("after 'sha256:' expected 64 lower-case hex digits") }
+        }
+        guard let text = parts.first else { return }
+        guard parts.count == 1, let decoded = PercentEncoding.decode(text), Self.isRevision(decoded) else {
+            throw Self.invalid("expected one branch, tag or commit of up to \(Self.maxRevisionLength) bytes after '@'")
+        }
+        revision = decoded
+    }
+
+    /// The reference is not quoted, since it may have the form `USER:TOKEN@…`.
+    private static func invalid(_ reason: String) -> OCISpecError {
+        OCISpecError(.invalidReference, "invalid reference: \(reason). Write hf://ORG/MODEL[@REVISION][@sha256:HEX]")
+    }
+
+    private static func repository(_ bytes: ArraySlice<UInt8>) throws(OCISpecError) -> String {
+        var names: [String] = bytes.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false)
+            .map { String(decoding: $0, as: UTF8.self) }
+        if names.count == 3, names[0] == "models" { names.removeFirst() }
+        guard names.count == 1 || !["datasets", "spaces", "buckets"].contains(names[0]) else {
+            throw invalid("only model repositories are supported, not \(names[0])")
+        }
+        guard !bytes.contains(UInt8(ascii: ":")) else { throw invalid("a revision follows '@', not ':'") }
+        guard names.count <= 2 else { throw invalid("it cannot name a host or a path; select files with --include") }
+        guard names.allSatisfy(isComponent), names.last?.hasSuffix(".git") == false else {
+            throw invalid("expected names of 1 to \(maxComponentLength) letters, digits, '_' and inner '.' or '-'")
+        }
+        return names.joined(separator: "/")
+    }
+
+    /// The rule of the Hub's client. `--` is reserved because it stands for `/` in the cache layout.
+    private static func isComponent(_ name: String) -> Bool {
+        func isWord(_ unit: UInt8) -> Bool { unit.isAlphanumeric || unit == UInt8(ascii: "_") }
+        guard let first = name.utf8.first, let last = name.utf8.last, isWord(first), isWord(last) else { return false }
+        return name.utf8.count <= maxComponentLength && name.utf8.allSatisfy { isWord($0) || "-.".utf8.contains($0) }
+            && !name.contains("--") && !name.contains("..")
+    }
+
+    /// The main rules of git-check-ref-format(1).
+    private static func isRevision(_ text: String) -> Bool {
+        PercentEncoding.encode(text).utf8.count <= maxRevisionLength && !text.contains("..")
+            && text.utf8.allSatisfy { $0 > 32 && $0 != 127 && !"~^:?*[\\".utf8.contains($0) }
+            && text.utf8.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false)
+                .allSatisfy { !$0.isEmpty && $0.first != UInt8(ascii: ".") }
+    }
+}

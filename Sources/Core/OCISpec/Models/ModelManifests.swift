@@ -1,0 +1,95 @@
+import ChunkModel
+
+/// Annotations of the manifests that chunkd generates: docs/internals/formats/hub.md, "Manifests".
+package enum ModelAnnotations {
+    package static let repository: String = "dev.chunkd.hub.repository"
+    package static let commit: String = "dev.chunkd.hub.commit"
+    package static let layout: String = "dev.chunkd.hub.layout"
+    package static let selectedFrom: String = "dev.chunkd.model.selected-from"
+    /// A hash that takes real access to compute. It makes the manifest's bytes a secret.
+    package static let access: String = "dev.chunkd.model.access"
+}
+
+extension Manifest {
+    /// The commit of a model from the Hub.
+    package var hubCommit: String? { HubSnapshot(annotations: annotations)?.commit }
+    /// The digest of the published artifact of which this manifest is a selection.
+    package var selectedFrom: Digest? { annotations[ModelAnnotations.selectedFrom].flatMap { Digest($0) } }
+}
+
+/// A commit of a Hub repository in one layout. Value type.
+package struct HubSnapshot: Equatable, Sendable {
+    package let repository: String
+    package let commit: String
+    package let layout: FileSelection.Layout
+
+    package init(repository: String, commit: String, layout: FileSelection.Layout) {
+        (self.repository, self.commit, self.layout) = (repository, commit, layout)
+    }
+
+    /// Nil unless these are the annotations of a manifest from `list`.
+    package init?(annotations: [String: String]) {
+        guard let repository = annotations[ModelAnnotations.repository],
+            let commit = annotations[ModelAnnotations.commit], HubRevision.isGitID(commit),
+            let layout = annotations[ModelAnnotations.layout].flatMap({ FileSelection.Layout(rawValue: $0) })
+        else { return nil }
+        self.init(repository: repository, commit: commit, layout: layout)
+    }
+
+    private var cacheDirectory: String { "models--" + repository.replacing("/", with: "--") }
+    private var prefix: String { layout == .plain ? "" : "\(cacheDirectory)/snapshots/\(commit)/" }
+
+    /// The path in the repository of a file of `list`; nil for `refs/main`, whose content is the commit.
+    package func publishedPath(of file: FileList.File) -> String? {
+        file.data == nil ? String(decoding: file.path.utf8.dropFirst(prefix.utf8.count), as: UTF8.self) : nil
+    }
+
+    /// Lays out files that have their published paths. `hash` is SHA-256.
+    package func list(
+        _ files: [FileList.File], access: Digest?, hash: ([UInt8]) -> Digest
+    ) throws(OCISpecError) -> FileList {
+        let prefix: String = prefix
+        var placed: [FileList.File] = files.map {
+            FileList.File(path: prefix + $0.path, size: $0.size, digest: $0.digest)
+        }
+        if layout == .hubCache {
+            let data: [UInt8] = Array(commit.utf8)
+            let path: String = "\(cacheDirectory)/refs/\(Reference.defaultRevision)"
+            placed.append(FileList.File(path: path, size: UInt64(data.count), digest: hash(data), data: data))
+        }
+        var annotations: [String: String] = [
+            ModelAnnotations.repository: repository, ModelAnnotations.commit: commit,
+            ModelAnnotations.layout: layout.rawValue,
+        ]
+        annotations[ModelAnnotations.access] = access?.hex
+        do throws(FileList.Invalid) { return try FileList(files: placed, annotations: annotations) } catch {
+            throw OCISpecError(.invalidDocument, error.description)
+        }
+    }
+}
+
+extension FileList {
+    /// The selected part of the artifact `published`. A tar layer is selected as a whole, by its name.
+    package func selected(
+        by selection: FileSelection, from published: Digest, access: Digest
+    ) throws(OCISpecError) -> FileList {
+        let names: [String] = archives.compactMap(\.path)
+        guard names.count == archives.count else {
+            throw OCISpecError(.invalidDocument, "its tar layers have no names, so files cannot be selected")
+        }
+        // The name may be a directory's, which `NAME/` and `NAME/*` should match too.
+        let excluding: FileSelection = try FileSelection(exclude: selection.exclude)
+        try selection.check(files.map(\.path) + names + names.map { $0 + "/" })
+        let kept: [Archive] = zip(archives, names).compactMap { archive, name in
+            let forms: [String] = [name, name + "/"]
+            return forms.contains(where: selection.matches) && forms.allSatisfy(excluding.matches) ? archive : nil
+        }
+        let annotations: [String: String] = [
+            ModelAnnotations.selectedFrom: published.description, ModelAnnotations.access: access.hex,
+        ]
+        do throws(Invalid) {
+            return try FileList(
+                files: files.filter { selection.matches($0.path) }, archives: kept, annotations: annotations)
+        } catch { throw OCISpecError(.invalidDocument, error.description) }
+    }
+}

@@ -1,0 +1,32 @@
+import ChunkModel
+
+/// Percent-encoding (RFC 3986 section 2.1).
+enum PercentEncoding {
+    /// Encodes everything but unreserved characters and those of `kept`.
+    static func encode(_ text: some StringProtocol, keeping kept: String = "") -> String {
+        let digits: [UInt8] = Array("0123456789ABCDEF".utf8)
+        var out: [UInt8] = []
+        for unit in text.utf8 {
+            if unit.isAlphanumeric || "-._~".utf8.contains(unit) || kept.utf8.contains(unit) {
+                out.append(unit)
+            } else {
+                out += [UInt8(ascii: "%"), digits[Int(unit >> 4)], digits[Int(unit & 15)]]
+            }
+        }
+        return String(decoding: out, as: UTF8.self)
+    }
+
+    /// Nil for an incomplete escape, or if the result is not UTF-8.
+    static func decode(_ bytes: ArraySlice<UInt8>) -> String? {
+        var rest: ArraySlice<UInt8> = bytes
+        var out: [UInt8] = []
+        while var unit = rest.popFirst() {
+            if unit == UInt8(ascii: "%") {
+                guard let high = rest.popFirst()?.hexValue, let low = rest.popFirst()?.hexValue else { return nil }
+                unit = high << 4 | low
+            }
+            out.append(unit)
+        }
+        return String(validating: out, as: UTF8.self)
+    }
+}
