@@ -35,10 +35,18 @@
 # credentials:
 #   # Where to keep the credentials that containerd sends to the mirror, for lazy reads of that repository until its images are complete.
 #   fromPulls: off
+#   # Where to keep a volume's Secret or chunkctl's Hub token, for lazy reads and repairs while the node has an image of that repository.
+#   fromRequests: disk
 #   # The kubelet's credential provider configuration. Its plugins renew expired credentials. Empty: none.
 #   providerConfig: ""
 #   # Directory of the plugins that `credentials.providerConfig` names.
 #   providerBinDir: ""
+
+# hub:
+#   # The Hugging Face Hub, or a mirror of it, for `hf://` references. Empty: the variable HF_ENDPOINT, else the public Hub.
+#   endpoint: ""
+#   # File with the node's token for that endpoint. It is reloaded when it changes. Empty: the variable HF_TOKEN, else the Hub client's token file.
+#   tokenFile: ""
 
 # proxy:
 #   # Proxy for plain HTTP. Empty: the variable HTTP_PROXY.

@@ -1,5 +1,7 @@
 import ChunkModel
+import Concurrency
 import HTTPTransfer
+import Integrity
 import OCISpec
 import Synchronization
 
@@ -20,8 +22,8 @@ extension RegistryClient {
     /// the blob's size from its descriptor, checked against what the registry says. The sink is called on the transfer
     /// thread: `.stop` ends the read without an error; after `.pause` the control's `resume()` offers the same bytes
     /// again. `bypassingCaches` asks the registry itself, past mirrors, remembered redirects and HTTP caches. It is for
-    /// a retry after wrong bytes. `waitsForCache` keeps trying while a pull-through cache fetches the blob; a caller
-    /// with retries and other sources of its own turns it off.
+    /// a retry after wrong bytes. `waitsForCache` keeps trying while a pull-through cache fetches the blob, or the
+    /// Hub's rate limit lasts; a caller with retries and other sources of its own turns it off.
     package func blobRange(
         _ digest: Digest, of reference: Reference, range: Range<UInt64>, totalSize: UInt64? = nil,
         priority: TransferPriority = .onDemand, control: TransferControl? = nil, bypassingCaches: Bool = false,
@@ -32,7 +34,17 @@ extension RegistryClient {
                 .sizeMismatch, "bytes \(range) of a blob of \(totalSize.map(String.init) ?? "2^63") bytes")
         }
         guard !range.isEmpty else { return RangeResult(host: reference.registry, exchanges: 0, isRangeIgnored: false) }
+        if let client = try exclusiveClient(for: reference) {
+            return try await client.blobRange(
+                digest, of: reference, range: range, totalSize: totalSize, priority: priority, control: control,
+                bypassingCaches: bypassingCaches, waitsForCache: waitsForCache, sink: sink)
+        }
         let progress = RangeProgress(RangeReader(wanted: range, totalSize: totalSize), sink: sink)
+        if reference.isHub {
+            return try await hubRange(
+                digest, of: reference, progress, priority: priority, control: control,
+                bypassingCaches: bypassingCaches, waits: waitsForCache)
+        }
         // A read of the first byte only checks what a blob is, or that it exists.
         let spooledSize: UInt64? = range == 0..<1 ? nil : totalSize
         let end: ContinuousClock.Instant = .now + longWait
@@ -72,7 +84,7 @@ extension RegistryClient {
     private static var maxResponses: Int { 64 }
 
     /// Reads a range. Each request begins at the end of the last response, until the range is complete.
-    private func readRange(
+    func readRange(
         _ call: RegistryCall, _ target: BlobTarget, _ progress: RangeProgress, attempts: Int
     ) async throws(RegistryError) -> RangeResult {
         var call = call
@@ -173,6 +185,13 @@ extension RegistryClient {
             throw RegistryError(
                 .tooLarge, "blob \(descriptor.digest.short) has \(descriptor.size) bytes, limit \(limit)")
         }
+        // The config of a generated manifest is in no repository.
+        let empty: [UInt8] = FileList.canonicalConfig
+        if descriptor.mediaType == MediaTypes.ociEmpty, descriptor.size == empty.count,
+            descriptor.digest == SHA256.hash(empty)
+        {
+            return empty
+        }
         let buffer: BlobBuffer = BlobBuffer(capacity: Int(descriptor.size))
         try await read(descriptor, of: reference, priority: priority, into: buffer)
         return buffer.bytes
@@ -212,10 +231,35 @@ final class RangeProgress: Sendable {
         }
     }
 
-    /// Continues from a copy of the blob, whose pieces go to `take`. Returns the range that is still wanted.
-    func beginCopy() -> Range<UInt64> {
+    /// Reads the rest from a local copy of the blob. `piece` returns the first bytes of a range, at least one.
+    func copy(
+        control: TransferControl?, from piece: (Range<UInt64>) async throws(RegistryError) -> [UInt8]
+    ) async throws(RegistryError) {
         state.withLock { $0.reader.acceptCopy() }
-        return rest
+        let resumes: Resumes = Resumes()
+        control?.onResume { resumes.add() }
+        defer { control?.onResume(nil) }
+        while !isDone {
+            let bytes: [UInt8] = try await piece(rest)
+            var seen: Int = resumes.count
+            while bytes.withUnsafeBytes({ take($0) }) == .pause {
+                guard await resumes.changed.wait(until: { resumes.count != seen }) else { throw .cancellation }
+                seen = resumes.count
+            }
+        }
+    }
+
+    /// Counts how often a paused sink was resumed.
+    private final class Resumes: Sendable {
+        let changed: Signal = Signal()
+        private let value: Mutex<Int> = Mutex(0)
+
+        var count: Int { value.withLock { $0 } }
+
+        func add() {
+            value.withLock { $0 += 1 }
+            changed.wake()
+        }
     }
 
     func sink(asked: Range<UInt64>?) -> TransferSink {

@@ -88,12 +88,9 @@ final class BlobSpool: Sendable {
 
     /// Gives the rest of a range to its sink, and waits for bytes that have not arrived yet.
     func read(_ progress: RangeProgress, control: TransferControl?) async throws(RegistryError) {
-        let wanted: Range<UInt64> = progress.beginCopy()
-        let resumes: Resumes = Resumes()
-        control?.onResume { resumes.add() }
+        let wanted: Range<UInt64> = progress.rest
         state.withLock { $0.readers += 1 }
         defer {
-            control?.onResume(nil)
             let served: Range<UInt64> = wanted.lowerBound..<progress.position
             state.withLock { state in
                 state.readers -= 1
@@ -101,14 +98,7 @@ final class BlobSpool: Sendable {
                 state.served.insert(contentsOf: served)
             }
         }
-        while !progress.isDone {
-            let bytes: [UInt8] = try await piece(of: progress.position..<wanted.upperBound)
-            var seen: Int = resumes.count
-            while bytes.withUnsafeBytes({ progress.take($0) }) == .pause {
-                guard await resumes.changed.wait(until: { resumes.count != seen }) else { throw .cancellation }
-                seen = resumes.count
-            }
-        }
+        try await progress.copy(control: control, from: piece(of:))
     }
 
     /// The first bytes of a range, at least one.
@@ -125,19 +115,6 @@ final class BlobSpool: Sendable {
             throw error
         }
         return bytes
-    }
-
-    /// Counts how often a paused sink was resumed.
-    private final class Resumes: Sendable {
-        let changed: Signal = Signal()
-        private let value: Mutex<Int> = Mutex(0)
-
-        var count: Int { value.withLock { $0 } }
-
-        func add() {
-            value.withLock { $0 += 1 }
-            changed.wake()
-        }
     }
 }
 

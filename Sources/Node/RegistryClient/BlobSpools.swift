@@ -11,7 +11,7 @@ final class BlobSpools: Sendable {
     private static let maxSpools: Int = 256
     private static let sweepInterval: Duration = .seconds(10)
 
-    private let directory: String
+    let directory: String
     private let spools: Mutex<[Key: BlobSpool]> = Mutex([:])
 
     init(directory: String) { self.directory = directory }

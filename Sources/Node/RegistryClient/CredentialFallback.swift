@@ -2,8 +2,8 @@ import HTTPTransfer
 import OCISpec
 import Synchronization
 
-/// Performs one call with each available credential until the endpoint accepts one: those of containerd's pulls, then
-/// the node's configured ones or none, then those of the kubelet's plugins.
+/// Performs one call with each available credential until the endpoint accepts one: those of requests and of
+/// containerd's pulls, then the node's configured ones or none, then those of the kubelet's plugins.
 struct CredentialFallback {
     private typealias Outcome = Result<CallResult, CallFailure>
 
@@ -12,28 +12,32 @@ struct CredentialFallback {
     private let sink: TransferSink
     /// The image's `HOST[:PORT]/REPOSITORY`, which differs from the endpoint's at a mirror.
     private let repository: String
+    private let requested: [RegistryCredential]
     private var tried: Set<RegistryCredential?> = []
     /// The refusal of the configured credentials, which is reported when nothing else is available.
     private var refusal: Outcome?
 
     /// Nil for a call that may only use configured credentials: a push, a call for another process, or one to a mirror
     /// that containerd does not know.
-    init?(_ client: RegistryClient, _ call: RegistryCall, sink: TransferSink) {
+    init?(_ client: RegistryClient, _ call: RegistryCall, requested: [RegistryCredential], sink: TransferSink) {
         let configuration: RegistryConfiguration = client.configuration
         let endpoint: Endpoint = call.endpoint
-        guard configuration.hasKubeletCredentials, configuration.actsForNode, call.isAuthenticated,
-            call.scopes.count == 1, call.scopes[0].hasSuffix(":pull"), let name = call.repository,
+        guard configuration.hasKubeletCredentials || !requested.isEmpty, configuration.actsForNode,
+            call.isAuthenticated,
+            call.scopes.count == 1, call.scopes[0].hasSuffix(":pull"), let name = call.imageName,
             endpoint.route != nil || !endpoint.isMirror && endpoint.mayHaveLogin
         else { return nil }
         self.client = client
         self.call = call
         self.sink = sink
-        repository = (endpoint.route?.registry ?? endpoint.key) + "/" + name
+        self.requested = requested
+        repository = name
     }
 
     mutating func perform() async throws(CallFailure) -> CallResult {
         let configuration: RegistryConfiguration = client.configuration
-        let pulled: [RegistryCredential] = await configuration.pullCredentials?.credentials(for: repository) ?? []
+        let pulled: [RegistryCredential] =
+            requested + (await configuration.pullCredentials?.credentials(for: repository) ?? [])
         if let outcome = await attempt(pulled + [nil], if: .usable) { return try outcome.get() }
         var provided: [RegistryCredential]?
         // The second round gets new credentials from a plugin whose cached ones have expired.

@@ -26,6 +26,10 @@ struct DockerConfig: Decodable {
     /// Reads a config file; nil when there is none. Messages never quote the content.
     static func read(_ path: String) throws(RegistryError) -> DockerConfig? {
         guard let bytes = try LocalFile.read(path) else { return nil }
+        return try parse(bytes, from: path)
+    }
+
+    static func parse(_ bytes: [UInt8], from path: String) throws(RegistryError) -> DockerConfig {
         let file: TextFile = TextFile(bytes)
         do {
             var config = try JSONDecoder().decode(DockerConfig.self, from: Data(file.bytes))
@@ -65,14 +69,20 @@ struct DockerConfig: Decodable {
             return try ask(helper, Self.serverNames(of: registry), configuration)
         }
         let names = entries(for: registry, repository)
-        for name in names {
-            guard let entry = auths?[name], let found = try Self.credential(entry, key: name) else { continue }
-            return Login(credential: found, place: "\(path), \"\(name)\"")
-        }
+        if let found = try entry(for: registry, repository: repository) { return found }
         guard let credsStore, !credsStore.isEmpty else { return nil }
         // docker writes an empty entry to note the name under which the store has a login.
         let noted = names.filter { !Self.serverNames(of: registry).contains($0) }.prefix(1)
         return try ask(credsStore, Self.serverNames(of: registry) + noted, configuration)
+    }
+
+    /// The login of the entry that fits the repository most closely. It runs no helper.
+    func entry(for registry: String, repository: String) throws(RegistryError) -> Login? {
+        for name in entries(for: registry, repository) {
+            guard let entry = auths?[name], let found = try Self.credential(entry, key: name) else { continue }
+            return Login(credential: found, place: "\(path), \"\(name)\"")
+        }
+        return nil
     }
 
     /// The registries for which the file has a login or a credential helper.

@@ -68,6 +68,9 @@ extension RegistryConfiguration {
 
     /// The registry's own endpoint.
     func origin(of registry: String) throws(RegistryError) -> Endpoint {
+        guard registry != Reference.hubRegistry else {
+            throw RegistryError(.configuration, "this needs an OCI registry: hf:// repositories can only be read")
+        }
         let scheme: HTTPURL.Scheme = hosts[registry]?.usesPlainHTTP == true ? .http : .https
         let authority = registry == DockerHub.name ? DockerHub.authority : registry
         guard let origin = HTTPURL.origin(scheme, authority: authority) else {

@@ -76,7 +76,10 @@ extension RegistryClient {
     /// The files of `hostsDir`, plugins and state files that could not be used, with the reasons.
     package func problems() async -> [String] {
         let configuration: RegistryConfiguration = configuration
-        let stores: [String?] = [configuration.pullCredentials?.problem, configuration.visibility?.problem]
+        let stores: [String?] = [
+            configuration.pullCredentials?.problem, configuration.visibility?.problem,
+            configuration.requestCredentials?.problem, configuration.hub.records.problem,
+        ]
         let providers: [String] = await configuration.providers?.problems() ?? []
         return (configuration.routes?.problems ?? []) + providers + stores.compactMap { $0 }
     }

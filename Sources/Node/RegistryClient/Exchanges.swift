@@ -22,11 +22,15 @@ struct RegistryCall: Sendable {
     var firstByte: Duration?
     /// The key under which the redirect of this blob is remembered and reused.
     var redirectKey: RedirectCache.Key?
+    /// False if the endpoint itself must be asked. Its redirect is still remembered.
+    var reusesRedirect: Bool = true
     var control: TransferControl?
     /// Whether to make a new connection, since an idle one was silent.
     var usesNewConnection = false
     /// False for token requests: no Authorization is added, and a 401 or a redirect is returned as a result.
     var isAuthenticated = true
+    /// Set for a request to the Hub, which takes a ready token and has no challenges.
+    var hub: HubAccess?
 
     var url: HTTPURL { chain.current }
 
@@ -34,6 +38,9 @@ struct RegistryCall: Sendable {
     var repository: String? {
         scopes.first.map { $0.split(separator: ":") }.flatMap { $0.count == 3 ? String($0[1]) : nil }
     }
+
+    /// The image's `HOST[:PORT]/REPOSITORY`, which differs from the endpoint's at one of containerd's mirrors.
+    var imageName: String? { repository.map { (endpoint.route?.registry ?? endpoint.key) + "/" + $0 } }
 
     /// The blob of a range request, for the health of its repository. Nil at a mirror, which is not needed.
     var blob: String? { operation == .range && !endpoint.isMirror ? url.target : nil }
@@ -88,7 +95,9 @@ extension RegistryClient {
     /// expired. `sink` gets only the final response. Statuses of 429 and 5xx, and failures of the transfer, are
     /// retriable failures; other statuses are results.
     func perform(_ call: RegistryCall, sink: TransferSink) async throws(CallFailure) -> CallResult {
-        guard var fallback = CredentialFallback(self, call, sink: sink) else {
+        if let access = call.hub { return try await perform(call, at: access, sink: sink) }
+        let requested: [RegistryCredential] = await requestCredentials(for: call)
+        guard var fallback = CredentialFallback(self, call, requested: requested, sink: sink) else {
             return try await perform(call, as: nil, sink: sink)
         }
         return try await fallback.perform()
@@ -98,7 +107,10 @@ extension RegistryClient {
     func perform(_ call: RegistryCall, as login: Login?, sink: TransferSink) async throws(CallFailure) -> CallResult {
         var chain = call.chain
         var isRemembered = false
-        if let key = call.redirectKey, let known = redirects.withLock({ $0.find(key) }) {
+        var renewal: RedirectRenewal? = RedirectRenewal(self, call)
+        defer { renewal?.end() }
+        await renewal?.waitForOthers()
+        if call.reusesRedirect, let key = call.redirectKey, let known = redirects.withLock({ $0.find(key) }) {
             (chain, isRemembered) = (known, true)
         }
         let tokenKey = TokenKey(endpoint: call.endpoint, scopes: call.scopes, chosen: login)
@@ -130,8 +142,14 @@ extension RegistryClient {
             switch result.head.status {
             case 300..<500 where isRemembered:
                 // A signed URL has expired, and its host refuses it or redirects to a login page.
+                if let renewed = await renewal?.replace(done.url) {
+                    chain = renewed
+                    authorization = try await self.authorization(call, chain, tokenKey)
+                    continue
+                }
                 if let key = call.redirectKey { redirects.withLock { $0.noteRefusal(of: done.url, for: key) } }
                 try await restart()
+            case 401 where call.hub != nil: return done
             case 401 where !chain.keepsCredentials && call.isAuthenticated:
                 let challenges: [AuthChallenge] = AuthChallenge.parse(result.head.values("WWW-Authenticate"))
                 guard !challenges.isEmpty else { return done }
@@ -199,6 +217,7 @@ extension RegistryClient {
             head: { [self] head in
                 if (200..<300).contains(head.status) {
                     redirects.withLock { chain.current == call.url ? $0.remove(key) : $0.store(chain, for: key) }
+                    RedirectRenewal(self, call)?.noteAnswer()
                 }
                 return sink.head(head)
             }, body: sink.body)
@@ -209,6 +228,7 @@ extension RegistryClient {
         _ call: RegistryCall, _ chain: RedirectPolicy, _ key: TokenKey
     ) async throws(CallFailure) -> String? {
         guard call.isAuthenticated else { return nil }
+        if let hub = call.hub { return chain.keepsCredentials ? hub.token.map { "Bearer " + $0.value } : nil }
         guard chain.keepsCredentials else {
             // An object store refuses a signed URL that comes with an Authorization header.
             guard RegistryCall.repository(in: chain.current) != nil else { return nil }
@@ -381,6 +401,7 @@ extension RegistryClient {
         error.retryAfter = result.head.first("Retry-After").flatMap {
             RetryAfter.delay($0, now: Int64(WallClock.seconds), limit: configuration.retry.maxRetryAfter)
         }
+        if call.hub != nil, status == 429 { error.retryAfter = HubAccess.delay(result.head) }
         throw CallFailure(error: error, origin: origin, isRetriable: status != 501 && status != 505)
     }
 

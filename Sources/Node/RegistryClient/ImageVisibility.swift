@@ -62,11 +62,13 @@ extension RegistryClient {
     /// plugins differ between nodes and over time, so there the registry's answer to an anonymous request decides.
     package func isAnonymous(_ reference: Reference) async -> Bool {
         let configuration: RegistryConfiguration = configuration
+        if reference.isHub { return await configuration.visibility?.verdict(on: reference) == .anonymous }
         guard await hasNoConfiguredCredentials(reference) else {
             await configuration.visibility?.note(.untested, on: reference)
             return false
         }
         if !configuration.hasKubeletCredentials, configuration.routes == nil,
+            await configuration.requestCredentials?.credentials(for: reference.name).isEmpty != false,
             await configuration.visibility?.verdict(on: reference) == nil
         {
             return true
@@ -78,6 +80,8 @@ extension RegistryClient {
     package func isServedAnonymously(_ reference: Reference) async -> Bool {
         let visibility: ImageVisibility? = configuration.visibility
         if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
+        // A generated manifest cannot be requested by its digest.
+        if reference.isHub { return false }
         let anonymous: RegistryClient = RegistryClient(self, showing: .given(nil, registry: reference.registry))
         do {
             // A container waits for the answer, so the request is not retried.

@@ -15,7 +15,9 @@ extension RegistryClient {
     /// The descriptor that the registry gives for the reference now. The request is HEAD, and GET if the answer to HEAD
     /// is incomplete.
     package func resolve(_ reference: Reference) async throws(RegistryError) -> Descriptor {
-        try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
+        if reference.isHub || reference.selection != .all { return try await manifest(reference).descriptor }
+        if let client = try exclusiveClient(for: reference) { return try await client.resolve(reference) }
+        return try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
             (endpoint, attempts) throws(RegistryError) in
             if let found = try await head(reference, endpoint, attempts: attempts) { return found }
             return try await fetchManifest(reference, endpoint, attempts: attempts).descriptor
@@ -45,8 +47,23 @@ extension RegistryClient {
         return Descriptor(mediaType: type, digest: digest, size: size)
     }
 
-    /// The manifest or index that a reference stands for, verified.
+    /// The manifest or index that a reference stands for, verified. For the Hub and for a selection it is generated.
     package func manifest(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
+        if reference.isHub {
+            return try await HubResolver(client: self, access: try await hubAccess(to: reference)).manifest()
+        }
+        guard reference.selection == .all else { return try await selectedManifest(reference) }
+        let fetched: FetchedManifest = try await (exclusiveClient(for: reference) ?? self).published(reference)
+        // Indexes are looked up under that digest, so a forged one could borrow a private artifact's.
+        if case .manifest(let manifest) = fetched.document, manifest.selectedFrom != nil {
+            throw RegistryError(
+                .invalidDocument, "\(reference): the annotation \(ModelAnnotations.selectedFrom) is reserved")
+        }
+        await keepRequestCredential(for: reference.byDigest(fetched.descriptor.digest))
+        return fetched
+    }
+
+    private func published(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
         try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
             (endpoint, attempts) throws(RegistryError) in
             try await fetchManifest(reference, endpoint, attempts: attempts)
@@ -116,7 +133,9 @@ extension RegistryClient {
     /// The size of a blob in bytes, as the registry reports it; throws `unexpectedStatus` when it reports none. A
     /// client that gets an answer may also pull the blob.
     package func blobSize(_ digest: Digest, of reference: Reference) async throws(RegistryError) -> UInt64 {
-        try await overEndpoints(reference.registry) { (endpoint, attempts) throws(RegistryError) in
+        if reference.isHub { return try await hubLocation(of: digest, in: reference).size }
+        if let client = try exclusiveClient(for: reference) { return try await client.blobSize(digest, of: reference) }
+        return try await overEndpoints(reference.registry) { (endpoint, attempts) throws(RegistryError) in
             let repository = endpoint.repository(reference.repository)
             guard let url = endpoint.url("\(repository)/blobs/\(digest)") else {
                 throw RegistryError(.configuration, "no URL for blob \(digest) of \(reference.name)")

@@ -3,13 +3,33 @@ import OCISpec
 import Synchronization
 
 /// The credentials with which containerd pulled from each repository, for later reads of that repository:
-/// docs/internals/formats/mirror.md, "Stored credentials". Thread-safe.
+/// docs/internals/formats/mirror.md, "Stored credentials". A second store has those of requests. Thread-safe.
 package final class PullCredentialStore: Sendable {
     package enum Storage: Sendable { case off, memory, disk }
 
     private struct Password: Codable, Equatable {
         var username: String
         var password: String
+        /// Nil for a password. Otherwise `password` is a token of this kind.
+        var kind: Kind?
+
+        enum Kind: String, Codable { case identityToken, bearer }
+
+        init(_ credential: RegistryCredential) {
+            switch credential {
+            case .password(let name, let secret): (username, password) = (name, secret)
+            case .identityToken(let token): (username, password, kind) = ("", token, .identityToken)
+            case .bearer(let token): (username, password, kind) = ("", token, .bearer)
+            }
+        }
+
+        var credential: RegistryCredential {
+            switch kind {
+            case nil: .password(username: username, password: password)
+            case .identityToken: .identityToken(password)
+            case .bearer: .bearer(password)
+            }
+        }
     }
 
     private struct Entry: Codable, Equatable {
@@ -28,6 +48,7 @@ package final class PullCredentialStore: Sendable {
     static let maxPerRepository: Int = 4
     /// Limit of repositories: 256 × 4 credentials × 8 KiB is 8 MiB.
     static let maxRepositories: Int = 256
+    private static let maxCredentialBytes: Int = 8 << 10
     /// Time in seconds for which credentials are kept after a pull, whether or not an image needs them.
     static let gracePeriod: Double = 600
     /// Shortest time between two checks of which credentials are needed.
@@ -38,17 +59,18 @@ package final class PullCredentialStore: Sendable {
     private let usage: Mutex<Usage> = Mutex(Usage())
 
     /// `directory` is the agent's state directory. No file is opened yet.
-    package init(_ storage: Storage, directory: String) {
+    package init(_ storage: Storage, directory: String, name: String = "pull-credentials.json") {
         self.storage = storage
-        file = StateFile(path: directory + "/pull-credentials.json", isPersistent: storage == .disk, empty: [:])
+        file = StateFile(path: directory + "/" + name, isPersistent: storage == .disk, empty: [:])
     }
 
     var problem: String? { file.problem }
 
     /// Stores credentials that the registry has just accepted for a manifest of the repository.
     package func store(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async {
-        guard storage != .off, case .password(let username, let password) = credential else { return }
-        let accepted: Password = Password(username: username, password: password)
+        let accepted: Password = Password(credential)
+        let size: Int = accepted.username.utf8.count + accepted.password.utf8.count
+        guard storage != .off, size <= Self.maxCredentialBytes else { return }
         let needed: Set<String> = usage.withLock { $0.needed }
         await file.update { entries in
             let old: Entry? = entries[image.name]
@@ -69,7 +91,7 @@ package final class PullCredentialStore: Sendable {
     /// The credentials for `HOST[:PORT]/REPOSITORY`, the most recent first.
     func credentials(for repository: String) async -> [RegistryCredential] {
         let stored: [Password] = await file.read()[repository]?.credentials ?? []
-        return stored.prefix(Self.maxPerRepository).map { .password(username: $0.username, password: $0.password) }
+        return stored.prefix(Self.maxPerRepository).map(\.credential)
     }
 
     /// Whether `keep` should be called now. True at most once per `checkInterval`, and only while anything is stored.

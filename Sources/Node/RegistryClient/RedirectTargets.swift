@@ -66,6 +66,7 @@ extension RegistryClient {
         let sharesHost: Bool = origin.host == endpoint.origin.host && configuration.hosts[origin.authority] == nil
         let key: String = sharesHost ? endpoint.key : origin.authority
         var security: TransferSecurity = configuration.security(key, route: endpoint.route)
+        if call.hub?.isExclusive == true { (security.clientCertificateFile, security.clientKeyFile) = (nil, nil) }
         if origin.scheme == .https, security.isVerified, security.caFile == nil, security.authorities == nil,
             let caFile = configuration.host(endpoint.key).caFile
                 ?? endpoint.redirectedFrom.flatMap({ configuration.host($0).caFile })

@@ -40,6 +40,7 @@ extension RegistryClient {
         of subject: Digest, artifactTypes: [String], in reference: Reference, attempts wanted: Int? = nil,
         priority: TransferPriority = .onDemand
     ) async throws(RegistryError) -> ReferrersListing {
+        if reference.isHub { return ReferrersListing(artifacts: [], isTagged: false) }
         var ofMirror: ReferrersListing?
         do throws(RegistryError) {
             return try await overEndpoints(reference.registry) { (endpoint, most) throws(RegistryError) in

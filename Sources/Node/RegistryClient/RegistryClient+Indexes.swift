@@ -1,17 +1,21 @@
+import ChunkModel
 import OCISpec
 
 extension RegistryClient {
-    /// The image that containerd would choose from an image index: see `IndexWalk`.
+    /// The image that containerd would choose from an image index: see `IndexWalk`. If there is none, the first model
+    /// that names no platform.
     package func image(
         in index: ImageIndex, of reference: Reference, platform: Platform
     ) async throws(RegistryError) -> FetchedManifest {
         var walk: IndexWalk = IndexWalk(index, for: platform.runnable)
+        var model: FetchedManifest?
         while true {
             let entry: Descriptor
             do throws(OCISpecError) {
                 guard let next = try walk.next() else { throw walk.failure }
                 entry = next
             } catch {
+                if let model { return model }
                 throw RegistryError(
                     error.code == .noMatchingPlatform ? .noMatchingPlatform : .invalidDocument,
                     "\(reference): \(error.message)")
@@ -21,6 +25,10 @@ extension RegistryClient {
             case .index(let nested): walk.enter(nested)
             case .manifest(let manifest):
                 if entry.platform != nil { return fetched }
+                if FileList.isModel(manifest: fetched.bytes) {
+                    model = model ?? fetched
+                    continue
+                }
                 guard MediaTypes.isConfig(manifest.config.mediaType) else { continue }
                 let config: [UInt8] = try await blob(manifest.config, of: reference, limit: OCILimits.maxConfigSize)
                 if walk.accepts(try OCIJSON.decode(Platform.self, from: config)) { return fetched }

@@ -4,7 +4,7 @@ import OCISpec
 import Synchronization
 
 /// Client of the OCI distribution protocol over libcurl: manifests and blobs in Manifests.swift and BlobReads.swift,
-/// pushing in Pushes.swift.
+/// pushing in Pushes.swift. The Hugging Face Hub is presented as one more registry: see the folder Hub.
 ///
 /// Safe from any thread. It keeps, in memory only: the authentication scheme of each endpoint and its tokens, the
 /// redirects of blobs, and the health of each host. All answers of a registry are limited and checked: manifests and
@@ -38,6 +38,7 @@ package final class RegistryClient: Sendable {
     /// Repositories whose endpoint has no referrers API, and the time when this was found.
     let withoutReferrers = Mutex<[RedirectCache.Key: ContinuousClock.Instant]>([:])
     let history: Mutex<CredentialHistory> = Mutex(CredentialHistory())
+    let hub: HubState = HubState()
     let started = ContinuousClock.now
 
     /// Starts the client's transfer thread. The observer is called on any thread and must not block.
@@ -54,13 +55,15 @@ package final class RegistryClient: Sendable {
 
     /// Makes a client with other credentials that uses the transfer thread and the connections of `other`. The two
     /// clients share no other state: neither ever uses a token, scheme or redirect of the other.
-    package init(_ other: RegistryClient, showing credentials: RegistryConfiguration.Credentials) {
+    package init(
+        _ other: RegistryClient, showing credentials: RegistryConfiguration.Credentials, spoolDirectory: String? = nil
+    ) {
         var configuration = other.configuration
         configuration.credentials = credentials
         setup = Mutex(Setup(configuration))
         observer = other.observer
         transfers = other.transfers
-        spools = nil
+        spools = spoolDirectory.map { BlobSpools(directory: $0) }
     }
 
     /// Takes over another configuration, except its `limits`. Running requests keep the configuration with which they

@@ -29,8 +29,10 @@ package struct RegistryConfiguration: Sendable {
     package var mirrorPort: Int?
     /// The agent's stores. They are references, shared by the agent and its mirror, and by successive configurations.
     package var pullCredentials: PullCredentialStore?
+    package var requestCredentials: PullCredentialStore?
     package var providers: CredentialProviders?
     package var visibility: ImageVisibility?
+    package var hub: HubConfiguration = HubConfiguration()
     /// Whether requests are made for other processes, as the mirror's are. They never carry credentials of pulls, of
     /// plugins or of `routes`.
     package var servesOthers: Bool = false

@@ -104,6 +104,7 @@ extension RegistryClient {
             case 500...: .serverError
             default: .unexpectedStatus
             }
+        if let hub = call.hub { return RegistryError(code, hub.explain(result), status: status) }
         var words = ""
         if let body = try? JSONDecoder().decode(ErrorBody.self, from: Data(result.result.body)),
             let first = body.errors.first

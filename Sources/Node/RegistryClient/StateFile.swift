@@ -26,6 +26,12 @@ final class StateFile<Value: Codable & Equatable & Sendable>: Sendable {
         self.empty = empty
     }
 
+    /// A value without a file.
+    convenience init(inMemory initial: Value) {
+        self.init(path: "", isPersistent: false, empty: initial)
+        value.withLock { $0 = initial }
+    }
+
     /// The reason why the file is out of date; nil when it is current.
     var problem: String? { failure.withLock { $0 } }
 

@@ -1,5 +1,6 @@
 import ChunkModel
 import OCISpec
+import RegistryClient
 
 /// All settings of a node, typed. For names, defaults and meanings see `SettingsTable` and docs/reference/configuration.md.
 ///
@@ -207,9 +208,20 @@ package struct AgentSettings: Equatable, Sendable {
     /// Where the credentials of containerd's pulls are kept for later reads.
     package enum PullCredentials: String, CaseIterable, Sendable { case off, memory, disk }
 
+    /// Where the credentials of volumes and of chunkctl's requests are kept for later reads.
+    package enum RequestStorage: String, CaseIterable, Sendable { case memory, disk }
+
+    /// The Hugging Face Hub. The variables of its own client apply where a setting is empty.
+    package struct Hub: Equatable, Sendable {
+        package var endpoint: String = ""
+        package var tokenFile: String = ""
+        var environment: HubEnvironment = HubEnvironment([:])
+    }
+
     /// Registry credentials that come from the kubelet.
     package struct Credentials: Equatable, Sendable {
         package var fromPulls: PullCredentials = .off
+        package var fromRequests: RequestStorage = .disk
         /// The kubelet's CredentialProviderConfig and the directory of its plugins; empty for none.
         package var providerConfig: String = ""
         package var providerBinDirectory: String = ""
@@ -242,6 +254,7 @@ package struct AgentSettings: Equatable, Sendable {
     /// A directory in the format of containerd's `certs.d`; empty for none.
     package var hostsDirectory: String = ""
     package var credentials: Credentials = Credentials()
+    package var hub: Hub = Hub()
     package var proxy = Proxy()
     package var hydrate = Hydrate()
     package var trace = Trace()

@@ -8,7 +8,12 @@ extension AgentSettings {
     /// each).
     /// - Throws: `unreadable` with the key of a password file that cannot be read.
     package func registryConfiguration(userAgent: String) throws(SettingsError) -> RegistryConfiguration {
-        try configuration(userAgent: userAgent, old: nil)
+        var result: RegistryConfiguration = try configuration(userAgent: userAgent, old: nil)
+        // Without the setting, only the agent's environment says which endpoint the node's token is for.
+        guard !hub.endpoint.isEmpty else { return result }
+        result.hub.endpoint = hub.endpoint
+        if !hub.tokenFile.isEmpty { result.hub.token = HubTokenSource(.file(hub.tokenFile, isRequired: false)) }
+        return result
     }
 
     /// The configuration of the agent's `RegistryClient`, which also has the kubelet's credentials and the agent's
@@ -17,9 +22,11 @@ extension AgentSettings {
         userAgent: String, keeping old: RegistryConfiguration?
     ) throws(SettingsError) -> RegistryConfiguration {
         var result: RegistryConfiguration = try configuration(userAgent: userAgent, old: old)
+        result.hub = hubConfiguration(keeping: old?.hub)
         if let old, old.visibility != nil {
             (result.pullCredentials, result.providers) = (old.pullCredentials, old.providers)
-            result.visibility = old.visibility
+            (result.visibility, result.requestCredentials) = (old.visibility, old.requestCredentials)
+            result.hub.records = old.hub.records
             return result
         }
         let directory: String = stateDirectory + "/agent"
@@ -30,10 +37,25 @@ extension AgentSettings {
             case .disk: .disk
             }
         result.pullCredentials = PullCredentialStore(storage, directory: directory)
+        result.requestCredentials = PullCredentialStore(
+            credentials.fromRequests == .disk ? .disk : .memory, directory: directory, name: "request-credentials.json")
+        result.hub.records = HubRecords(directory: directory + "/hub")
         result.visibility = ImageVisibility(directory: directory)
         if !credentials.providerConfig.isEmpty, !credentials.providerBinDirectory.isEmpty {
             result.providers = CredentialProviders(
                 configPath: credentials.providerConfig, binDirectory: credentials.providerBinDirectory)
+        }
+        return result
+    }
+
+    private func hubConfiguration(keeping old: HubConfiguration?) -> HubConfiguration {
+        var result: HubConfiguration = HubConfiguration()
+        result.endpoint = hub.endpoint.isEmpty ? hub.environment.endpoint : hub.endpoint
+        if !hub.tokenFile.isEmpty {
+            result.token = HubTokenSource(.file(hub.tokenFile, isRequired: true)).loaded(keeping: old?.token)
+        } else if hub.environment.endpoint.map(result.isEndpoint) != false {
+            // The environment's token belongs to the environment's endpoint.
+            result.token = hub.environment.source()?.loaded(keeping: old?.token)
         }
         return result
     }

@@ -123,6 +123,15 @@ extension Setting {
         }
     }
 
+    /// The URL of a Hub; empty by default.
+    static func hubEndpoint(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
+        Setting(key: key, form: "URL", defaultText: "", doc: doc, isSame: same(field)) { text, settings in
+            guard text.isEmpty || HubEndpoint(text) != nil else { return HubEndpoint.form }
+            settings[keyPath: field] = text
+            return nil
+        }
+    }
+
     /// The URL of a proxy; empty by default.
     static func proxy(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
         Setting(key: key, form: "URL", defaultText: "", doc: doc, isSame: same(field)) { text, settings in
@@ -357,7 +366,7 @@ extension Setting {
     static func repository(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
         Setting(key: key, form: "HOST[:PORT]/NAME", defaultText: "", doc: doc, isSame: same(field)) { text, settings in
             let parsed: Reference? = try? Reference(text)
-            guard text.isEmpty || (parsed != nil && parsed?.tag == nil && parsed?.digest == nil) else {
+            guard text.isEmpty || (parsed?.isHub == false && parsed?.description == parsed?.name) else {
                 return "a repository as HOST[:PORT]/NAME, without a tag"
             }
             settings[keyPath: field] = parsed?.name ?? ""

@@ -1,6 +1,7 @@
 import ChunkModel
 import Glibc
 import LinuxSystem
+import RegistryClient
 
 /// Reads the settings of a node from its file, the environment and flags. The environment is stronger than the file,
 /// and flags are stronger than both.
@@ -47,6 +48,7 @@ package struct SettingsLoader: Sendable {
         for host in document.hosts { settings.registries.append(try sources.registry(host)) }
         settings.derive()
         useProxyVariables(&settings.proxy)
+        settings.hub.environment = HubEnvironment(environment)
         try Self.checkTogether(settings, origin: document.file)
         return settings
     }

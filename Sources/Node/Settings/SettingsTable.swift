@@ -31,12 +31,24 @@ package enum SettingsTable {
             "credentials.fromPulls", \.credentials.fromPulls, .off,
             "Where to keep the credentials that containerd sends to the mirror, for lazy reads of that repository until its images are complete."
         ),
+        .choice(
+            "credentials.fromRequests", \.credentials.fromRequests, .disk,
+            "Where to keep a volume's Secret or chunkctl's Hub token, for lazy reads and repairs while the node has an image of that repository."
+        ),
         .path(
             "credentials.providerConfig", \.credentials.providerConfig, "",
             "The kubelet's credential provider configuration. Its plugins renew expired credentials. Empty: none."),
         .path(
             "credentials.providerBinDir", \.credentials.providerBinDirectory, "",
             "Directory of the plugins that `credentials.providerConfig` names."),
+        .hubEndpoint(
+            "hub.endpoint", \.hub.endpoint,
+            "The Hugging Face Hub, or a mirror of it, for `hf://` references. Empty: the variable HF_ENDPOINT, else the public Hub."
+        ).reloaded(),
+        .path(
+            "hub.tokenFile", \.hub.tokenFile, "",
+            "File with the node's token for that endpoint. It is reloaded when it changes. Empty: the variable HF_TOKEN, else the Hub client's token file."
+        ).reloaded(),
         .proxy("proxy.http", \.proxy.http, "Proxy for plain HTTP. Empty: the variable HTTP_PROXY.").reloaded(),
         .proxy("proxy.https", \.proxy.https, "Proxy for HTTPS. Empty: the variable HTTPS_PROXY.").reloaded(),
         .text(

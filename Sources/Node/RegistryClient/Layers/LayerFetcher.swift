@@ -53,6 +53,7 @@ package struct LayerFetcher: Sendable {
         let start: ContinuousClock.Instant = .now
         do {
             if let piece {
+                let pieceTimeout: Duration = pieceTimeout + (repository.isHub ? HubAccess.patience : .zero)
                 let message: String =
                     "\(repository.registry) did not deliver \(size) bytes of a layer within \(pieceTimeout)"
                 try await withTimeout(pieceTimeout, throwing: RegistryError(.unreachable, message)) {

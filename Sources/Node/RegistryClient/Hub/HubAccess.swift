@@ -1,0 +1,188 @@
+import Concurrency
+import HTTPTransfer
+import LinuxSystem
+import OCISpec
+import Synchronization
+
+/// What a client keeps in memory about the Hub.
+final class HubState: Sendable {
+    /// By endpoint, repository and commit.
+    let listings: ExpiringCache<HubListing> = ExpiringCache(maxBytes: 16 << 20, lifetime: .seconds(3600))
+    /// Verified contents by repository and git id, for the mount that follows and for peers.
+    let smallFiles: ExpiringCache<[UInt8]> = ExpiringCache(
+        maxBytes: Int(HubListing.maxGitBytes), lifetime: .seconds(600))
+    /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
+    let turns: Turns = Turns(each: 1, all: 4)
+    /// The files whose expired redirect is being replaced.
+    let renewing: Mutex<Set<RedirectCache.Key>> = Mutex([])
+    let renewed: Signal = Signal()
+    let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
+    let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)
+}
+
+/// One repository at one Hub, and the credentials with which it is accessed.
+struct HubAccess: Sendable {
+    /// The Hub counts requests in fixed windows of five minutes.
+    static let window: Duration = .seconds(300)
+    /// How long one request may wait for rate limits: a busy cluster may use up the next window too.
+    static let patience: Duration = window * 2 + .seconds(30)
+
+    let endpoint: HubEndpoint
+    let reference: Reference
+    /// Nil for anonymous access.
+    var token: HubToken?
+    /// What to try after `token` is refused.
+    var fallbacks: [HubToken?] = []
+    /// Whether the node's client certificate must not be presented.
+    var isExclusive: Bool = false
+    /// False for a caller that has retries and other sources of its own.
+    var waitsForRateLimit: Bool = true
+
+    func call(_ url: HTTPURL, _ operation: RegistryEvent.Operation) -> RegistryCall {
+        let origin: HTTPURL.Origin = endpoint.origin
+        return RegistryCall(
+            endpoint: Endpoint(key: origin.authority, origin: origin, prefix: "", isMirror: false),
+            chain: RedirectPolicy(start: url, endpoint: origin), scopes: ["repository:\(reference.repository):pull"],
+            operation: operation, hub: self)
+    }
+
+    /// The time that a 429 asks to wait; nil if it does not say.
+    static func delay(_ head: ResponseHead) -> Duration? {
+        RateLimit.delay(head.values("RateLimit").joined(separator: ","), limit: window)
+            ?? head.first("Retry-After").flatMap { RetryAfter.delay($0, now: Int64(WallClock.seconds), limit: window) }
+    }
+
+    /// The message for a status that ends a call.
+    func explain(_ result: CallResult) -> String {
+        let head: ResponseHead = result.result.head
+        let name: String = reference.name
+        var said: String = head.first("X-Error-Message") ?? ""
+        for case let secret? in [token] + fallbacks { said = said.replacing(secret.value, with: "[token]") }
+        let words: String = said.isEmpty ? "" : ": " + OCISpecError.quote(said, limit: 200)
+        let response: String = "GET \(result.url.redacted): status \(head.status)\(words)"
+        guard result.url.origin == endpoint.origin else { return "\(name): \(response)" }
+        let remedy: String = isExclusive ? "put a token in the volume's Secret" : "set HF_TOKEN or hub.tokenFile"
+        let cause: String = token.map { "\($0) does not give access" } ?? "no token was sent: \(remedy)"
+        switch (head.first("X-Error-Code"), head.status) {
+        case ("GatedRepo", _):
+            return "\(name) is gated, and \(cause). Request access at \(endpoint)/\(reference.repository)"
+        case ("RevisionNotFound", _) where reference.tag != nil:
+            return "\(name): revision \(OCISpecError.quote(reference.tag ?? "")) was not found at \(endpoint)"
+        case ("RepoNotFound", _), (_, 401):
+            return "\(name) was not found at \(endpoint). Either it does not exist, or it is private and \(cause)"
+        case (_, 429):
+            let reset: String = Self.delay(head).map { "; it resets in \($0.components.seconds) s" } ?? ""
+            let advice: String = token == nil ? ". For a higher limit, \(remedy)" : ""
+            return "\(name): the rate limit of \(endpoint) is reached (status 429)\(reset)\(advice)"
+        default: return "\(name): \(response)"
+        }
+    }
+}
+
+extension RegistryClient {
+    /// Limit of 429 responses to one call.
+    private static var maxRateLimits: Int { 12 }
+
+    /// The time for which requests still wait for the Hub's rate limit; nil if none does.
+    package var hubRateLimitWait: Duration? {
+        hub.rateLimitEnd.withLock { $0 }.map { $0 - ContinuousClock.now }.flatMap { $0 > .zero ? $0 : nil }
+    }
+
+    /// An endpoint's address; the node's for nil.
+    func hubEndpoint(_ text: String?) throws(RegistryError) -> HubEndpoint {
+        guard let endpoint = HubEndpoint(text ?? configuration.hub.endpoint ?? HubEndpoint.standard) else {
+            throw RegistryError(.configuration, "HF_ENDPOINT: expected \(HubEndpoint.form)")
+        }
+        return endpoint
+    }
+
+    /// The node's token, if it is for this endpoint.
+    private func nodeToken(for endpoint: HubEndpoint) async throws(RegistryError) -> HubToken? {
+        let configuration: RegistryConfiguration = configuration
+        guard configuration.actsForNode, configuration.hub.isEndpoint(endpoint.description) else { return nil }
+        return try await configuration.hub.token?.token()
+    }
+
+    /// The current requester's own access, which is what a manifest or a proof needs.
+    func hubAccess(to reference: Reference) async throws(RegistryError) -> HubAccess {
+        let given: RequestCredentials = requester(for: reference.name)?.credentials ?? RequestCredentials()
+        guard !given.isExclusive || given.hubEndpoint == nil else {
+            throw RegistryError(.configuration, "a volume cannot choose the Hub's endpoint")
+        }
+        let endpoint: HubEndpoint = try hubEndpoint(given.hubEndpoint)
+        var token: HubToken? = try HubToken(Array((given.hubToken ?? "").utf8), from: "the request")
+        if token == nil, !given.isExclusive { token = try await nodeToken(for: endpoint) }
+        return HubAccess(endpoint: endpoint, reference: reference, token: token, isExclusive: given.isExclusive)
+    }
+
+    /// Access for reading a file. Outside a request it tries the tokens of earlier ones, the node's, and none.
+    func hubAccess(to reference: Reference, at location: HubRecords.Location) async throws(RegistryError) -> HubAccess {
+        if let given = requester(for: reference.name)?.credentials,
+            given.isExclusive || given.hubToken != nil || given.hubEndpoint != nil
+        {
+            return try await hubAccess(to: reference)
+        }
+        let endpoint: HubEndpoint = try hubEndpoint(location.endpoint)
+        let stored: [RegistryCredential] =
+            configuration.actsForNode
+            ? await configuration.requestCredentials?.credentials(for: reference.name) ?? [] : []
+        var tokens: [HubToken?] = []
+        for case .password(endpoint.description, let token) in stored {
+            tokens.append(try HubToken(Array(token.utf8), from: "an earlier request"))
+        }
+        do throws(RegistryError) { if let own = try await nodeToken(for: endpoint) { tokens.append(own) } } catch {
+            if tokens.isEmpty { throw error }
+        }
+        tokens.append(nil)
+        return HubAccess(endpoint: endpoint, reference: reference, token: tokens[0], fallbacks: Array(tokens[1...]))
+    }
+
+    /// Keeps the request's token for lazy reads. It is stored as the password of its endpoint.
+    func keepRequestToken(of access: HubAccess) async {
+        guard let given = requester(for: access.reference.name)?.credentials.hubToken,
+            let token = try? HubToken(Array(given.utf8), from: "the request")
+        else { return }
+        await configuration.requestCredentials?.store(
+            .password(username: access.endpoint.description, password: token.value), for: access.reference)
+    }
+
+    /// Performs a call with each token until the Hub accepts one. If it accepts none, the first refusal is the result.
+    func perform(_ call: RegistryCall, at access: HubAccess, sink: TransferSink) async throws(CallFailure) -> CallResult
+    {
+        func isRefusal(_ result: CallResult) -> Bool {
+            [401, 403, 404].contains(result.status) && result.url.origin == access.endpoint.origin
+        }
+        let first: CallResult = try await performWithinRateLimit(call, sink: sink)
+        guard isRefusal(first) else { return first }
+        for token in access.fallbacks {
+            var other: RegistryCall = call
+            other.hub?.token = token
+            let result: CallResult = try await performWithinRateLimit(other, sink: sink)
+            if !isRefusal(result) { return result }
+        }
+        return first
+    }
+
+    /// Waits for the next window after a 429 that names it. Ordinary retries would end long before that.
+    private func performWithinRateLimit(_ call: RegistryCall, sink: TransferSink) async throws(CallFailure)
+        -> CallResult
+    {
+        let end: ContinuousClock.Instant = Self.retriesEnd ?? .now + HubAccess.patience
+        var refusals: Int = 0
+        while true {
+            do throws(CallFailure) { return try await perform(call, as: nil, sink: sink) } catch {
+                guard error.error.code == .rateLimited, let reset = error.error.retryAfter else { throw error }
+                refusals += 1
+                // Nodes that were refused together should not all return in the same instant.
+                let delay: Duration = reset + (reset / 100 + .milliseconds(200)) * Double.random(in: 1...2)
+                let next: ContinuousClock.Instant = .now + delay
+                guard call.hub?.waitsForRateLimit == true, refusals <= Self.maxRateLimits, next < end else {
+                    throw CallFailure(error: error.error, origin: error.origin, isRetriable: false)
+                }
+                hub.rateLimitEnd.withLock { $0 = max($0 ?? next, next) }
+                observer(.retry(host: error.origin.authority, reason: error.error.reason, delay: delay))
+                guard (try? await Task.sleep(for: delay)) != nil else { throw failure(call, .cancellation) }
+            }
+        }
+    }
+}

@@ -1,0 +1,120 @@
+import ChunkModel
+import HTTPTransfer
+import OCISpec
+import Synchronization
+
+/// The request for one file of a commit.
+struct HubRead: Sendable {
+    var call: RegistryCall
+    private let key: RedirectCache.Key
+    private let size: UInt64
+
+    /// `id` is the file's digest or git id. Redirects are remembered under it, so that they outlive a commit.
+    init(_ path: String, id: String, size: UInt64, at commit: String, _ access: HubAccess) throws(RegistryError) {
+        let repository: String = access.reference.repository
+        let url: HTTPURL = try RegistryError.wrapping(access.reference) { () throws(OCISpecError) in
+            try access.endpoint.file(path, at: commit, of: repository)
+        }
+        var call: RegistryCall = access.call(url, .range)
+        key = RedirectCache.Key(endpoint: call.endpoint, target: "\(access.endpoint)/\(repository)@\(id)")
+        (call.bufferSize, call.total, call.redirectKey) = (.blob, nil, key)
+        (self.call, self.size) = (call, size)
+    }
+
+    init(_ file: HubFile, at commit: String, _ access: HubAccess) throws(RegistryError) {
+        let id: String = file.gitID ?? file.digest?.hex ?? "\(commit)/\(file.path)"
+        try self.init(file.path, id: id, size: file.size, at: commit, access)
+    }
+
+    fileprivate func stream(
+        _ progress: RangeProgress, bypassingCaches: Bool, _ client: RegistryClient
+    ) async throws(RegistryError) -> RangeResult {
+        var call: RegistryCall = call
+        if bypassingCaches { (call.headers, call.reusesRedirect) = ([("Cache-Control", "no-cache")], false) }
+        let target: BlobTarget = BlobTarget(key: key, spooledSize: size, bypassesCaches: bypassingCaches)
+        return try await client.readRange(call, target, progress, attempts: client.configuration.retry.maxAttempts)
+    }
+
+    /// Reads a range into memory, unverified. The Hub itself is always asked, so that success proves access.
+    func bytes(_ range: Range<UInt64>, _ client: RegistryClient) async throws(RegistryError) -> [UInt8] {
+        if range.isEmpty { return [] }
+        let bytes: Mutex<[UInt8]> = Mutex([])
+        let progress: RangeProgress = RangeProgress(RangeReader(wanted: range, totalSize: size)) { piece in
+            bytes.withLock { $0.append(contentsOf: piece) }
+            return .continue
+        }
+        var call: RegistryCall = call
+        call.reusesRedirect = false
+        // No temporary copy is ever stored under this key.
+        let direct: RedirectCache.Key = RedirectCache.Key(endpoint: key.endpoint, target: key.target + " direct")
+        let target: BlobTarget = BlobTarget(key: direct, spooledSize: nil, bypassesCaches: false)
+        _ = try await client.readRange(call, target, progress, attempts: client.configuration.retry.maxAttempts)
+        return bytes.withLock { $0 }
+    }
+}
+
+/// Files of the Hub as blobs.
+extension RegistryClient {
+    func hubLocation(of digest: Digest, in reference: Reference) async throws(RegistryError) -> HubRecords.Location {
+        guard let location = await configuration.hub.records.location(of: digest, in: reference.name) else {
+            throw RegistryError(.notFound, "no known revision of \(reference.name) has the file \(digest)")
+        }
+        return location
+    }
+
+    /// `blobRange` for the Hub.
+    func hubRange(
+        _ digest: Digest, of reference: Reference, _ progress: RangeProgress, priority: TransferPriority,
+        control: TransferControl?, bypassingCaches: Bool, waits: Bool
+    ) async throws(RegistryError) -> RangeResult {
+        let location: HubRecords.Location = try await hubLocation(of: digest, in: reference)
+        let cached: [UInt8]? = location.gitID.flatMap { hub.smallFiles[SmallFileBundle.key($0, in: reference.name)] }
+        guard cached == nil, let path = location.path else {
+            let bytes: [UInt8] = cached ?? Array(location.commit.utf8)
+            guard progress.rest.upperBound <= bytes.count else {
+                throw RegistryError(.sizeMismatch, "bytes \(progress.rest) of a file of \(bytes.count) bytes")
+            }
+            try await progress.copy(control: control) { rest throws(RegistryError) in
+                Array(bytes[Int(rest.lowerBound)..<Int(rest.upperBound)].prefix(64 << 10))
+            }
+            return RangeResult(host: reference.registry, exchanges: 0, isRangeIgnored: false)
+        }
+        var access: HubAccess = try await hubAccess(to: reference, at: location)
+        access.waitsForRateLimit = waits
+        var read: HubRead = try HubRead(
+            path, id: location.gitID ?? digest.hex, size: location.size, at: location.commit, access)
+        (read.call.priority, read.call.control) = (priority, control)
+        return try await read.stream(progress, bypassingCaches: bypassingCaches, self)
+    }
+
+    func proveHubAccess(to blob: Descriptor, of reference: Reference) async throws(RegistryError) {
+        let location: HubRecords.Location = try await hubLocation(of: blob.digest, in: reference)
+        guard let path = location.path else { return }
+        let read: HubRead = try HubRead(
+            path, id: location.gitID ?? blob.digest.hex, size: blob.size, at: location.commit,
+            try await hubAccess(to: reference))
+        _ = try await read.bytes(0..<1, self)
+    }
+
+    /// Records where the files of a Hub model are. `gitIDs` is nil if the list does not come from the Hub just now.
+    func record(_ list: FileList, of reference: Reference, gitIDs: [Digest: String]?) async {
+        guard let snapshot = HubSnapshot(annotations: list.annotations), snapshot.repository == reference.repository
+        else { return }
+        let settings: HubConfiguration = configuration.hub
+        let endpoint: String? = requester(for: reference.name)?.credentials.hubEndpoint
+            .flatMap { settings.isEndpoint($0) ? nil : HubEndpoint($0)?.description }
+        var locations: [Digest: HubRecords.Location] = [:]
+        for file in list.files {
+            locations[file.digest] = HubRecords.Location(
+                endpoint: endpoint, commit: snapshot.commit, path: snapshot.publishedPath(of: file), size: file.size,
+                gitID: gitIDs?[file.digest])
+        }
+        await settings.records.record(locations, in: reference.name, replacing: gitIDs != nil)
+    }
+
+    /// Restores missing records of a Hub model from its stored manifest.
+    package func restoreRecords(from manifest: [UInt8], of reference: Reference) async {
+        guard reference.isHub, let list = try? FileList(manifest: manifest) else { return }
+        await record(list, of: reference, gitIDs: nil)
+    }
+}

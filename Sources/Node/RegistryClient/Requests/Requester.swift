@@ -1,0 +1,96 @@
+import ChunkModel
+import OCISpec
+import Synchronization
+
+/// The caller on whose behalf one repository is accessed. It has no effect on any other repository. Thread-safe.
+package final class Requester: Sendable {
+    let credentials: RequestCredentials
+    let reference: Reference
+    /// The credential for a registry; nil if the request has none.
+    let credential: Result<RegistryCredential?, RegistryError>
+    /// The client of an exclusive request to a registry.
+    fileprivate let client: Mutex<RegistryClient?> = Mutex(nil)
+
+    package init(_ credentials: RequestCredentials, for reference: Reference) {
+        (self.credentials, self.reference) = (credentials, reference)
+        credential = Result { () throws(RegistryError) in try Self.credential(in: credentials, for: reference) }
+    }
+
+    package var isExclusive: Bool { credentials.isExclusive }
+
+    private static func credential(
+        in given: RequestCredentials, for reference: Reference
+    ) throws(RegistryError) -> RegistryCredential? {
+        if let username = given.username, let password = given.password {
+            return .password(
+                username: TextFile(Array(username.utf8)).trimmedValue, password: TextFile(Array(password.utf8)).value)
+        }
+        guard given.username == nil, given.password == nil else {
+            throw RegistryError(.credentials, "the request's credentials need both a username and a password")
+        }
+        guard let text = given.dockerConfig else { return nil }
+        return try DockerConfig.parse(Array(text.utf8), from: "the request's .dockerconfigjson")
+            .entry(for: reference.registry, repository: reference.repository)?.credential
+    }
+}
+
+extension RegistryClient {
+    /// The caller of the current task's request, if it brought credentials or must not use the node's.
+    @TaskLocal package static var requester: Requester?
+
+    func requester(for repository: String) -> Requester? {
+        Self.requester.flatMap { $0.reference.name == repository && configuration.actsForNode ? $0 : nil }
+    }
+
+    /// The client for an exclusive request to a registry, which shares no token, redirect or copy with this one. Nil
+    /// for other requests.
+    func exclusiveClient(for reference: Reference) throws(RegistryError) -> RegistryClient? {
+        guard !reference.isHub, let requester = requester(for: reference.name) else { return nil }
+        let credential: RegistryCredential? = try requester.credential.get()
+        guard requester.isExclusive else { return nil }
+        return requester.client.withLock { client in
+            if client == nil {
+                client = RegistryClient(
+                    self, showing: .given(credential, registry: reference.registry), spoolDirectory: spools?.directory)
+            }
+            return client
+        }
+    }
+
+    /// The credentials of requests that a call may use. Those of earlier requests are only for blobs: a manifest is the
+    /// proof of access, which each caller must bring itself.
+    func requestCredentials(for call: RegistryCall) async -> [RegistryCredential] {
+        guard let name = call.imageName else { return [] }
+        let own: [RegistryCredential] = (try? requester(for: name)?.credential.get()).map { [$0] } ?? []
+        guard call.operation == .range else { return own }
+        return own + (await configuration.requestCredentials?.credentials(for: name) ?? [])
+    }
+
+    /// Keeps the credential with which a request got this manifest, for lazy reads.
+    func keepRequestCredential(for image: Reference) async {
+        guard let credential = try? requester(for: image.name)?.credential.get() else { return }
+        await configuration.visibility?.note(.untested, on: image)
+        await configuration.requestCredentials?.store(credential, for: image)
+    }
+
+    /// Reads one byte of a blob from its origin, past this node's caches, on behalf of the current requester.
+    package func proveAccess(to blob: Descriptor, of reference: Reference) async throws(RegistryError) {
+        guard blob.size > 0 else { return }
+        if reference.isHub { return try await proveHubAccess(to: blob, of: reference) }
+        // An exclusive client has no caches from other requests, and may depend on a mirror.
+        let isShared: Bool = try exclusiveClient(for: reference) == nil
+        _ = try await self.blob(blob, range: 0..<1, of: reference, bypassingCaches: isShared)
+    }
+
+    /// Whether `keepRecords` should be called now.
+    package func areRecordsDue() async -> Bool {
+        if await configuration.requestCredentials?.isCheckDue() == true { return true }
+        return configuration.hub.records.isCheckDue()
+    }
+
+    /// Deletes the requests' credentials and the Hub records of all other repositories, after a grace period.
+    package func keepRecords(only repositories: Set<String>) async {
+        await configuration.requestCredentials?.keep(only: repositories)
+        await configuration.hub.records.keep(only: repositories)
+    }
+}

@@ -1,0 +1,70 @@
+import ChunkModel
+import Integrity
+import OCISpec
+import TestSupport
+import Testing
+
+@testable import RegistryClient
+
+@Suite("Requests to registries with credentials or a selection") struct RequesterTests {
+    func client(_ registry: StandInRegistry, password: String? = nil) -> RegistryClient {
+        let host = HostConfiguration(usesPlainHTTP: true, credential: password.map(RegistryCredential.user))
+        var configuration = RegistryConfiguration(hosts: [registry.host: host])
+        configuration.requestCredentials = PullCredentialStore(.disk, directory: registry.directory.path)
+        configuration.visibility = ImageVisibility(directory: registry.directory.path)
+        return RegistryClient(configuration: configuration)
+    }
+
+    @Test func anExclusiveRequestGetsNothingFromTheNode() async throws {
+        let registry = try StandInRegistry(accepting: "node")
+        defer { registry.stop() }
+        let (client, name) = (client(registry, password: "node"), registry.host + "/a")
+        try await client.model(name)
+        var request = RequestCredentials(isExclusive: true)
+        #expect(await client.refusal(name, as: request).contains("requires credentials"))
+        let read = try await RegistryClient.$requester.withValue(Requester(request, for: try Reference(name))) {
+            try await client.readError(name)
+        }
+        #expect(read?.code == .unauthorized)
+        // Running the helper would fail with another message.
+        request.dockerConfig = #"{"credsStore":"chunkd-test-missing"}"#
+        #expect(await client.refusal(name, as: request).contains("requires credentials"))
+        request.dockerConfig = "{"
+        #expect(await client.refusal(name, as: request).contains("not a docker config"))
+        #expect(registry.count("password=node") == 1)
+    }
+
+    @Test(arguments: [true, false]) func keptCredentialsReadOnlyThatRepositorysBlobs(isExclusive: Bool) async throws {
+        let registry = try StandInRegistry(accepting: "pod")
+        defer { registry.stop() }
+        let name = registry.host + "/a"
+        let config = #"{"auths":{"\#(registry.host)":{"username":"u","password":"pod"}}}"#
+        try await client(registry).model(name, as: RequestCredentials(dockerConfig: config, isExclusive: isExclusive))
+        let restarted = client(registry)
+        #expect(try await restarted.readError(name) == nil)
+        #expect(try await restarted.readError(registry.host + "/b")?.code == .unauthorized)
+        #expect(await restarted.refusal(name).contains("requires credentials"))
+        #expect(await !restarted.isAnonymous(try Reference("\(name)@\(StandInRegistry.digest)")))
+    }
+
+    @Test(arguments: ["none", "pod"]) func aSelectionIsAsPublicAsItsArtifact(password: String) async throws {
+        let registry = try StandInRegistry(accepting: password)
+        defer { registry.stop() }
+        let client = client(registry)
+        let reference = try Reference(registry.host + "/a:1?exclude=*.bin")
+        let request = RequestCredentials(username: "u", password: "pod\n", isExclusive: true)
+        #expect(await client.refusal("\(reference)", as: request).contains("only to models"))
+        let files = ["a.bin", "b.gguf"].map { FileList.File(path: $0, size: 4, digest: SHA256.hash(Array($0.utf8))) }
+        let published = try FileList(files: files).canonicalManifest()
+        try registry.directory.write("manifest", published)
+        let selected = try await client.model("\(reference)", as: request)
+        #expect(try FileList(manifest: selected.bytes).files == [files[1]])
+        #expect(await client.isAnonymous(reference.byDigest(selected.descriptor.digest)) == (password == "none"))
+        let manifest = try OCIJSON.decode(Manifest.self, from: selected.bytes)
+        let pinned = reference.pinned(to: selected.descriptor.digest, manifest: manifest)
+        #expect(pinned.digest == SHA256.hash(published))
+        #expect(try await client.model("\(pinned)", as: request).bytes == selected.bytes)
+        try registry.directory.write("manifest", selected.bytes)
+        #expect(await client.refusal(reference.name, as: request).contains("reserved"))
+    }
+}
