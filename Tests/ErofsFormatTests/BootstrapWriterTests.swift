@@ -177,7 +177,10 @@ struct BootstrapWriterTests {
             maker.add("\(device)", .file(size: 4097, [.init(fileBlock: 0, device: UInt16(device), block: 1, count: 2)]))
         }
         try check(maker, devices: [Int](repeating: 3, count: count))
-        let error = #expect(throws: ErofsError.self) { try write(maker.tree, [Int](repeating: 3, count: count + 1)) }
+        // A model may have more.
+        let most = [Int](repeating: 3, count: Limits.maxFilesPerModel)
+        _ = try BootstrapTree(try write(maker.tree, most), devices: most.map { UInt64($0 * Limits.blockSize) })
+        let error = #expect(throws: ErofsError.self) { try write(maker.tree, most + [3]) }
         #expect(error?.code == .limitExceeded)
     }
 

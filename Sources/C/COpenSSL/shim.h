@@ -3,8 +3,10 @@
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
 #include <openssl/pem.h>
+#include <openssl/sha.h>
 #include <openssl/x509.h>
 #include <openssl/x509v3.h>
+#include <stdint.h>
 #include <string.h>
 
 // Signs a message with a PEM key, by the key's usual algorithm with SHA-256. Returns the length, or 0.
@@ -87,4 +89,29 @@ static inline int chunkd_check_signature(
     X509_free(signer);
     ERR_clear_error();
     return good;
+}
+
+// SHA-256 with access to its intermediate hash value, for chained indexes. EVP hides that value, so these use the
+// low-level calls, which run the same CPU-specific code and cannot fail. OpenSSL 3 deprecates them.
+#pragma clang diagnostic push
+#pragma clang diagnostic ignored "-Wdeprecated-declarations"
+static inline void chunkd_sha256_start(SHA256_CTX *context) { SHA256_Init(context); }
+
+static inline void chunkd_sha256_update(SHA256_CTX *context, const void *bytes, size_t count) {
+    SHA256_Update(context, bytes, count);
+}
+
+static inline void chunkd_sha256_finish(SHA256_CTX *context, unsigned char *digest) { SHA256_Final(digest, context); }
+#pragma clang diagnostic pop
+
+// Writes the eight words of the intermediate hash value, big-endian.
+static inline void chunkd_sha256_save(const SHA256_CTX *context, unsigned char *state) {
+    for (int at = 0; at < 32; at++) state[at] = (unsigned char)(context->h[at / 4] >> (24 - at % 4 * 8));
+}
+
+// Makes a new context continue from a value that was saved after `offset` bytes.
+static inline void chunkd_sha256_restore(SHA256_CTX *context, const unsigned char *state, uint64_t offset) {
+    for (int at = 0; at < 32; at++) context->h[at / 4] = context->h[at / 4] << 8 | state[at];
+    context->Nl = (SHA_LONG)(offset << 3);
+    context->Nh = (SHA_LONG)(offset >> 29);
 }

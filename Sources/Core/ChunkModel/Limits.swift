@@ -6,11 +6,18 @@ package enum Limits {
     package static let maxChunkSize = 4 << 20
     /// Maximum number of chunks per blob: 1 Mi × 512 KiB ≈ 512 GiB of raw data, and a residency map of 128 KiB.
     package static let maxChunksPerBlob = 1 << 20
-    /// Maximum number of blobs (EROFS devices) per image: one for each distinct layer with file data. Docker builds no more
-    /// layers, and their descriptors fit one SCM_RIGHTS message, which has at most 253.
+    /// Maximum number of blobs (EROFS devices) per container image: one for each distinct layer with file data. Docker
+    /// builds no more layers, and their descriptors fit one SCM_RIGHTS message, which has at most 253.
     package static let maxBlobsPerImage = 127
     /// Maximum number of layers of an ordinary image, with or without file data. overlayfs stacks no more.
     package static let maxLayersPerImage: Int = 500
+    /// Maximum number of layers of a model. Each may be a blob, so no mount has more devices: a quarter of the blobs
+    /// that the gate can hold.
+    package static let maxFilesPerModel: Int = 2048
+    /// Maximum size of a model's file in bytes: 1 Mi chunks × 1 MiB = 1 TiB.
+    package static let maxFileSize: UInt64 = UInt64(maxChunksPerBlob) * UInt64(FileContent.chunkSize)
+    /// Maximum size of a model in bytes: half of the chunks that the gate can hold.
+    package static let maxModelSize: UInt64 = 8 << 40
     /// Maximum size of an image manifest or index in bytes (recommended by the distribution spec).
     package static let maxManifestSize = 4 << 20
     /// Maximum size of a chunk index file in bytes: 48-byte header, 40 bytes per entry, 56 bytes of table framing.

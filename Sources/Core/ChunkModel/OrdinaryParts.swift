@@ -37,14 +37,17 @@ package struct OrdinaryParts: Equatable, Sendable {
     }
 
     package var isOfBuiltImage: Bool { layers.first?.archive == manifest }
+    /// A model's record repeats the manifest's digest as its config, which no manifest can name.
+    package var isOfModel: Bool { config == manifest }
 
     /// The image's blobs, one per EROFS device: each layer with data, once.
     package static func blobs(of layers: [Layer]) -> [ResidencyMap.Key] {
         var blobs: [ResidencyMap.Key] = []
+        var seen: Set<ResidencyMap.Key> = []
         for layer in layers {
             guard let index = layer.index else { continue }
             let key = ResidencyMap.Key(blob: layer.archive, index: index)
-            if !blobs.contains(key) { blobs.append(key) }
+            if seen.insert(key).inserted { blobs.append(key) }
         }
         return blobs
     }

@@ -15,10 +15,20 @@ package struct VerifiedChunk: ~Copyable {
         guard bytes.count == entry.size else {
             throw .size(expected: entry.size, found: bytes.count)
         }
-        let found = SHA256.hash(bytes)
+        let found = entry.hash(bytes)
         guard found == entry.digest else { throw .digest(expected: entry.digest, found: found) }
         self.bytes = bytes
         digest = found
+    }
+}
+
+extension ChunkIndex.Entry {
+    /// The value that equals `digest` if these are the chunk's bytes. They must have its size.
+    package func hash(_ bytes: UnsafeRawBufferPointer) -> Digest {
+        guard let link else { return SHA256.hash(bytes) }
+        var hasher: ResumableSHA256 = ResumableSHA256(from: link.previous, at: range.lowerBound)
+        hasher.update(bytes)
+        return link.isLast ? hasher.digest : hasher.state
     }
 }
 

@@ -7,7 +7,7 @@ extension GateProtocol {
         // 19 and 20 were `keepListener` and `keptListener`, from the time when chunkd served containerd itself.
         case snapshotterHello = 21
         case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOrdinary, layerIndex,
-            layerHeaders, offerLayer, openLayers, openChain, removeLayers, openNamed, extendDeadline
+            layerHeaders, offerLayer, openLayers, openChain, removeLayers, openNamed, extendDeadline, beginFile
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -104,6 +104,10 @@ extension GateProtocol {
             out.integer(from)
             out.integer(to)
         case .beginLayer(let layer): out = header(.beginLayer, number, layer)
+        case .beginFile(let file, let again):
+            out = header(.beginFile, number, file.digest)
+            out.integer(file.size)
+            out.integer(UInt32(again ? 1 : 0))
         case .appendLayer(let layer, let count):
             out = header(.appendLayer, number, layer)
             out.integer(count)
@@ -167,6 +171,9 @@ extension GateProtocol {
         case .keepPorts: request = .keepPorts
         case .extendDeadline: request = .extendDeadline(from: try reader.u32(), to: try reader.u32())
         case .beginLayer: request = .beginLayer(try reader.sha256())
+        case .beginFile:
+            let file: FileContent = FileContent(digest: try reader.sha256(), size: try reader.u64())
+            request = .beginFile(file, again: try reader.flag("again"))
         case .appendLayer: request = .appendLayer(try reader.sha256(), count: try reader.u32())
         case .endLayer: request = .endLayer(try reader.sha256())
         case .openOrdinary: request = .openOrdinary(manifest: try reader.sha256(), mount: try reader.flag("mount"))

@@ -112,7 +112,7 @@ extension ByteReader {
         let bootstrapSize = try u64()
         let path = try string()
         let count = try u32()
-        guard count <= Limits.maxBlobsPerImage else { throw .badValue(field: "blob count") }
+        guard count <= Limits.maxFilesPerModel else { throw .badValue(field: "blob count") }
         var blobs: [GateProtocol.BlobInfo] = []
         for _ in 0..<count {
             let handle = try u32()

@@ -5,8 +5,9 @@
 package enum GateProtocol {
     /// The protocol version of this program. A gate refuses any other version at `hello`.
     package static let version: UInt16 = 1
-    /// Maximum size of a frame in bytes. The largest body is `residencyBits` of a full blob (1 Mi chunks = 128 KiB).
-    package static let maxFrameSize = 8 + 12 + Limits.maxChunksPerBlob / 8
+    /// Maximum size of a frame in bytes. The largest is the `image` of a model: 1,082 bytes, and 64 for each of 2,048
+    /// blobs. `residencyBits` of a full blob (1 Mi chunks = 128 KiB) is slightly smaller.
+    package static let maxFrameSize: Int = 1082 + 64 * Limits.maxFilesPerModel
     /// Maximum number of file descriptors beside one frame: manifest, bootstrap and one chunk index per blob.
     package static let maxDescriptors = 2 + Limits.maxBlobsPerImage
     /// Maximum number of (blob, chunk) pairs in one `touched` frame.
@@ -19,6 +20,8 @@ package enum GateProtocol {
     package static let maxListedBlocked = 1024
     /// Revision of the requests that chunksnap makes. It is raised when chunksnap needs a new feature of the gate.
     package static let snapshotterRevision: UInt32 = 3
+    /// The request number of `hello` from which chunkd accepts images with `Limits.maxFilesPerModel` blobs.
+    package static let modelsRevision: UInt32 = 2
     /// The slot number of a fill that used no slot (`copy`).
     package static let noSlot: UInt32 = .max
 
@@ -245,6 +248,9 @@ package enum GateProtocol {
         /// Begin to write a layer of an ordinary image, named by the digest of its archive. → `reply`; EEXIST when the
         /// gate has the layer
         case beginLayer(Digest)
+        /// Begin to write a model's file. The other requests about layers take its layer ID. → `reply` with a read-only
+        /// descriptor of the bytes written so far; EEXIST when the gate has the file, unless `again`
+        case beginFile(FileContent, again: Bool)
         /// The next `count` bytes of the archive. They are at the start of the frame's descriptor. → `reply` when they
         /// are written, and the descriptor may be used again
         case appendLayer(Digest, count: UInt32)

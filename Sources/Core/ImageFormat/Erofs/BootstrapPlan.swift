@@ -124,8 +124,8 @@ struct BootstrapPlan {
         inodeCount += 1
         let slot = Int(Inode.slotSize)
         metadataSize = (end + slot - 1) / slot * slot
-        // Superblock and device table take up to five blocks, and the metadata area ends with a whole one.
-        guard metadataSize + (blocks + 6) * Limits.blockSize <= Limits.maxBootstrapSize else {
+        // Superblock and device table take up to 65 blocks, and the metadata area ends with a whole one.
+        guard metadataSize + (blocks + 66) * Limits.blockSize <= Limits.maxBootstrapSize else {
             throw ErofsError(.limitExceeded, "tree", "more than \(Limits.maxBootstrapSize) bytes of metadata")
         }
     }

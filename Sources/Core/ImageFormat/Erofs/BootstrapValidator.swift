@@ -116,8 +116,8 @@ package struct BootstrapValidator {
         guard found == devices.count else {
             throw ErofsError(.badDevices, "superblock", "names \(found) devices, expected \(devices.count)")
         }
-        guard found <= Limits.maxBlobsPerImage else {
-            throw ErofsError(.limitExceeded, "superblock", "\(found) devices, limit \(Limits.maxBlobsPerImage)")
+        guard found <= Limits.maxFilesPerModel else {
+            throw ErofsError(.limitExceeded, "superblock", "\(found) devices, limit \(Limits.maxFilesPerModel)")
         }
         for number in 0..<found {
             let place = "device \(number + 1)"

@@ -32,8 +32,8 @@ package struct BootstrapWriter {
         _ tree: FileTree, devices: [Device], uuid: [UInt8] = [UInt8](repeating: 0, count: 16)
     ) throws(ErofsError) -> [UInt8] {
         precondition(uuid.count == 16)
-        guard devices.count <= Limits.maxBlobsPerImage else {
-            throw ErofsError(.limitExceeded, "devices", "\(devices.count), limit \(Limits.maxBlobsPerImage)")
+        guard devices.count <= Limits.maxFilesPerModel else {
+            throw ErofsError(.limitExceeded, "devices", "\(devices.count), limit \(Limits.maxFilesPerModel)")
         }
         let plan = try BootstrapPlan(tree)
         let table = Int(Superblock.offset + Superblock.size)

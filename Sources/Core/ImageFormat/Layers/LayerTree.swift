@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// The tree of an image, made of its layers from the first to the last as containerd's overlay snapshotter shows them.
 ///
 /// containerd unpacks each layer into a directory of its own, and overlayfs shows them all. Here, a node remembers the
@@ -11,6 +13,8 @@ package struct LayerTree {
     private static let maxSteps = 64 << 20
     private static let maxName = 255
     private static let maxTarget = 4095
+    /// Blocks of one extent of a model's file: 1 GiB, so that the kernel's lengths fit in 32 bits.
+    private static let maxExtent: UInt32 = 1 << 18
     /// Memory of a node without its name, about.
     private static let sizeOfNode = 256
     /// Approximate memory of a directory in each further layer that has it.
@@ -113,6 +117,25 @@ package struct LayerTree {
         }
         contents.append(Content(attributes: try created(body, entry.attributes, in: parent), body: body))
         insert(name, Int32(contents.count - 1), in: parent)
+    }
+
+    /// Adds the files of a `FileList` as a layer. Each has a device of its own, and no name is a whiteout.
+    ///
+    /// - Parameter device: the number of a content's device. It is not called for empty files.
+    package mutating func add(_ files: [FileList.File], device: (FileContent) -> UInt16) throws(LayerError) {
+        begin(device: 0)
+        for file in files {
+            let (directory, name): (ArraySlice<UInt8>, [UInt8]) = EntryPath.split(Array(file.path.utf8))
+            let parent: Int32 = try self.parent(directory)
+            if let known: Int32 = child(parent, name[...]) { remove(known) }
+            let blocks: UInt32 = UInt32((Int(file.size) + Limits.blockSize - 1) / Limits.blockSize)
+            let number: UInt16 = file.size == 0 ? 0 : device(file.content)
+            let extents: [FileTree.Extent] = stride(from: 0, to: blocks, by: Int(Self.maxExtent)).map {
+                FileTree.Extent(fileBlock: $0, device: number, block: $0, count: min(Self.maxExtent, blocks - $0))
+            }
+            contents.append(Content(attributes: .init(permissions: 0o644), body: .file(size: file.size, extents)))
+            insert(name, Int32(contents.count - 1), in: parent)
+        }
     }
 
     /// Bounds the memory that entries take.
