@@ -307,7 +307,7 @@ final class FakeGate: Sendable {
             case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .removeLayers,
                 .openOrdinary:
                 return [Self.refusal(ENOENT, "no ordinary images here")]
-            case .openNamed: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
+            case .openNamed, .beginFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .openLayers,
                 .openChain:
                 return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]

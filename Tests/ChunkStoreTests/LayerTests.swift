@@ -30,7 +30,7 @@ import Testing
     private func write(to store: Store) throws -> Blob {
         let draft = try store.layers.begin(layer)
         try archive.withUnsafeBytes { try draft.append($0) }
-        return try #require(try store.layers.finish(draft))
+        return try #require(try store.layers.add(draft, try draft.finish()))
     }
 
     private func damage(_ damage: Damage, _ key: ResidencyMap.Key) throws {
@@ -62,7 +62,7 @@ import Testing
                 try draft.append(UnsafeRawBufferPointer(rebasing: bytes[start...].prefix(pieceSize)))
             }
         }
-        let blob = try #require(try store.layers.finish(draft))
+        let blob = try #require(try store.layers.add(draft, try draft.finish()))
         let buffer = try PrivateBuffer(size: Limits.maxChunkSize)
         defer { withExtendedLifetime(buffer) {} }
         #expect(blob.boundaries.count > 8)

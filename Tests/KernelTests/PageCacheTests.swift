@@ -18,17 +18,6 @@ struct PageCacheTests {
         (image, big) = try GateImage.random("image", chunks: Self.chunks, using: &random, in: scratch)
     }
 
-    /// Bytes of a file that are in the page cache.
-    private func cachedBytes(_ file: File) throws -> Int {
-        let (size, page) = (Int(try file.size()), sysconf(Int32(_SC_PAGESIZE)))
-        let map = mmap(nil, size, PROT_READ, MAP_PRIVATE, file.descriptor, 0)
-        try #require(map != MAP_FAILED)
-        defer { munmap(map, size) }
-        var flags = [UInt8](repeating: 0, count: (size + page - 1) / page)
-        try #require(mincore(map, size, &flags) == 0)
-        return flags.count { $0 & 1 == 1 } * page
-    }
-
     /// Mounts the image. The backing file is opened before its mark, so that mapping it raises no event.
     private func mount(_ gate: RunningGate, _ client: GateClient) throws -> (path: String, blob: UInt32, data: File) {
         _ = try client.open(image, mount: false)
@@ -49,7 +38,7 @@ struct PageCacheTests {
         let file = try File(path: path, flags: O_RDONLY)
         var cached = 0
         _ = try Wait.until(.seconds(60)) {
-            cached = try cachedBytes(file) + cachedBytes(data)
+            cached = try file.cachedBytes() + data.cachedBytes()
             return cached <= big.count * 12 / 10
         }
         #expect(cached <= big.count * 12 / 10)
@@ -86,5 +75,18 @@ struct PageCacheTests {
         // The gate stops following a reader that pauses for five seconds, which an overloaded machine can cause.
         if Monotonic.now.milliseconds(since: start) < 5000 { try expectOneCopy(of: path, data) }
         #expect(try Wait.until(.seconds(60)) { try client.counters()[.graduations] == 1 })
+    }
+}
+
+extension File {
+    /// Bytes of a file that are in the page cache.
+    func cachedBytes() throws -> Int {
+        let (size, page) = (Int(try self.size()), sysconf(Int32(_SC_PAGESIZE)))
+        let map = mmap(nil, size, PROT_READ, MAP_PRIVATE, descriptor, 0)
+        try #require(map != MAP_FAILED)
+        defer { munmap(map, size) }
+        var flags = [UInt8](repeating: 0, count: (size + page - 1) / page)
+        try #require(mincore(map, size, &flags) == 0)
+        return flags.count { $0 & 1 == 1 } * page
     }
 }

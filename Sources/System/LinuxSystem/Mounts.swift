@@ -20,6 +20,7 @@ package struct MountEntry: Equatable, Sendable {
 
     /// Whether it may be the mount of an image: by EROFS, or by chunkgate itself where the kernel has none.
     package var isOfImage: Bool { type == "erofs" || type == Self.treeType }
+    package var isOnLoopDevice: Bool { device.hasPrefix("7:") }
     /// The type of the file systems of chunkgate itself.
     package static let treeType = "fuse.chunkd"
 
@@ -104,6 +105,18 @@ package enum Mount {
         let readOnly: UInt32 = 1  // MOUNT_ATTR_RDONLY, mount_setattr(2)
         let mount = File(owning: try retrying("fsmount", image) { clinux_fsmount(context.descriptor, readOnly) })
         try place(mount, at: target)
+    }
+
+    /// A read-only overlay of directories, the topmost first (Linux 6.8). It is in no mount table, and goes with the
+    /// last open file on it.
+    package static func detachedOverlay(of directories: [String]) throws(SystemError) -> File {
+        let context: File = File(owning: try retrying("fsopen", "overlay") { clinux_fsopen("overlay") })
+        for path in directories {
+            try retrying("fsconfig", path) { clinux_fsconfig_string(context.descriptor, "lowerdir+", path) }
+        }
+        try retrying("fsconfig", "create overlay") { clinux_fsconfig_create(context.descriptor) }
+        let readOnly: UInt32 = UInt32(CLINUX_MOUNT_RDONLY)
+        return File(owning: try retrying("fsmount", "overlay") { clinux_fsmount(context.descriptor, readOnly) })
     }
 
     /// Whether the kernel has EROFS with several devices (Linux 5.16). True also when that cannot be found out.

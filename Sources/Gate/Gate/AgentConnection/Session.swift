@@ -8,6 +8,8 @@ final class Session: Sendable {
     /// The memory in which chunkd puts chunks. chunkd may change it at any time, so bytes are copied out before they
     /// are hashed.
     let arena: File
+    /// The most blobs of an image that this chunkd can decode. More would end its connection.
+    let maxBlobs: Int
     /// Its number in the outbox.
     private let connection: UInt64
     private let outbox: Outbox
@@ -19,7 +21,7 @@ final class Session: Sendable {
 
     /// Checks that the arena is a memory file that cannot shrink, so that reading it never blocks or fails. Attaches
     /// the outbox.
-    init?(socket: PacketSocket, arena: File, slotSize: UInt32, slotCount: UInt32, outbox: Outbox) {
+    init?(socket: PacketSocket, arena: File, slotSize: UInt32, slotCount: UInt32, revision: UInt32, outbox: Outbox) {
         let sealed = shrinkAndGrowSeals
         guard arena.seals & sealed == sealed, (1...Limits.maxChunkSize).contains(Int(slotSize)),
             (1...Self.maxSlots).contains(Int(slotCount)), let size = try? arena.size(),
@@ -27,6 +29,7 @@ final class Session: Sendable {
         else { return nil }
         self.socket = socket
         self.arena = arena
+        maxBlobs = revision >= GateProtocol.modelsRevision ? Limits.maxFilesPerModel : Limits.maxBlobsPerImage
         self.slotSize = Int(slotSize)
         self.slotCount = Int(slotCount)
         self.outbox = outbox
@@ -141,7 +144,8 @@ struct AgentServer: Sendable {
     ) throws -> Session {
         guard case .hello(let slotSize, let slotCount) = request, let arena = files.first,
             let session = Session(
-                socket: socket, arena: arena, slotSize: slotSize, slotCount: slotCount, outbox: gate.outbox)
+                socket: socket, arena: arena, slotSize: slotSize, slotCount: slotCount, revision: number,
+                outbox: gate.outbox)
         else { throw SystemError(EPROTO, "gate protocol", "expected hello with a sealed arena") }
         gate.deadlines.agentArrived()
         let gap = gate.images.taints.count() > 0
@@ -175,15 +179,15 @@ struct AgentServer: Sendable {
         case .hello: return false
         case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile:
-            let isQueued = gate.admin.add { [gate] in
+            let isQueued = gate.admin.add { [gate, maxBlobs = session.maxBlobs] in
                 if let refusal = gate.containerImages.refusal(of: request) {
                     gate.outbox.send(refusal, number: number)
                 } else {
-                    gate.images.carryOut(request, number, files)
+                    gate.images.carryOut(request, number, files, maxBlobs: maxBlobs)
                 }
             }
             if !isQueued { refuseForNow(number) }
-        case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
+        case .beginLayer, .beginFile, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }

@@ -7,6 +7,9 @@ struct ErofsMounter {
     let readAheadKiB: Int
     let log: GateLog
 
+    /// Read-ahead of a complete model on loop devices. Nothing below them reads ahead, and nothing is downloaded for it.
+    private static let directReadAheadKiB: Int = 16 << 10
+
     /// A failed mount on loop devices.
     struct LoopFailure: Error {
         let cause: SystemError
@@ -20,7 +23,7 @@ struct ErofsMounter {
         let (bootstrap, target) = (image.bootstrapPath, image.mountPath)
         try engine.aside { () throws(SystemError) in try Mount.erofs(image: bootstrap, devices: files, at: target) }
         let new = try Self.bdiNames().filter { !before.contains($0) }
-        if new.count == 1 { setReadAhead("/sys/class/bdi/\(new[0])/read_ahead_kb") }
+        if new.count == 1 { setReadAhead("/sys/class/bdi/\(new[0])/read_ahead_kb", to: readAheadKiB) }
     }
 
     /// Gives EROFS a loop device for each file. The files may be device files (docs/internals/kernel.md, law 24).
@@ -45,7 +48,10 @@ struct ErofsMounter {
                 return first.number
             }
             // EROFS reads ahead as its first device says.
-            setReadAhead("/sys/block/loop\(number)/queue/read_ahead_kb")
+            let window: Int = image.isReadDirectly ? max(readAheadKiB, Self.directReadAheadKiB) : readAheadKiB
+            setReadAhead("/sys/block/loop\(number)/queue/read_ahead_kb", to: window)
+            // The download has left pages that the mount will not use.
+            if image.isReadDirectly { for blob in image.blobs { blob.data.dropCache() } }
         } catch { throw LoopFailure(cause: error, hasNoDevice: hasNoDevice.withLock { $0 }) }
     }
 
@@ -53,9 +59,9 @@ struct ErofsMounter {
         try Directory.names("/sys/class/bdi").filter { $0.hasPrefix("erofs-") }
     }
 
-    private func setReadAhead(_ path: String) {
+    private func setReadAhead(_ path: String, to kibibytes: Int) {
         do throws(SystemError) {
-            try File(path: path, flags: O_WRONLY).writeAll(Array("\(readAheadKiB)\n".utf8), at: 0)
+            try File(path: path, flags: O_WRONLY).writeAll(Array("\(kibibytes)\n".utf8), at: 0)
         } catch {
             // With a read-only /sys, reads are slower but their bytes are right.
             log.log(.warning, "read-ahead not set", ["error": "\(error)"])

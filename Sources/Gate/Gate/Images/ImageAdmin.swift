@@ -20,7 +20,8 @@ final class ImageAdmin: Sendable {
     init(store: Store, blobs: BlobTable, engine: any Engine, syncer: Syncer, _ context: EngineContext) {
         (self.store, self.blobs, outbox, log) = (store, blobs, context.outbox, context.log)
         taints = Taints(store: store, counters: context.counters, log: log)
-        mounts = ImageMounts(store: store, blobs: blobs, engine: engine, counters: context.counters, log: log)
+        mounts = ImageMounts(
+            store: store, blobs: blobs, engine: engine, syncer: syncer, counters: context.counters, log: log)
         remover = ImageRemover(
             store: store, blobs: blobs, mounts: mounts, engine: engine, keeper: context.keeper, syncer: syncer, log: log
         )
@@ -30,15 +31,15 @@ final class ImageAdmin: Sendable {
             syncer: syncer, log: log)
     }
 
-    /// Carries out one request and replies.
-    func carryOut(_ request: GateProtocol.Request, _ number: Caller, _ files: [File]) {
+    /// Carries out one request and replies. `list` omits images with more than `maxBlobs`.
+    func carryOut(_ request: GateProtocol.Request, _ number: Caller, _ files: [File], maxBlobs: Int) {
         turn.withLock { isStopping in
-            guard isStopping else { return perform(request, number, files) }
+            guard isStopping else { return perform(request, number, files, maxBlobs) }
             outbox.send(.refused(EAGAIN, "chunkgate is stopping"), number: number)
         }
     }
 
-    private func perform(_ request: GateProtocol.Request, _ number: Caller, _ files: [File]) {
+    private func perform(_ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int) {
         do throws(StoreError) {
             switch request {
             case .openImage(let digest, let mount, let blobCount):
@@ -54,7 +55,7 @@ final class ImageAdmin: Sendable {
                 outbox.send(.done(), number: number)
             case .list:
                 let table: MountTable = try MountTable(store.directory)
-                for digest in try store.directory.imageDigests() { reportIfGood(digest, table, number) }
+                for digest in try store.directory.imageDigests() { reportIfGood(digest, table, number, maxBlobs) }
                 outbox.send(.end, number: number)
             case .verify(let handle, let first, let count):
                 outbox.send(try verification.verify(handle, first: Int(first), count: Int(count)), number: number)
@@ -78,9 +79,10 @@ final class ImageAdmin: Sendable {
         }
     }
 
-    private func reportIfGood(_ digest: Digest, _ table: MountTable, _ number: Caller) {
+    private func reportIfGood(_ digest: Digest, _ table: MountTable, _ number: Caller, _ maxBlobs: Int) {
         do throws(StoreError) {
-            outbox.send(.image(info(try blobs.load(digest), in: table)), number: number)
+            let image: StoredImage = try blobs.load(digest)
+            if image.blobs.count <= maxBlobs { outbox.send(.image(info(image, in: table)), number: number) }
         } catch {
             // One bad image never hides the others (invariant I5).
             log.log(.warning, "image skipped", ["image": "\(digest)", "error": "\(error)"])

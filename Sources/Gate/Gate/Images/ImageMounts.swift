@@ -8,6 +8,7 @@ final class ImageMounts: Sendable {
     private let store: Store
     private let blobs: BlobTable
     private let engine: any Engine
+    private let syncer: Syncer
     private let counters: GateCounters
     private let log: GateLog
     /// The uses of an image that no mount table shows. For containers in user namespaces, containerd leaves out the
@@ -18,8 +19,9 @@ final class ImageMounts: Sendable {
     /// The uses of images that the last search found.
     private let lastUsers = Mutex<ImageUsers?>(nil)
 
-    init(store: Store, blobs: BlobTable, engine: any Engine, counters: GateCounters, log: GateLog) {
+    init(store: Store, blobs: BlobTable, engine: any Engine, syncer: Syncer, counters: GateCounters, log: GateLog) {
         (self.store, self.blobs, self.engine, self.counters, self.log) = (store, blobs, engine, counters, log)
+        self.syncer = syncer
     }
 
     private func users() throws(StoreError) -> ImageUsers {
@@ -41,6 +43,8 @@ final class ImageMounts: Sendable {
         try store.trust.refuseFalseLayers(among: image.layers)
         if try MountTable(store.directory).isMounted(image.digest) { return }
         let open = image.blobs.map(blobs.open)
+        // A model that was downloaded just now can be read directly only after a sync.
+        if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { for blob in open { syncer.sync(blob) } }
         try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
             do throws(SystemError) {
                 // The files are marked first. When the kernel opens a device, it decides whether reads of it will ever
@@ -61,7 +65,13 @@ final class ImageMounts: Sendable {
 
     /// Throws unless reads of absent data through an image's mount come to this process.
     func prove(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(StoreError) {
-        try MountProof.require(image, image.blobs.map(blobs.open), bootstrap: bootstrap, hasEvents: engine.needsMarks)
+        // The events of loop devices come from kernel threads. `GuardedFiles` has proven those mounts.
+        let hasEvents: Bool = engine.needsMarks && !(image.isModel && isOnLoopDevices(image.digest))
+        try MountProof.require(image, image.blobs.map(blobs.open), bootstrap: bootstrap, hasEvents: hasEvents)
+    }
+
+    private func isOnLoopDevices(_ digest: Digest) -> Bool {
+        (try? MountTable(store.directory))?[digest].contains(where: \.isOnLoopDevice) ?? false
     }
 
     /// Throws while a file system may read the files of an image (law 7).
@@ -107,8 +117,9 @@ final class ImageMounts: Sendable {
     /// Unmounts an image that has no users.
     private func unmountFiles(of digest: Digest, lazily: Bool = false) throws(SystemError) {
         let target = store.directory.mountPoint(digest)
-        if engine.blocksMounts { failReadsAhead(of: digest) }
-        try engine.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
+        guard engine.blocksMounts || isOnLoopDevices(digest) else { return try Mount.unmount(target, lazily: lazily) }
+        failReadsAhead(of: digest)
+        try Thread.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
     }
 
     /// Ends what was read ahead for readers that are gone, since an unmount waits for it. Blobs that other images share are

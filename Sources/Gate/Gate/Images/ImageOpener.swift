@@ -70,21 +70,15 @@ struct ImageOpener {
             }
         }
         let manifest = try Self.document(files[0], expecting: digest, "manifest")
-        func parsed<Value>(_ parse: () throws -> Value) throws(StoreError) -> Value {
-            do { return try parse() } catch {
-                throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL)
-            }
-        }
-        let config: Digest = try parsed { try ImageDocument.config(ofManifest: manifest) }
-        let bytes = try Self.document(files[1], expecting: config, "config")
-        let archives: [Digest] = try parsed { try ImageDocument.diffIDs(ofConfig: bytes) }
+        let (config, archives, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
         let layers: [OrdinaryParts.Layer] = try archives.map(store.layers.layer)
-        guard OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
+        guard model != nil || OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
             throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
         }
         try blobs.requireRoom(for: [], besides: try store.directory.imageDigests().count)
+        try checkKinds(of: layers, files: model?.contents ?? [], in: digest)
         let bootstrap: [UInt8]
-        do throws(StoreError) { bootstrap = try self.bootstrap(of: layers, uuid: digest) } catch {
+        do throws(StoreError) { bootstrap = try self.bootstrap(of: layers, model, uuid: digest) } catch {
             let vouched = archives.filter(store.trust.isVouched)
             guard error.errno == EINVAL, !vouched.isEmpty else { throw error }
             // These layers would be in the way of a right index.
@@ -95,8 +89,39 @@ struct ImageOpener {
         let parts = OrdinaryParts(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
         _ = try store.images.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)
-        remover.newLayers.forget(where: archives.contains)
+        remover.newLayers.forget(where: Set(archives).contains)
         return try openKnown(digest, mount: mount)
+    }
+
+    /// The config for an image's record, its layers, and its files if it is a model.
+    private static func contents(
+        of digest: Digest, manifest: [UInt8], config file: File
+    ) throws(StoreError) -> (config: Digest, layers: [Digest], model: FileList?) {
+        do {
+            let isModel: Bool = FileList.isModel(manifest: manifest)
+            var bytes: [UInt8] = []
+            if !isModel || FileList.needsConfig(manifest: manifest) {
+                let config: Digest = try ImageDocument.config(ofManifest: manifest)
+                bytes = try document(file, expecting: config, "config")
+                if !isModel { return (config, try ImageDocument.diffIDs(ofConfig: bytes), nil) }
+            }
+            let model: FileList = try FileList(manifest: manifest, config: bytes)
+            return (digest, model.layerIDs, model)
+        } catch let error as StoreError { throw error } catch {
+            throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL)
+        }
+    }
+
+    /// Requires that the last layers are these files, and that all others are archives.
+    private func checkKinds(of layers: [OrdinaryParts.Layer], files: [FileContent], in image: Digest) throws(StoreError)
+    {
+        let archives: [ResidencyMap.Key] = OrdinaryParts.blobs(of: Array(layers.dropLast(files.count)))
+        try ImageStore.refuseFiles(among: try archives.map(store.blobs.blob), in: image)
+        let stored: [Blob] = try OrdinaryParts.blobs(of: Array(layers.suffix(files.count))).map(store.blobs.blob)
+        guard stored.compactMap(\.file) == files else {
+            throw StoreError(
+                .invalidLayer, "image \(image): an archive was attested as one of its files", errno: EINVAL)
+        }
     }
 
     private static func document(_ file: File, expecting digest: Digest, _ what: String) throws(StoreError) -> [UInt8] {
@@ -108,12 +133,15 @@ struct ImageOpener {
     }
 
     /// The metadata of the layers' merged tree. Mounts of one image are one volume to overlayfs.
-    private func bootstrap(of layers: [OrdinaryParts.Layer], uuid: Digest) throws(StoreError) -> [UInt8] {
+    private func bootstrap(of layers: [OrdinaryParts.Layer], _ model: FileList?, uuid: Digest) throws(StoreError)
+        -> [UInt8]
+    {
         let keys = OrdinaryParts.blobs(of: layers)
         var tree = LayerTree()
-        for layer in layers {
-            let device = keys.firstIndex { $0.blob == layer.archive }.map { UInt16($0 + 1) } ?? 0
-            tree.begin(device: device)
+        var numbers: [Digest: UInt16] = [:]
+        for (slot, key) in keys.enumerated() { numbers[key.blob] = UInt16(slot + 1) }
+        for layer in layers.prefix(model?.archives.count ?? layers.count) {
+            tree.begin(device: numbers[layer.archive] ?? 0)
             try store.directory.layer(layer.archive).eachEntry { entry throws(LayerError) in try tree.apply(entry) }
         }
         var devices: [BootstrapWriter.Device] = []
@@ -123,6 +151,7 @@ struct ImageOpener {
             devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
         }
         do {
+            if let model { try tree.add(model.files) { numbers[$0.layerID] ?? 0 } }
             // overlayfs stores inode numbers of its lower volume in upper directories. Earlier releases numbered the
             // inodes differently, so this must be another volume than theirs.
             var id = Array(SHA256.hash(Array("chunkd volume 2\0".utf8) + uuid.rawBytes).rawBytes.prefix(16))

@@ -4,7 +4,7 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// Writes the layers of ordinary images from the bytes of their archives. Requests about one layer are carried
+/// Writes the layers of ordinary images from the bytes of their archives or files. Requests about one layer are carried
 /// out in their order, and different layers in parallel.
 ///
 /// chunkd fetches and decompresses an archive. It has no say in what the layer contains: the archive's digest is the
@@ -31,7 +31,7 @@ final class LayerAdmin: Sendable {
         "layers", threads: min(max(2, Processors.usable), maxDrafts), capacity: 256, bufferSize: stepSize)
     private let proofs: LayerProofs
     /// Layers that are being written. Only the jobs of its layer use a draft.
-    private let drafts: Mutex<[Digest: LayerDraft]> = Mutex([:])
+    private let drafts: Mutex<[Digest: any Draft]> = Mutex([:])
     private let authoritiesFound = Atomic(0)
 
     init(images: ImageAdmin, authorities: String, syncer: Syncer, counters: GateCounters, outbox: Outbox, log: GateLog)
@@ -88,6 +88,7 @@ final class LayerAdmin: Sendable {
         case .beginLayer(let layer), .appendLayer(let layer, _), .endLayer(let layer), .offerLayer(let layer),
             .layerHeaders(let layer), .layerIndex(let layer):
             layer
+        case .beginFile(let file, _): file.layerID
         default: nil
         }
     }
@@ -95,10 +96,10 @@ final class LayerAdmin: Sendable {
     /// A draft deletes its files when it is released, which happens outside the lock.
     private func removeDraft(_ layer: Digest) { _ = drafts.withLock { $0.removeValue(forKey: layer) } }
 
-    private func begin(_ layer: Digest) throws(StoreError) {
+    private func begin<New: Draft>(_ layer: Digest, _ make: () throws(StoreError) -> New) throws(StoreError) -> New {
         removeDraft(layer)
-        let draft: LayerDraft
-        do throws(StoreError) { draft = try images.store.layers.begin(layer) } catch {
+        let draft: New
+        do throws(StoreError) { draft = try make() } catch {
             // Removals must spare a layer that chunkd counts on.
             if error.errno == EEXIST { images.remover.newLayers.note(layer) }
             throw error
@@ -109,31 +110,65 @@ final class LayerAdmin: Sendable {
             }
             drafts[layer] = draft
         }
+        return draft
+    }
+
+    private func end(_ layer: Digest) throws(StoreError) {
+        let draft: any Draft = try self.draft(layer)
+        removeDraft(layer)
+        let index: ChunkIndex = try draft.finish()
+        if index.file != nil, let stored: Blob = try? images.store.layers.blob(of: layer) {
+            try reconcile(images.blobs.open(stored), with: index)
+        }
+        // A removal that is under way would take a layer that no image names yet.
+        try images.turn.withLock { _ throws(StoreError) in
+            if let blob = try images.store.layers.add(draft, index) {
+                _ = images.blobs.open(blob)
+                syncer.wrote(complete: true)
+            }
+            images.remover.newLayers.note(layer)
+        }
+        log.log(.info, "layer written", ["layer": "\(layer)"])
+    }
+
+    /// Completes a stored file from its finished draft. A file has only one valid index, so any other was falsely
+    /// attested: that layer is removed, or this throws while images name it.
+    private func reconcile(_ stored: OpenBlob, with index: ChunkIndex) throws(StoreError) {
+        let key: ResidencyMap.Key = stored.blob.key
+        guard key.index == SHA256.hash(index.chainedFile()) else {
+            if !images.store.trust.isFalse(key.blob) { proofs.reject(stored) }
+            return try images.turn.withLock { _ throws(StoreError) in
+                _ = images.remover.removeUnneeded()
+                try images.store.trust.refuseFalseLayers(among: [stored.blob])
+            }
+        }
+        guard !stored.blob.isComplete else { return }
+        try BlobStore.complete(stored.blob, index, from: images.store.directory.layer(key.blob).staged.path + "/data")
+        for address in stored.shard.outstanding where address.blob == stored.handle {
+            stored.shard.resolved(address, of: stored)
+        }
+        outbox.sendResidency(of: stored)
     }
 
     private func carryOut(
         _ request: GateProtocol.Request, _ files: [File], _ buffer: UnsafeMutableRawBufferPointer
     ) throws(StoreError) -> File? {
         switch request {
-        case .beginLayer(let layer): try begin(layer)
+        case .beginLayer(let layer):
+            _ = try begin(layer) { () throws(StoreError) in try images.store.layers.begin(layer) }
+        case .beginFile(let file, let again):
+            return try begin(file.layerID) { () throws(StoreError) -> FileDraft in
+                let draft: FileDraft = try images.store.layers.begin(file, again: again)
+                try images.blobs.requireRoom(forFileOf: file.chunkCount)
+                return draft
+            }.reader
         case .appendLayer(let layer, count: 0): removeDraft(layer)
         case .appendLayer(let layer, let count):
             do throws(StoreError) { try append(try draft(layer), files.first, Int(count), buffer) } catch {
                 removeDraft(layer)
                 throw error
             }
-        case .endLayer(let layer):
-            let draft = try draft(layer)
-            removeDraft(layer)
-            // A removal that is under way would take a layer that no image names yet.
-            try images.turn.withLock { _ throws(StoreError) in
-                if let blob = try images.store.layers.finish(draft) {
-                    _ = images.blobs.open(blob)
-                    syncer.wrote(complete: true)
-                }
-                images.remover.newLayers.note(layer)
-            }
-            log.log(.info, "layer written", ["layer": "\(layer)"])
+        case .endLayer(let layer): try end(layer)
         case .offerLayer(let layer): try take(layer, files)
         case .layerHeaders(let layer): return try images.store.layers.headers(of: layer)
         case .layerIndex(let layer): return try images.store.layers.index(of: try images.store.layers.layer(layer))
@@ -178,6 +213,13 @@ final class LayerAdmin: Sendable {
             throw StoreError(
                 .untrusted, "the index of layer \(layer) is not signed by an indexer of \(authorities)", errno: EACCES)
         }
+        if voucher.isOfFile {
+            // Both would use the layer's staged directory.
+            guard drafts.withLock({ $0[layer] == nil }) else {
+                throw StoreError(.busy, "layer \(layer) is being written", errno: EBUSY)
+            }
+            try images.blobs.requireRoom(for: files[2...], besides: 0)
+        }
         try images.turn.withLock { _ throws(StoreError) in
             let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
             if images.store.trust.distrusts(signer) { throw refusal }
@@ -197,7 +239,7 @@ final class LayerAdmin: Sendable {
         if open.blob.isComplete { proofs.add(open) }
     }
 
-    private func draft(_ layer: Digest) throws(StoreError) -> LayerDraft {
+    private func draft(_ layer: Digest) throws(StoreError) -> any Draft {
         guard let draft = drafts.withLock({ $0[layer] }) else {
             throw StoreError(.notFound, "layer \(layer) is not being written", errno: ENOENT)
         }
@@ -205,7 +247,7 @@ final class LayerAdmin: Sendable {
     }
 
     /// Copies the bytes out of chunkd's file first, which it could change.
-    private func append(_ draft: LayerDraft, _ file: File?, _ count: Int, _ buffer: UnsafeMutableRawBufferPointer)
+    private func append(_ draft: any Draft, _ file: File?, _ count: Int, _ buffer: UnsafeMutableRawBufferPointer)
         throws(StoreError)
     {
         guard let file, count <= Self.maxPiece else {

@@ -15,7 +15,7 @@ struct LayerProofs: Sendable {
     func add(_ open: OpenBlob) {
         // If the queue is full, the layer is proven by a later process. Until then its reads ask this one.
         _ = queues.add(open.blob.key.blob) { _ in
-            defer { open.copied.noteReloaded() }
+            defer { if open.blob.file == nil { open.copied.noteReloaded() } }
             do throws(StoreError) { try prove(open) } catch {
                 log.log(
                     .warning, "layer verification failed", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])
@@ -35,17 +35,20 @@ struct LayerProofs: Sendable {
                 guard case .verified(_, _, absent: 0, bad: []) = result else { return }
             }
             // Damage may also have been repaired since the first try.
-            guard try store.layers.prove(open.blob) else {
-                let indexer = store.trust.indexer(of: layer) ?? "unknown"
-                return images.turn.withLock { _ in
-                    images.verification.taintImages(
-                        of: open, "its layer \(layer) does not match what \(indexer) signed")
-                    blame(indexer, for: layer)
-                }
-            }
+            guard try store.layers.prove(open.blob) else { return reject(open) }
         }
         syncer.graduate(open)
         log.log(.info, "layer verified", ["layer": "\(layer)"])
+    }
+
+    /// Taints the images of a false layer, and blames its indexer.
+    func reject(_ open: OpenBlob) {
+        let layer: Digest = open.blob.key.blob
+        let indexer: String = images.store.trust.indexer(of: layer) ?? "unknown"
+        images.turn.withLock { _ in
+            images.verification.taintImages(of: open, "its layer \(layer) does not match what \(indexer) signed")
+            blame(indexer, for: layer)
+        }
     }
 
     /// Records that an indexer has vouched for a false layer.

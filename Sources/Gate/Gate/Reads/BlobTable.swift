@@ -54,14 +54,21 @@ final class BlobTable: Sendable {
     /// Refuses a new image when its chunk indexes would make this process hold too much. ENOSPC makes chunkd remove
     /// unused images.
     func requireRoom(for indexes: ArraySlice<File>, besides images: Int) throws(StoreError) {
-        let open = all
-        var chunks = open.reduce(0) { $0 + $1.blob.boundaries.count }
+        var chunks: Int = 0
         for index in indexes {
             do throws(SystemError) {
                 chunks += Int(min(try index.size(), UInt64(Limits.maxChunkIndexSize))) / Self.indexEntrySize
             } catch { throw StoreError(error, "chunk index") }
         }
-        guard images < Self.maxImages, open.count + indexes.count <= Self.maxBlobs, chunks <= Self.maxChunks else {
+        try requireRoom(blobs: indexes.count, chunks: chunks, besides: images)
+    }
+
+    func requireRoom(forFileOf chunks: Int) throws(StoreError) { try requireRoom(blobs: 1, chunks: chunks, besides: 0) }
+
+    private func requireRoom(blobs: Int, chunks added: Int, besides images: Int) throws(StoreError) {
+        let open: [OpenBlob] = all
+        let chunks: Int = open.reduce(added) { $0 + $1.blob.boundaries.count }
+        guard images < Self.maxImages, open.count + blobs <= Self.maxBlobs, chunks <= Self.maxChunks else {
             throw StoreError(
                 .limit,
                 "too many images on this node: \(images) (at most \(Self.maxImages)), \(open.count) blobs "

@@ -89,8 +89,9 @@ final class ContainerImages: Sendable {
     /// The chain IDs of an ordinary image's layers, lowest first. Empty for other images and for those that are not here.
     private func chains(of digest: Digest) throws(StoreError) -> [Digest] {
         if let known = chains.withLock({ $0[digest] }) { return known }
-        let found = ChainID.all(of: try images.store.records.ordinaryParts(of: digest)?.layers.map(\.archive) ?? [])
-        // An image that is not here may come.
+        // Anyone can compute the layer IDs of a model, and list them in a container image.
+        guard let parts = try images.store.records.ordinaryParts(of: digest), !parts.isOfModel else { return [] }
+        let found = ChainID.all(of: parts.layers.map(\.archive))
         if !found.isEmpty {
             chains.withLock { chains in
                 if chains.count >= Self.maxChains { chains = [:] }

@@ -12,6 +12,8 @@ import Synchronization
 final class Blob: Sendable {
     let key: ResidencyMap.Key
     let boundaries: ChunkBoundaries
+    /// The model's file that it holds, if its index is chained.
+    let file: FileContent?
     /// The backing file, opened before it was ever marked.
     let data: File
     /// The backing file, opened for reading only before it was marked: reading through it raises no events. chunkd gets
@@ -23,9 +25,14 @@ final class Blob: Sendable {
     let path: String
     /// Chunks whose verified bytes are in the backing file.
     let resident: ResidentSet
-    /// Raw bytes of the resident chunks. Counted anew each time, in O(chunks) unless the blob is complete.
+    /// Raw bytes of the resident chunks. Counted anew each time, in O(chunks) unless the blob is complete or a file.
     var residentBytes: UInt64 {
         if resident.count == boundaries.count { return boundaries.rawSize }
+        if file != nil {
+            let last: Int = boundaries.count - 1
+            let shortfall: Int = resident.contains(last) ? FileContent.chunkSize - boundaries.range(of: last).count : 0
+            return UInt64(clamping: resident.count * FileContent.chunkSize - shortfall)
+        }
         return (0..<boundaries.count).reduce(0) { sum, number in
             resident.contains(number) ? sum + UInt64(boundaries.range(of: number).count) : sum
         }
@@ -90,8 +97,10 @@ final class Blob: Sendable {
                 data, reader, try FileIdentity(descriptor: data.descriptor)
             )
         }
-        let (boundaries, loaded) = try Self.load(index: index, map: map, data: data, key: key)
+        let (decoded, loaded) = try Self.load(index: index, map: map, data: data, key: key)
+        let boundaries: ChunkBoundaries = ChunkBoundaries(decoded)
         self.boundaries = boundaries
+        file = decoded.file
         mapCondition = loaded.condition
         let (bits, missing) = Self.withoutHoles(loaded.map.bits, boundaries, data)
         missingChunks = missing
@@ -109,6 +118,7 @@ final class Blob: Sendable {
     private static func withoutHoles(
         _ bits: [UInt8], _ boundaries: ChunkBoundaries, _ data: File
     ) -> (bits: [UInt8], missing: Int) {
+        guard bits.contains(where: { $0 != 0 }) else { return (bits, 0) }
         var bits = bits
         var missing = 0
         var at: UInt64 = 0
@@ -125,7 +135,7 @@ final class Blob: Sendable {
 
     private static func load(
         index: File, map: File, data: File, key: ResidencyMap.Key
-    ) throws(StoreError) -> (ChunkBoundaries, (map: ResidencyMap, condition: ResidencyMap.Condition)) {
+    ) throws(StoreError) -> (ChunkIndex, (map: ResidencyMap, condition: ResidencyMap.Condition)) {
         let decoded = try decodeIndex(index, expecting: key.index)
         let (mapBytes, size) = try attempt("read residency map of blob \(key.blob)") { () throws(SystemError) in
             let limit = 2 * ResidencyMap.bankSize(chunkCount: Limits.maxChunksPerBlob)
@@ -140,7 +150,7 @@ final class Blob: Sendable {
         do throws(ResidencyMap.Refused) {
             let loaded = try ResidencyMap.decode(
                 mapBytes, key: key, chunkCount: decoded.count, rawSize: decoded.rawSize)
-            return (ChunkBoundaries(decoded), loaded)
+            return (decoded, loaded)
         } catch {
             throw StoreError(.newerFormat, "blob \(key.blob): \(error)", errno: EPROTO)
         }
@@ -169,6 +179,15 @@ final class Blob: Sendable {
     /// The index entry of chunk `number`. Its digest is read from the index file, which was verified at load: 32 bytes
     /// per chunk in memory would be most of the gate's memory.
     func entry(_ number: Int) throws(StoreError) -> ChunkIndex.Entry {
+        var link: ChunkIndex.Link?
+        if file != nil {
+            let previous: Digest? = number == 0 ? nil : try digest(of: number - 1)
+            link = ChunkIndex.Link(previous: previous, isLast: number == boundaries.count - 1)
+        }
+        return ChunkIndex.Entry(range: boundaries.range(of: number), digest: try digest(of: number), link: link)
+    }
+
+    private func digest(of number: Int) throws(StoreError) -> Digest {
         let offset = Self.indexEntriesStart + UInt64(number * Self.indexEntrySize) + 8
         let raw = try attempt("read chunk index \(key.index)") { () throws(SystemError) in
             try index.bytes(at: offset, count: Digest.byteCount)
@@ -176,7 +195,7 @@ final class Blob: Sendable {
         guard let digest = Digest(rawBytes: raw) else {
             throw StoreError(.invalidIndex, "chunk index \(key.index) ends before chunk \(number)", errno: EIO)
         }
-        return ChunkIndex.Entry(range: boundaries.range(of: number), digest: digest)
+        return digest
     }
 
     /// Writes a verified chunk and makes it resident in memory. `sync` makes it durable.
@@ -260,6 +279,10 @@ final class Blob: Sendable {
     func copy(
         _ number: Int, from source: Blob, chunk: Int, buffer: UnsafeMutableRawBufferPointer
     ) throws(StoreError) {
+        // The only chunk of a small file has the file's digest, which is no secret.
+        guard source.file == nil || file != nil else {
+            throw StoreError(.digestMismatch, "a model's file is not copied into an image", errno: EINVAL)
+        }
         let from = source.boundaries.range(of: chunk)
         guard from.count == boundaries.range(of: number).count else {
             throw StoreError(.digestMismatch, "local copy differs in size", errno: EINVAL)
@@ -397,6 +420,6 @@ final class Blob: Sendable {
             if error.errno == EIO { return false }
             throw StoreError(error, "read chunk \(number) of blob \(key.blob)")
         }
-        return SHA256.hash(UnsafeRawBufferPointer(room)) == entry.digest
+        return entry.hash(UnsafeRawBufferPointer(room)) == entry.digest
     }
 }

@@ -18,7 +18,8 @@ final class BlobStore: Sendable {
     private let directory: StoreDirectory
     private let trust: LayerTrust
     private let live: LiveImages
-    private let blobs = Mutex<[ResidencyMap.Key: Blob]>([:])
+    /// By the names of their directories.
+    private let blobs = Mutex<[String: Blob]>([:])
     /// Data files that were opened before they were marked, by `keptName`, until their blobs are opened.
     private let kept: Mutex<[String: File]>
     /// Called with each data file before it can be marked, so that the keeper holds it.
@@ -61,10 +62,7 @@ final class BlobStore: Sendable {
     func forget(_ name: String) -> RemovedBlob {
         let (dataName, readerName) = Self.keptNames(name)
         kept.withLock { ($0[dataName], $0[readerName]) = (nil, nil) }
-        let open = blobs.withLock { table -> Blob? in
-            guard let key = table.keys.first(where: { StoreDirectory.name($0) == name }) else { return nil }
-            return table.removeValue(forKey: key)
-        }
+        let open = blobs.withLock { $0.removeValue(forKey: name) }
         return RemovedBlob(keptNames: [dataName, readerName], open: open)
     }
 
@@ -79,9 +77,10 @@ final class BlobStore: Sendable {
 
     /// An open blob, which is opened if needed.
     func blob(_ key: ResidencyMap.Key) throws(StoreError) -> Blob {
-        if let open = blobs.withLock({ $0[key] }) { return open }
+        let name: String = StoreDirectory.name(key)
+        if let open = blobs.withLock({ $0[name] }) { return open }
         let path = directory.blob(key)
-        let names = Self.keptNames(StoreDirectory.name(key))
+        let names = Self.keptNames(name)
         let folder = try attempt("open blob \(key.blob)") { () throws(SystemError) in try Directory.open(path) }
         let files = try files(kept.withLock { ($0[names.data], $0[names.reader]) }, of: path)
         let blob = try Blob(
@@ -94,8 +93,8 @@ final class BlobStore: Sendable {
         }
         return blobs.withLock { table in
             // Two threads may have opened it at once. The first in the table counts.
-            if let first = table[key] { return first }
-            table[key] = blob
+            if let first = table[name] { return first }
+            table[name] = blob
             // The blob has the files now. Copies here would outlive its removal, and the next blob in that directory
             // would be filled into a deleted file.
             kept.withLock { ($0[names.data], $0[names.reader]) = (nil, nil) }
@@ -130,7 +129,7 @@ final class BlobStore: Sendable {
     }
 
     /// Gives a blob the chunks that it lacks, from the file of a complete one.
-    private static func complete(_ blob: Blob, _ index: ChunkIndex, from path: String) throws(StoreError) {
+    static func complete(_ blob: Blob, _ index: ChunkIndex, from path: String) throws(StoreError) {
         guard !blob.isComplete else { return }
         let data = try attempt("open \(path)") { () throws(SystemError) in try File(path: path, flags: O_RDONLY) }
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: Limits.maxChunkSize, alignment: 4096)
@@ -143,7 +142,7 @@ final class BlobStore: Sendable {
 
     /// Makes a blob's directory unless it is there and complete. Returns the blob's raw size.
     func addBlob(_ key: ResidencyMap.Key, index: File) throws(StoreError) -> UInt64 {
-        if let open = blobs.withLock({ $0[key] }) { return open.boundaries.rawSize }
+        if let open = blobs.withLock({ $0[StoreDirectory.name(key)] }) { return open.boundaries.rawSize }
         let path = directory.blob(key)
         if Directory.exists(path) {
             do throws(StoreError) { return try blob(key).boundaries.rawSize } catch {

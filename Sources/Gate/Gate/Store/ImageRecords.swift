@@ -47,7 +47,8 @@ final class ImageRecords: Sendable {
         let path = directory.image(digest) + "/parts"
         guard Directory.exists(path) else { return nil }
         let bytes = try attempt("read the layers of image \(digest)") { () throws(SystemError) in
-            try StoreFiles.read(path, limit: 128 << 10)
+            // 2,048 layers × 136 bytes.
+            try StoreFiles.read(path, limit: 512 << 10)
         }
         guard let parts = OrdinaryParts(decoding: bytes), parts.manifest == digest else {
             throw StoreError(.digestMismatch, "the record of image \(digest) is damaged", errno: EIO)

@@ -15,9 +15,18 @@ struct ImageStore {
         }
         let digests = try records.manifestDigests(of: digest)
         let opened: [Blob] = try digests.blobs.map(blobs.blob)
+        let parts: OrdinaryParts? = try records.ordinaryParts(of: digest)
+        if parts?.isOfModel != true { try Self.refuseFiles(among: opened, in: digest) }
         return StoredImage(
             digest: digest, digests: digests, directory: path, bootstrapSize: bootstrapSize, blobs: opened,
-            isOrdinary: try records.ordinaryParts(of: digest) != nil)
+            isOrdinary: parts != nil, isModel: parts?.isOfModel == true)
+    }
+
+    /// A file's digest is no secret, so naming it must not give an image its bytes. chunkd checks access only for the
+    /// files of models.
+    static func refuseFiles(among blobs: [Blob], in image: Digest) throws(StoreError) {
+        guard let blob: Blob = blobs.first(where: { $0.file != nil }) else { return }
+        throw StoreError(.invalidLayer, "image \(image): layer \(blob.key.blob) is a model's file", errno: EINVAL)
     }
 
     /// Adds an image from files that an unprivileged process handed over. Everything is copied, hashed from the copy
@@ -54,6 +63,7 @@ struct ImageStore {
                 try File(path: path, flags: O_RDONLY | O_NOFOLLOW)
             }
             try StoreFiles.withMapped(copy) { map throws(StoreError) in try validate(map, sizes) }
+            try Self.refuseFiles(among: try digests.blobs.map(blobs.blob), in: digest)
             if names != nil { try Self.write(OrdinaryParts(built: digest, digests), in: directory) }
         }
     }

@@ -12,7 +12,7 @@ import Zstandard
 /// before `finish`. One user at a time.
 ///
 /// The caller's thread splits the archive, while other threads hash it, and hash and write its chunks.
-final class LayerDraft: @unchecked Sendable {
+final class LayerDraft: Draft, @unchecked Sendable {
     // @unchecked: it has one user at a time.
 
     /// The job that hashes holds this and not the draft, whose files must go as soon as its user releases it.
@@ -39,7 +39,7 @@ final class LayerDraft: @unchecked Sendable {
 
     private static let headersPiece = 1 << 20
     /// The threads that hash and write for all drafts.
-    private static let helpers: WorkerPool = WorkerPool(
+    static let helpers: WorkerPool = WorkerPool(
         "layer-hash", threads: 0...max(1, min(Processors.usable - 1, 64)), capacity: 256)
 
     /// Makes the files. `path` is a directory that does not exist.

@@ -17,9 +17,23 @@ struct LayerStore {
         return try LayerDraft(layer, path: directory.layer(layer).staged.path)
     }
 
-    /// Puts a complete layer in its place. Its blob, if it has data, is complete in memory, and not yet durable.
-    func finish(_ draft: LayerDraft) throws(StoreError) -> Blob? {
-        let index = try draft.finish()
+    /// Begins to write a file. Throws EEXIST when the gate has it, unless `again`.
+    func begin(_ file: FileContent, again: Bool) throws(StoreError) -> FileDraft {
+        if !again, (try? layer(file.layerID)) != nil {
+            throw StoreError(.busy, "file \(file.digest) is already on this node", errno: EEXIST)
+        }
+        return try FileDraft(file, path: directory.layer(file.layerID).staged.path)
+    }
+
+    /// The blob of a layer; nil for a layer without data.
+    func blob(of layer: Digest) throws(StoreError) -> Blob? {
+        guard let index: Digest = try self.layer(layer).index else { return nil }
+        return try blobs.blob(.init(blob: layer, index: index))
+    }
+
+    /// Puts a finished draft in its place. Its blob, if it has data, is complete in memory, and not yet durable.
+    func add(_ draft: any Draft, _ index: ChunkIndex) throws(StoreError) -> Blob? {
+        defer { withExtendedLifetime(draft) {} }
         let temporary = directory.layer(draft.layer).staged.path
         var blob: Blob?
         if index.count > 0 {
@@ -37,6 +51,7 @@ struct LayerStore {
             try StoreFiles.writeNew(temporary + "/index", Array((blob?.key.index.hex ?? "").utf8))
             try placeLayer(draft.layer)
         }
+        if index.file != nil { blob?.noteProven() }
         return blob
     }
 
@@ -45,6 +60,7 @@ struct LayerStore {
     func addVouched(
         _ voucher: LayerVoucher, by indexer: String, headers: File, index: File?
     ) throws(StoreError) -> Bool {
+        try Self.checkKind(of: voucher, index)
         if let digest = voucher.index {
             guard let index else {
                 throw StoreError(.manifestMismatch, "layer \(voucher.archive) has no chunk index", errno: EINVAL)
@@ -58,6 +74,13 @@ struct LayerStore {
             if voucher.index != nil { try StoreFiles.writeNew(temporary + "/voucher", Array(indexer.utf8)) }
             try StoreFiles.writeNew(temporary + "/index", Array((voucher.index?.hex ?? "").utf8))
         }
+        if voucher.isOfFile {
+            try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
+                try StoreFiles.writeNew(temporary + "/headers.zst", [])
+                try placeLayer(voucher.archive)
+            }
+            return true
+        }
         try StoreFiles.copyChecked(
             headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: voucher.headers)
         // Once it is in its place there is nothing to remove. What stays otherwise goes at the next start.
@@ -67,6 +90,15 @@ struct LayerStore {
         try files.staged.eachEntry { _ in }
         try attempt("add layer \(voucher.archive)") { () throws(SystemError) in try placeLayer(voucher.archive) }
         return true
+    }
+
+    /// Requires that a file has a chained index which ends in its digest and size, and that an archive has none.
+    private static func checkKind(of voucher: LayerVoucher, _ index: File?) throws(StoreError) {
+        var file: FileContent?
+        if let index, let digest: Digest = voucher.index { file = try Blob.decodeIndex(index, expecting: digest).file }
+        guard file?.layerID == (voucher.isOfFile ? voucher.archive : nil) else {
+            throw StoreError(.invalidIndex, "the index does not describe layer \(voucher.archive)", errno: EINVAL)
+        }
     }
 
     /// Puts a layer's directory in its place. Its files are not synced, so a power cut may leave them torn or empty.
@@ -113,7 +145,8 @@ struct LayerStore {
         guard try self.layer(layer).index == blob.key.index else {
             throw StoreError(.manifestMismatch, "layer \(layer) does not match this blob", errno: EINVAL)
         }
-        guard try directory.layer(layer).matches(blob) else { return false }
+        // The verified chunks of a file form one SHA-256 computation that ends in its digest.
+        if blob.file?.layerID != layer, try !directory.layer(layer).matches(blob) { return false }
         trust.noteProven(layer)
         blob.noteProven()
         return true

@@ -11,10 +11,23 @@ struct StoredImage: Sendable {
     let blobs: [Blob]
     /// Whether its metadata comes from the headers of layers.
     let isOrdinary: Bool
+    /// Whether it is an ordinary image that was made of a `FileList`.
+    let isModel: Bool
 
     /// The blobs whose layers it relies on. A built image may share them, but has its own metadata.
     var layers: [Blob] { isOrdinary ? blobs : [] }
     var bootstrapPath: String { directory + "/bootstrap.erofs" }
     /// The directory on which the gate mounts the image.
     var mountPath: String { directory + "/mnt" }
+
+    /// Limit of loop devices of one mount. The kernel keeps them afterwards, and finding one means listing them all.
+    private static let maxLoopDevices: Int = 512
+    /// Size from which a model's file is worth loop devices.
+    private static let largeFileSize: UInt64 = 16 << 20
+
+    var fitsLoopDevices: Bool { blobs.count <= Self.maxLoopDevices }
+    var isLargeModel: Bool { isModel && blobs.contains { $0.boundaries.rawSize >= Self.largeFileSize } }
+    /// Whether a new mount should bypass the page cache of the backing files (docs/internals/kernel.md, law 28). That is
+    /// safe only for synced data.
+    var isReadDirectly: Bool { isLargeModel && fitsLoopDevices && blobs.allSatisfy(\.isGraduated) }
 }

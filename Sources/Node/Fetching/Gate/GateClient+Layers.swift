@@ -1,6 +1,7 @@
 import ChunkModel
 import ControlAPI
 import Glibc
+import Integrity
 import LinuxSystem
 
 /// Ordinary images: docs/internals/formats/lazy.md.
@@ -12,6 +13,29 @@ extension GateClient {
             return false
         }
         return true
+    }
+
+    /// Begins to write a model's file; the calls for layers continue with its `layerID`. Returns a read-only descriptor of
+    /// the bytes appended so far, or nil when the gate has the file.
+    ///
+    /// - Parameter again: write it even then. It is still stored once.
+    package func beginFile(_ content: FileContent, again: Bool = false) async throws(AgentError) -> File? {
+        do throws(AgentError) { return try await file(.beginFile(content, again: again), timeout: Self.slowCall) } catch
+        {
+            if error.errno == EEXIST { return nil }
+            guard error.errno == ENOSYS else { throw error }
+            throw AgentError(
+                .gateRefused, "this node's chunkgate is too old to mount models: upgrade it", errno: ENOSYS)
+        }
+    }
+
+    /// Writes a small file from memory. The gate verifies the bytes even if it has the file.
+    package func writeFile(_ content: FileContent, bytes: [UInt8]) async throws(AgentError) {
+        let memory: File
+        do { memory = try File.sealed(name: "file", bytes) } catch { throw AgentError(.image, "\(error)") }
+        _ = try await beginFile(content, again: true)
+        try await appendLayer(content.layerID, memory, count: bytes.count)
+        try await endLayer(content.layerID)
     }
 
     /// Gives the gate the next bytes of a layer's archive. They are the first `count` bytes of a file, which may be
@@ -27,7 +51,8 @@ extension GateClient {
     }
 
     package func endLayer(_ archive: Digest) async throws(AgentError) {
-        try await call(.endLayer(archive))
+        // The gate may have to sync or copy a file of many gigabytes.
+        try await call(.endLayer(archive), timeout: .seconds(1800))
     }
 
     /// The chunk index of a layer's file data; nil for a layer without data. Fails with ENOENT when the gate does not

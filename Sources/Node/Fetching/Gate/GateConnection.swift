@@ -159,7 +159,7 @@ package final class GateConnection: Sendable {
     func sendHello(_ arena: Arena) throws(SystemError) {
         let hello = GateProtocol.Request.hello(slotSize: UInt32(arena.slotSize), slotCount: UInt32(arena.slotCount))
         do throws(SystemError) {
-            try socket.send(GateProtocol.encode(hello, number: 0), descriptors: [arena.file])
+            try socket.send(GateProtocol.encode(hello, number: GateProtocol.modelsRevision), descriptors: [arena.file])
         } catch { guard [EPIPE, ECONNRESET].contains(error.errno) else { throw error } }
     }
 

@@ -1,4 +1,5 @@
 import ChunkModel
+import Glibc
 import LinuxSystem
 import PreContent
 
@@ -13,6 +14,7 @@ struct FanotifyEngine: Engine {
     /// One group per shard. It has the marks of the shard's blobs.
     private let groups: [Group]
     private let erofs: ErofsMounter
+    private let directory: StoreDirectory
 
     init(_ context: EngineContext) throws(SystemError) {
         var groups: [Group] = []
@@ -23,6 +25,7 @@ struct FanotifyEngine: Engine {
         shards = context.makeShards(groups.count)
         loops = zip(shards, groups).map { EventLoop($0, $1, journal: context.journal, counters: context.counters) }
         erofs = ErofsMounter(readAheadKiB: context.options.readAheadKiB, log: context.log)
+        directory = StoreDirectory(root: context.options.stateDirectory + "/gate")
     }
 
     func keep(_ keeper: KeeperClient) throws(SystemError) {
@@ -37,7 +40,26 @@ struct FanotifyEngine: Engine {
     func bypass(_ blob: Blob) throws(SystemError) { try unmark(blob.data, in: shard(for: blob.inode)) }
 
     func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        if image.isReadDirectly {
+            do throws(SystemError) { return try mountOnLoopDevices(image) } catch {
+                erofs.log.log(
+                    .warning, "model mounted without O_DIRECT support: it needs loop devices and overlayfs",
+                    ["image": "\(image.digest)", "error": "\(error)"])
+            }
+        }
         try erofs.mount(image, files: image.blobs.map(\.path), for: self)
+    }
+
+    private func mountOnLoopDevices(_ image: StoredImage) throws(SystemError) {
+        let blobs: [OpenBlob] = try image.blobs.map { blob throws(SystemError) in
+            guard let open: OpenBlob = shard(for: blob.inode)[blob.inode] else {
+                throw SystemError(ENOENT, "find blob", blob.path)
+            }
+            return open
+        }
+        let files: GuardedFiles = try GuardedFiles(blobs, in: directory)
+        defer { withExtendedLifetime(files) {} }
+        do throws(ErofsMounter.LoopFailure) { try erofs.mount(image, loopsOn: files.paths) } catch { throw error.cause }
     }
 
     // Mounts depend on no process. They need only their marks, which `GateCore.recover` restores.

@@ -127,6 +127,12 @@ extension FuseBased {
         }
     }
 
+    /// Mounts a model that has too many files for loop devices.
+    func mountWithoutLoopDevices(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+        do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
+        try mountTree(image, bootstrap)
+    }
+
     func mountTree(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
         try server.trees.mount(image, bootstrap: bootstrap, readAheadKiB: server.erofs.readAheadKiB)
     }
@@ -149,10 +155,6 @@ extension FuseBased {
         // A tree that could not be taken over has no requests any more.
         return mounts.contains { $0.type == MountEntry.treeType } && !server.trees.serves(image)
     }
-}
-
-extension MountEntry {
-    fileprivate var isOnLoopDevice: Bool { device.hasPrefix("7:") }
 }
 
 extension Blob {

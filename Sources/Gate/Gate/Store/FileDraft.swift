@@ -1,0 +1,84 @@
+import ChunkModel
+import Glibc
+import Integrity
+import LinuxSystem
+
+/// A model's file that is being written. One pass verifies it and yields its chained index. No mount reads it before
+/// `finish`.
+final class FileDraft: Draft, @unchecked Sendable {
+    // @unchecked: it has one user at a time.
+
+    /// Writeback starts after this many bytes, so that little is left to sync at the end.
+    private static let writebackSize: UInt64 = 8 << 20
+    /// Bytes that stay cached for peers which follow the download. The mount will not use the cache (law 28).
+    private static let cachedSize: UInt64 = 128 << 20
+
+    let layer: Digest
+    /// The bytes so far, read-only. chunkd serves peers from it. It is opened before any mark (law 6).
+    let reader: File
+    private let content: FileContent
+    private let path: String
+    private let data: File
+    private let jobs: JobGroup = JobGroup(in: LayerDraft.helpers)
+    private var hasher: ChainedHasher = ChainedHasher()
+    private var writtenBack: UInt64 = 0
+
+    /// Makes the files in the directory `path`.
+    init(_ content: FileContent, path: String) throws(StoreError) {
+        guard (1...Limits.maxFileSize).contains(content.size) else {
+            throw StoreError(
+                .limit, "a file of \(content.size) bytes, expected 1 to \(Limits.maxFileSize)", errno: EINVAL)
+        }
+        (self.content, self.path, layer) = (content, path, content.layerID)
+        (data, reader) = try attempt("begin file \(content.digest)") { () throws(SystemError) -> (File, File) in
+            try Directory.removeFlat(path)
+            try Directory.create(path, mode: 0o700)
+            try StoreFiles.writeNew(path + "/headers.zst", [])
+            let data: File = try File(path: path + "/data", flags: O_RDWR | O_CREAT | O_EXCL)
+            return (data, try File(path: path + "/data", flags: O_RDONLY))
+        }
+    }
+
+    deinit { try? Directory.removeFlat(path) }
+
+    func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
+        let (offset, end): (UInt64, UInt64) = (hasher.size, hasher.size + UInt64(bytes.count))
+        guard end <= content.size else {
+            throw StoreError(.digestMismatch, "file \(content.digest) has more than \(content.size) bytes", errno: EIO)
+        }
+        try DiskFloor.check(data, path, for: bytes.count)
+        let due: Range<UInt64>? = end - writtenBack >= Self.writebackSize ? writtenBack..<end : nil
+        if due != nil { writtenBack = end }
+        // The bytes do not change, and outlive the job that reads them.
+        nonisolated(unsafe) let shared: UnsafeRawBufferPointer = bytes
+        let failure: Monitor<SystemError?> = Monitor(nil)
+        jobs.add { [data] in
+            do throws(SystemError) { try data.writeAll(shared, at: offset) } catch { failure.withLock { $0 = error } }
+            guard let due else { return }
+            // Dirty pages are not dropped: this starts their writeback.
+            data.dropCache(due)
+            if end > FileDraft.cachedSize { data.dropCache(0..<end - FileDraft.cachedSize) }
+        }
+        hasher.update(bytes)
+        jobs.wait()
+        if let error: SystemError = failure.withLock({ $0 }) { throw explain(error) }
+    }
+
+    func finish() throws(StoreError) -> ChunkIndex {
+        let index: ChunkIndex
+        do throws(FileMismatch) { index = try hasher.index(of: content) } catch {
+            throw StoreError(.digestMismatch, error.description, errno: EIO)
+        }
+        do throws(SystemError) {
+            let padding: Int = Int(Blob.backingSize(content.size) - content.size)
+            try data.writeAll([UInt8](repeating: 0, count: padding), at: content.size)
+            // A page that was dropped after a failed write would be read as zeros (law 19).
+            if writtenBack > 0 { try data.dataSync() }
+        } catch { throw explain(error) }
+        return index
+    }
+
+    private func explain(_ error: SystemError) -> StoreError {
+        DiskFloor.explain(error, data, path, "write file \(content.digest)")
+    }
+}
