@@ -16,6 +16,9 @@ package final class PeerChunkSource: PeerFetcher {
     private let blobs: SharedBlobs
     private let client: PeerClient
     private let gate: GateClient
+    /// The latest request for a blob's descriptor. Each waits for the one before it, because a model can have more
+    /// files than the gate accepts requests at once.
+    private let lastOpening: Mutex<Task<Void, Never>?> = Mutex(nil)
     private var now: Duration { view.now }
 
     init(_ view: ClusterView, blobs: SharedBlobs, client: PeerClient, gate: GateClient) {
@@ -205,7 +208,14 @@ package final class PeerChunkSource: PeerFetcher {
         // This is called again when the blob is shared. After a restart blobs are attached for readers first, and
         // shared later.
         guard isShared else { return }
+        lastOpening.withLock { last in last = open(blob, handle, on: connection, after: last) }
+    }
+
+    private func open(
+        _ blob: BlobKey, _ handle: UInt32, on connection: GateConnection, after previous: Task<Void, Never>?
+    ) -> Task<Void, Never> {
         Task { [self] in
+            await previous?.value
             do throws(AgentError) {
                 let file = try await gate.blobFile(handle, on: connection)
                 blobs.table.withLock { $0.swarms[blob]?.file = file }
