@@ -33,10 +33,12 @@ struct TestImage {
     /// Pushes an image with one blob of `raw`. Images with the same `raw` and another `bootstrap` share their blob.
     static func push(
         _ raw: [UInt8], to reference: String, compressed: Bool, chunkSize: Int = 256 << 10, bootstrap: UInt8 = 7,
-        layer: Digest? = nil, host: String
+        layer: Digest? = nil, host: String, credential: RegistryCredential? = nil
     ) async throws -> TestImage {
         let client = RegistryClient(
-            configuration: RegistryConfiguration(hosts: [host: HostConfiguration(usesPlainHTTP: true)]))
+            configuration: RegistryConfiguration(hosts: [
+                host: HostConfiguration(usesPlainHTTP: true, credential: credential)
+            ]))
         let target = try Reference(reference)
         var chunks: [(end: UInt64, digest: Digest)] = []
         var stored: [UInt8] = []

@@ -308,6 +308,34 @@ private func post(_ path: String, _ body: String, more: String = "") -> [UInt8] 
         await fixture.end()
     }
 
+    @Test func volumesAndStreamedMountsHaveNoDeadlineAndVolumesLockNobodyOut() async throws {
+        var limits = ControlServerLimits()
+        (limits.connections, limits.pulls) = (1, 1)
+        let fixture = try await Fixture(limits: limits)
+        let body = #"{"reference":"slow","credentials":{"token":"hf_pod"}}"#
+        for path in ["/v1/volumes", "/v1/mounts/stream"] {
+            #expect(try ControlCall(method: "POST", path: path, body: Array(body.utf8)).isStreamed)
+        }
+        let open = Task { try await fixture.exchange(post("/v1/volumes", body)) }
+        #expect(await fixture.service.mountWasCalled())
+        #expect(fixture.service.calls.first == "volume hf_pod")
+        let pull = #"{"manifestDigest":"\#(FakeService.digest)","reference":"r/a:1"}"#
+        #expect(try await fixture.exchange(post("/v1/container-pulls", pull))?.hasPrefix("HTTP/1.1 200") == true)
+        #expect(try await fixture.exchange(post("/v1/volumes", body))?.hasPrefix("HTTP/1.1 429") == true)
+        #expect(try await fixture.client.stat() == FakeService.stat)
+        await fixture.end()
+        _ = try await open.value
+    }
+
+    @Test func requestsNeverPrintTheirSecrets() {
+        let secret = VolumeCredentials(token: "s3cret", username: "u", password: "s3cret", dockerConfig: "s3cret")
+        let requests: [Any] = [
+            VolumeRequest(reference: "a", credentials: secret),
+            MountRequest(reference: "a", hub: HubOverrides(token: "s3cret")),
+        ]
+        for request in requests { #expect(!"\(request) \(String(reflecting: request))".contains("s3cret")) }
+    }
+
     @Test func connectionsAreBounded() async throws {
         var limits = ControlServerLimits()
         limits.connections = 1

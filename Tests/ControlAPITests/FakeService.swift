@@ -64,7 +64,13 @@ final class FakeService: ControlService {
         return ExplainReply(subject: "r.example/a:1", kind: "image", blobs: [blob])
     }()
 
-    func mount(_ request: MountRequest) async throws -> MountReply {
+    func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
+        note("volume \(request.credentials?.token ?? "anonymous")")
+        return try await mount(MountRequest(reference: request.reference), progress: progress)
+    }
+
+    func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress = { _ in }) async throws -> MountReply
+    {
         note("mount \(request.reference) \(request.pinnedDigest?.short ?? "-")")
         mountCalled.signal()
         switch request.reference {

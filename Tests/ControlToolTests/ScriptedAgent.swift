@@ -75,13 +75,28 @@ final class ScriptedAgent: ControlService {
         return ExplainReply(subject: "r.example/a:1", kind: "image", blobs: [blob])
     }()
 
-    func mount(_ request: MountRequest) async throws -> MountReply {
+    static let commit = String(repeating: "1a", count: 20)
+    /// Those of the last request to mount or prefetch.
+    var hub: HubOverrides? { lastHub.withLock { $0 } }
+    private let lastHub = Mutex<HubOverrides?>(nil)
+
+    func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
+        throw ControlError(.forbidden, "chunkctl has no volumes")
+    }
+
+    func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
+        lastHub.withLock { $0 = request.hub }
         note("mount \(request.reference)")
         beforeMount(asked.count { $0.hasPrefix("mount ") })
         if request.reference == "missing" { throw ControlError(.notFound, "no image missing", hint: "check the tag") }
-        return MountReply(
+        var reply = MountReply(
             reference: request.reference, manifestDigest: Self.digest, mountPath: mountPath, bootstrapBytes: 4096,
             rawBytes: 1 << 30, blobs: 1, chunks: 2000, residentChunks: 500, alreadyMounted: false, seconds: 0.1)
+        if request.reference.hasPrefix("hf://") {
+            progress(.init(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 1 << 28, totalBytes: 1 << 30))
+            (reply.commit, reply.pinnedReference) = (Self.commit, "hf://org/model@\(Self.commit)@\(Self.digest)")
+        }
+        return reply
     }
 
     func umount(_ request: UmountRequest) async throws -> UmountReply {
@@ -128,6 +143,7 @@ final class ScriptedAgent: ControlService {
     func prefetch(
         _ request: PrefetchRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> PrefetchReply {
+        lastHub.withLock { $0 = request.hub }
         progress(.init(phase: "fetch", doneChunks: 1, totalChunks: 4, doneBytes: 1 << 20, totalBytes: 4 << 20))
         return PrefetchReply(
             reference: request.reference, manifestDigest: Self.digest, chunks: 4, filledChunks: 3,

@@ -19,6 +19,14 @@ extension ControlError {
         }
     }
 
+    /// The same, without advice about registries and builds if the reference is to the Hub.
+    static func from(_ error: any Error, fetching reference: String) -> ControlError {
+        var result: ControlError = from(error)
+        guard (try? Reference(reference))?.isHub == true else { return result }
+        if [.integrity, .unauthorized].contains(result.code) { result.hint = "" }
+        return result
+    }
+
     private static func from(_ error: AgentError) -> ControlError {
         switch error.code {
         case .gateAway, .gateTaken:

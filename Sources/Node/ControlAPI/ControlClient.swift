@@ -28,6 +28,22 @@ package final class ControlClient: Sendable {
     package func mount(_ request: MountRequest) async throws(ControlError) -> MountReply {
         try await post("/v1/mounts", request)
     }
+    /// `progress` as for `prefetch`. An older chunkd reports none, and gives up after three minutes.
+    package func mount(
+        _ request: MountRequest, progress: @escaping ControlCall.Progress
+    ) async throws(ControlError) -> MountReply {
+        do throws(ControlError) { return try await stream("/v1/mounts/stream", request, progress) } catch {
+            guard Self.isUnknownRoute(error) else { throw error }
+        }
+        return try await mount(request)
+    }
+    /// Whether chunkd is too old for models. A newer one knows the route, and rejects the empty request.
+    package func predatesModels() async -> Bool {
+        do throws(ControlError) {
+            let _: MountReply = try await call(.post, "/v1/mounts/stream", Array("{}".utf8), isBrief: true)
+            return false
+        } catch { return Self.isUnknownRoute(error) }
+    }
     package func umount(_ request: UmountRequest) async throws(ControlError) -> UmountReply {
         try await post("/v1/umounts", request, isBrief: true)
     }
@@ -93,6 +109,11 @@ package final class ControlClient: Sendable {
     ) async throws(ControlError) -> TraceReply { try await stream("/v1/traces", request, progress) }
 
     // MARK: - Exchanges
+
+    /// Older releases use the same code for an unknown route and an unknown image.
+    private static func isUnknownRoute(_ error: ControlError) -> Bool {
+        error.code == .notFound && error.message.hasPrefix("no route ")
+    }
 
     private func get<Reply: Decodable>(_ path: String) async throws(ControlError) -> Reply {
         try await call(.get, path, nil, isBrief: true)

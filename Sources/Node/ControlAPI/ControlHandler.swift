@@ -23,8 +23,8 @@ final class ControlHandler: ChannelInboundHandler {
     private let limits: ControlServerLimits
     private let refusal: ControlError?
     private let logger: Logger
-    /// Counts this connection as a pull. False if there are too many.
-    private let admitPull: () -> Bool
+    /// Counts this connection as a pull of the named route. False if there are too many.
+    private let admitPull: (String) -> Bool
     private var state = State.waiting
     private var deadline: Scheduled<Void>?
     private var lastProgress: NIODeadline?
@@ -33,7 +33,7 @@ final class ControlHandler: ChannelInboundHandler {
 
     init(
         service: any ControlService, limits: ControlServerLimits, refusal: ControlError?, logger: Logger,
-        admitPull: @escaping () -> Bool
+        admitPull: @escaping (String) -> Bool
     ) {
         self.admitPull = admitPull
         self.service = service
@@ -89,8 +89,8 @@ final class ControlHandler: ChannelInboundHandler {
             return refuse(head, error, close: false)
         }
         var head: HTTPRequestHead = head
-        if call.name == ControlRoute.containerPull {
-            guard admitPull() else {
+        if call.name == ControlRoute.containerPull || call.name == ControlRoute.volume {
+            guard admitPull(call.name) else {
                 return refuse(head, ControlError(.busy, "\(limits.pulls) pulls are open"), close: true)
             }
             // The connection's place is only for this call.

@@ -17,10 +17,16 @@ package struct ControlRoute: Sendable {
     let prepare: @Sendable ([UInt8]) throws(ControlError) -> Ask
 
     static let containerPull: String = "container_pull"
+    static let volume: String = "volume"
 
     package static let all: [ControlRoute] = [
         post("/v1/mounts", "mount", "Mounts an image below chunkgate's directory. Repeating the call is not an error.")
-        { try await $0.mount($1) },
+        { try await $0.mount($1, progress: { _ in }) },
+        stream("/v1/mounts/stream", "mount", "The same, with progress and without a time limit.") {
+            try await $0.mount($1, progress: $2)
+        },
+        stream("/v1/volumes", volume, "For the CSI driver: mounts an image if the given credentials can fetch it now.")
+        { try await $0.mountVolume($1, progress: $2) },
         post("/v1/umounts", "umount", "Unmounts an image, unless directories or containers still use it.") {
             try await $0.umount($1)
         },

@@ -6,8 +6,10 @@ import ChunkModel
 /// description. When the client disconnects, the task of the call is cancelled.
 package protocol ControlService: Sendable {
     /// Resolves the reference, fetches the bootstrap and the chunk indexes, and has the gate mount the image. Repeating
-    /// the call is cheap and not an error.
-    func mount(_ request: MountRequest) async throws -> MountReply
+    /// the call is cheap and not an error. `progress` as for `prefetch`.
+    func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply
+    /// The same, but only if the origin serves the image to exactly the request's credentials, even if it is cached.
+    func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply
     /// The gate removes the image's mount unless other directories or containers still use it.
     func umount(_ request: UmountRequest) async throws -> UmountReply
     /// Mounts an image for containers, or says why not. `progress` shows that layers are still being downloaded.

@@ -7,14 +7,17 @@ import ChunkModel
 
 /// `POST /v1/mounts`: opens an image and mounts it below the gate's directory.
 package struct MountRequest: Codable, Equatable, Sendable {
-    /// An OCI reference, `host/name:tag` or `host/name@sha256:…`.
+    /// `host/name:tag`, `host/name@sha256:…` or `hf://org/model@revision`, with any file selection.
     package var reference: String
     /// The expected manifest. If it is given, a reference that resolves to another manifest is refused.
     package var pinnedDigest: Digest?
+    /// Replaces the node's Hub token or endpoint for an `hf://` reference.
+    package var hub: HubOverrides?
 
-    package init(reference: String, pinnedDigest: Digest? = nil) {
+    package init(reference: String, pinnedDigest: Digest? = nil, hub: HubOverrides? = nil) {
         self.reference = reference
         self.pinnedDigest = pinnedDigest
+        self.hub = hub
     }
 }
 
@@ -39,6 +42,10 @@ package struct MountReply: Codable, Equatable, Sendable {
     package var alreadyMounted: Bool
     /// Wall time of the request in the agent.
     package var seconds: Double
+    /// The commit of a model from the Hub.
+    package var commit: String?
+    /// For a model: a reference that always gives these files. Nil if the request named only a digest.
+    package var pinnedReference: String?
 
     package init(
         reference: String, manifestDigest: Digest, mountPath: String, bootstrapBytes: UInt64, rawBytes: UInt64,

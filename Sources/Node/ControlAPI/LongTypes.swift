@@ -2,7 +2,7 @@ import ChunkModel
 
 /// The progress of a long operation, sent about once per second.
 package struct ProgressReport: Codable, Equatable, Sendable {
-    /// The current step, for display: `resolve`, `fetch`, `verify`, `repair`.
+    /// The current step, for display: `resolve`, `pull`, `rateLimit`, `open`, `fetch`, `verify`, `repair`.
     package var phase: String
     package var doneChunks: UInt64
     package var totalChunks: UInt64
@@ -21,8 +21,13 @@ package struct ProgressReport: Codable, Equatable, Sendable {
 /// `POST /v1/prefetch`: fetches the rest of an image, whether it is mounted or not.
 package struct PrefetchRequest: Codable, Equatable, Sendable {
     package var reference: String
+    /// Replaces the node's Hub token or endpoint for an `hf://` reference.
+    package var hub: HubOverrides?
 
-    package init(reference: String) { self.reference = reference }
+    package init(reference: String, hub: HubOverrides? = nil) {
+        self.reference = reference
+        self.hub = hub
+    }
 }
 
 /// Last line of `POST /v1/prefetch`.
@@ -35,6 +40,10 @@ package struct PrefetchReply: Codable, Equatable, Sendable {
     /// Bytes that came from outside the node, as transferred: compressed data counts with its compressed size.
     package var fetchedBytes: UInt64
     package var seconds: Double
+    /// The commit of a model from the Hub.
+    package var commit: String?
+    /// For a model: a reference that always gives these files. Nil if the request named only a digest.
+    package var pinnedReference: String?
 
     package init(
         reference: String, manifestDigest: Digest, chunks: UInt64, filledChunks: UInt64, fetchedBytes: UInt64,

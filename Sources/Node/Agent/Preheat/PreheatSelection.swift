@@ -10,6 +10,12 @@ struct PreheatSelection: Equatable {
         let image: Reference
         /// Nil while the node's labels are unknown.
         var isSelected: Bool?
+
+        /// Whether the reference may resolve to another image later. A digest or a full commit hash cannot.
+        var canMove: Bool {
+            let revision: String = image.tag ?? ""
+            return image.digest == nil && !(image.isHub && revision.count == 40 && revision.allSatisfy(\.isHexDigit))
+        }
     }
 
     /// One per reference, in the order of the list.

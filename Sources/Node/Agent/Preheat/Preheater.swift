@@ -168,7 +168,7 @@ actor Preheater {
 
     private func startAttempts() {
         let due: [PreheatSelection.Item] = selection.items.filter { item in
-            let refresh: Duration = item.image.digest == nil ? settings.preheat.refresh : .zero
+            let refresh: Duration = item.canMove ? settings.preheat.refresh : .zero
             return attempts[item.name] == nil && jobs[item.name]?.isDue(now: now, refresh: refresh) == true
         }
         // Retries and checks of tags come last, so that they cannot starve the end of the list.
@@ -220,7 +220,7 @@ actor Preheater {
         let manifest: ImageManifest = try await images.resolver.resolve(item.name).manifest
         try Task.checkCancellation()
         // chunksnap mounts any image that the gate has, which would defeat that setting.
-        if case .ordinary = manifest.content, settings.snapshotter.enabled,
+        if case .ordinary = manifest.content, !manifest.isModel, settings.snapshotter.enabled,
             settings.snapshotter.unpackedImages.contains(where: { $0.matches(item.image.name) })
         {
             throw AgentError(.conflict, "containerd pulls \(item.image.name) itself: it is in snapshotter.unpacked")

@@ -16,6 +16,7 @@ package final class AgentService: ControlService {
     let clusterStatus: ClusterStatus
     let cluster: ClusterNode?
     private let legacyPulls: LegacyPullAdapter
+    private let mounter: Mounter
     private let administration: ImageAdministration
     private let prefetcher: Prefetcher
     private let verifier: Verifier
@@ -44,6 +45,7 @@ package final class AgentService: ControlService {
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
         maps = ResidencyMaps(images: images)
+        mounter = Mounter(images: images, metrics: node.metrics, logger: node.logger)
         administration = ImageAdministration(images: images, metrics: node.metrics, logger: node.logger)
         prefetcher = Prefetcher(
             images: images, pipeline: pipeline, registry: node.registry, events: events,
@@ -83,7 +85,16 @@ package final class AgentService: ControlService {
 
     // MARK: - Operations
 
-    package func mount(_ request: MountRequest) async throws -> MountReply { try await administration.mount(request) }
+    package func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress = { _ in }) async throws
+        -> MountReply
+    {
+        try await mounter.mount(request, progress: progress)
+    }
+    package func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws
+        -> MountReply
+    {
+        try await mounter.mountVolume(request, progress: progress)
+    }
     package func umount(_ request: UmountRequest) async throws -> UmountReply {
         try await administration.umount(request)
     }

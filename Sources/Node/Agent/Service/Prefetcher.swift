@@ -21,8 +21,21 @@ struct Prefetcher {
     func prefetch(_ request: PrefetchRequest, progress: @escaping ControlCall.Progress) async throws -> PrefetchReply {
         let start = Monotonic.now
         try await images.sync.waitUntilSynced()
-        let (resolved, name) = try await images.resolver.resolve(request.reference)
-        return try await fetch(resolved, name: name, requestedAs: request.reference, since: start, progress: progress)
+        let reference: String = request.reference
+        let latest: Monitor<ProgressReport> = Monitor(ProgressReport("resolve"))
+        let current: @Sendable () -> ProgressReport = { latest.withLock { $0 } }
+        do {
+            return try await RegistryClient.$requester.withValue(Requester.administrator(request.hub, for: reference)) {
+                try await Heartbeat(for: reference, registry, progress).sending(current) {
+                    let (resolved, name) = try await images.resolver.resolve(reference)
+                    latest.withLock { $0 = ProgressReport("open") }
+                    return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
+                        latest.withLock { $0 = report }
+                        progress(report)
+                    }
+                }
+            }
+        } catch { throw ControlError.from(error, fetching: reference) }
     }
 
     /// - Parameter admit: gets the least number of bytes that the next phase will write, and throws to prevent it.
@@ -35,8 +48,7 @@ struct Prefetcher {
         let pulled = Mutex<UInt64>(0)
         let manifest = try await images.opener.pull(resolved) { done, total in
             pulled.withLock { $0 = total }
-            progress(
-                ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: done, totalBytes: total))
+            progress(ProgressReport("pull", done: done, of: total))
         }
         let info = try await images.opener.open(manifest, name: name, mount: false)
         let chunks = info.chunkCount
@@ -65,10 +77,12 @@ struct Prefetcher {
         // Layers that were missing and are complete have come as a whole.
         let missing = Set(resolved.missingLayers.map(\.archive))
         let whole = info.blobs.filter { missing.contains($0.digest) && $0.residentCount == $0.chunkCount }
-        return PrefetchReply(
+        var reply: PrefetchReply = PrefetchReply(
             reference: reference, manifestDigest: manifest.digest, chunks: chunks,
             filledChunks: whole.reduce(outcome.filled) { $0 + UInt64($1.chunkCount) },
             fetchedBytes: outcome.fetchedBytes + pulled.withLock { $0 }, seconds: start.secondsElapsed)
+        (reply.commit, reply.pinnedReference) = manifest.modelVersion(requestedAs: reference)
+        return reply
     }
 
     /// The error for an image that was not fetched completely, with the most likely reason. `start` is when its fetch
@@ -88,7 +102,8 @@ struct Prefetcher {
             .map { "\($0.subject): \($0.detail)" }
         do {
             try await withTimeout(.seconds(5)) {
-                try await registry.ping(registry: manifest.reference.registry)
+                // A model may have come from another endpoint than the node's.
+                if !manifest.reference.isHub { try await registry.ping(registry: manifest.reference.registry) }
             }
         } catch let error as RegistryError { reason = error.message } catch {
             reason = "\(manifest.reference.registry) is not responding"

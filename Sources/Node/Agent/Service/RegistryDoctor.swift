@@ -23,7 +23,8 @@ struct RegistryDoctor {
         let configured = Set(await registry.configuredRegistries() + mirrored)
         var used: Set<String> = []
         for image in (try? await catalogue.images()) ?? [] {
-            if let reference = try? Reference(image.repository) { used.insert(reference.registry) }
+            // A model may have come from another endpoint than the node's.
+            if let reference = try? Reference(image.repository), !reference.isHub { used.insert(reference.registry) }
         }
         let all = configured.sorted() + used.subtracting(configured).sorted()
         var checks: [DoctorCheck] = await all.prefix(Self.maxRegistries).concurrentMap { name -> [DoctorCheck] in

@@ -1,0 +1,167 @@
+import AgentTelemetry
+import ChunkModel
+import Concurrency
+import ControlAPI
+import Images
+import LinuxSystem
+import Logging
+import OCISpec
+import RegistryClient
+import Synchronization
+import Telemetry
+
+/// Mounts images by name for chunkctl and the CSI driver, and reports the results in metrics, events and the log.
+/// Thread-safe.
+final class Mounter: Sendable {
+    /// Requests with different credentials never share a pull, since it proves access too.
+    private struct PullKey: Hashable {
+        let request: VolumeRequest
+        let image: Digest
+    }
+
+    private typealias Resolved = (manifest: ImageManifest, name: String?)
+
+    private struct Download {
+        var calls: Int = 0
+        var report: ProgressReport?
+    }
+
+    private let images: ImageService
+    private let metrics: AgentMetrics
+    private let logger: Logger
+    /// The kubelet abandons a call after two minutes, and can wait as long again before it retries.
+    private let volumeLookups: SingleFlight<VolumeRequest, Resolved> = SingleFlight(idleTimeout: .seconds(300))
+    private let volumePulls: SingleFlight<PullKey, ImageManifest> = SingleFlight(idleTimeout: .seconds(300))
+    /// By image, so that a call that waits for another one shows that call's progress.
+    private let downloads: Mutex<[Digest: Download]> = Mutex([:])
+
+    init(images: ImageService, metrics: AgentMetrics, logger: Logger) {
+        (self.images, self.metrics, self.logger) = (images, metrics, logger)
+    }
+
+    func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
+        try await reporting(request.reference, isVolume: false) {
+            try await images.sync.waitUntilSynced()
+            let requester: Requester? = await self.requester(of: request)
+            return try await RegistryClient.$requester.withValue(requester) {
+                try await open(request.reference, progress) {
+                    try await images.resolver.resolve(request.reference)
+                } prepare: { manifest in
+                    guard let pinned = request.pinnedDigest, pinned != manifest.digest else { return manifest }
+                    throw ControlError(
+                        .conflict, "\(request.reference) is \(manifest.digest), expected \(pinned)",
+                        hint: "the tag was moved; mount by digest to keep the earlier image")
+                }
+            }
+        }
+    }
+
+    /// No finished proof of access is reused. A pull that outlives its callers mounts nothing.
+    func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
+        try await reporting(request.reference, isVolume: true) {
+            let requester: Requester = try Requester.pod(request)
+            try await images.sync.waitUntilSynced()
+            return try await RegistryClient.$requester.withValue(requester) {
+                try await open(request.reference, progress) {
+                    try await volumeLookups.run(request) { [images] in
+                        try await images.resolver.resolve(request.reference)
+                    }
+                } prepare: { manifest in
+                    try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
+                        try await tracking(manifest.digest) { try await images.opener.pull(manifest, progress: $0) }
+                    }
+                }
+            }
+        }
+    }
+
+    /// A pinned model that is on the node needs no Hub. That lets /etc/fstab, which has no token, mount a gated one.
+    private func requester(of request: MountRequest) async -> Requester? {
+        guard let requester = Requester.administrator(request.hub, for: request.reference) else { return nil }
+        guard request.hub?.token == nil, (try? Reference(request.reference))?.digest != nil else { return requester }
+        return (try? await images.resolver.storedDigest(request.reference)) == nil ? requester : nil
+    }
+
+    /// - Parameter prepare: runs between resolving and mounting.
+    private func open(
+        _ reference: String, _ progress: @escaping ControlCall.Progress,
+        resolve: () async throws -> Resolved, prepare: (ImageManifest) async throws -> ImageManifest
+    ) async throws -> MountReply {
+        let start: Monotonic = .now
+        let heartbeat: Heartbeat = Heartbeat(for: reference, images.parts.registry, progress)
+        let (resolved, name) = try await heartbeat.sending({ ProgressReport("resolve") }, during: resolve)
+        let digest: Digest = resolved.digest
+        let wasMounted: Bool = await images.table.isMounted(digest)
+        let current: @Sendable () -> ProgressReport = { [self] in
+            downloads.withLock { $0[digest]?.report } ?? ProgressReport("open")
+        }
+        let info: GateProtocol.ImageInfo = try await heartbeat.sending(current) {
+            let manifest: ImageManifest = try await prepare(resolved)
+            return try await tracking(digest) {
+                try await images.opener.open(manifest, name: name, mount: true, progress: $0)
+            }
+        }
+        var reply: MountReply = MountReply(
+            reference: reference, manifestDigest: digest, mountPath: info.path, bootstrapBytes: info.bootstrapSize,
+            rawBytes: info.rawSize, blobs: info.blobs.count, chunks: info.chunkCount,
+            residentChunks: info.residentCount, alreadyMounted: wasMounted, seconds: start.secondsElapsed)
+        (reply.commit, reply.pinnedReference) = resolved.modelVersion(requestedAs: reference)
+        return reply
+    }
+
+    /// Keeps the progress that `body` reports in `downloads`.
+    private func tracking<Value>(
+        _ image: Digest, _ body: (@escaping PullProgress) async throws -> Value
+    ) async throws -> Value {
+        downloads.withLock { $0[image, default: Download()].calls += 1 }
+        defer {
+            downloads.withLock { downloads in
+                downloads[image]?.calls -= 1
+                if downloads[image]?.calls == 0 { downloads[image] = nil }
+            }
+        }
+        return try await body { [self] done, total in
+            downloads.withLock { $0[image]?.report = ProgressReport("pull", done: done, of: total) }
+        }
+    }
+
+    private func reporting(
+        _ text: String, isVolume: Bool, _ body: () async throws -> MountReply
+    ) async throws -> MountReply {
+        // An invalid reference can have any length, and a token in its query.
+        let reference: String = (try? Reference(text)) == nil ? String(text.prefix(256).prefix { $0 != "?" }) : text
+        do {
+            let reply: MountReply = try await body()
+            metrics.mountSeconds.observe(reply.seconds)
+            metrics.events.note(.mounted, reference, "\(reply.manifestDigest)" + (isVolume ? ", for a volume" : ""))
+            logger.info(
+                "mounted",
+                metadata: [
+                    "reference": "\(reference)", "manifest": "\(reply.manifestDigest)", "seconds": "\(reply.seconds)",
+                ])
+            return reply
+        } catch {
+            var error: ControlError = ControlError.from(error, fetching: reference)
+            // The kubelet's retries during a long download are not failures.
+            if isVolume, Task.isCancelled { throw error }
+            if isVolume, error.code == .unauthorized {
+                error.hint = "a volume uses only the Secret in its nodePublishSecretRef"
+            }
+            metrics.mountErrors[error.code.rawValue].increment()
+            metrics.events.note(.mountFailed, reference, "\(error)")
+            logger.error("mount failed", metadata: ["reference": "\(reference)", "error": "\(error)"])
+            throw error
+        }
+    }
+}
+
+extension ImageManifest {
+    /// The Hub's commit, and a reference that always gives the same files. Both are nil unless this is a model.
+    func modelVersion(requestedAs text: String) -> (commit: String?, pinnedReference: String?) {
+        guard isModel else { return (nil, nil) }
+        let requested: Reference? = try? Reference(text)
+        // Any artifact can claim a commit in its annotations.
+        let commit: String? = (requested ?? reference).isHub ? document.hubCommit : nil
+        return (commit, requested?.pinned(to: digest, manifest: document).description)
+    }
+}

@@ -1,0 +1,32 @@
+/// `POST /v1/volumes`: mounts a model, an artifact or an image only if exactly these credentials can fetch it now.
+package struct VolumeRequest: Codable, Hashable, Sendable {
+    /// An OCI or `hf://` reference, with any file selection. A digest alone is rejected.
+    package var reference: String
+    /// Nil for anonymous access. The node's credentials never prove access.
+    package var credentials: VolumeCredentials?
+
+    package init(reference: String, credentials: VolumeCredentials? = nil) {
+        self.reference = reference
+        self.credentials = credentials
+    }
+}
+
+/// The contents of a volume's Secret.
+package struct VolumeCredentials: Codable, Hashable, Sendable, CustomStringConvertible {
+    /// A Hub token. Used only for `hf://` references.
+    package var token: String?
+    /// With `password`: the credentials for the reference's registry. They take precedence over `dockerConfig`.
+    package var username: String?
+    package var password: String?
+    /// The text of a `.dockerconfigjson`. Its credential helpers are never run.
+    package var dockerConfig: String?
+
+    package init(token: String? = nil, username: String? = nil, password: String? = nil, dockerConfig: String? = nil) {
+        self.token = token
+        self.username = username
+        self.password = password
+        self.dockerConfig = dockerConfig
+    }
+
+    package var description: String { "[redacted]" }
+}
