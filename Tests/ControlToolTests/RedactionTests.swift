@@ -26,7 +26,18 @@ import Testing
         for (text, expected) in cases { #expect(Redaction.text(text) == expected) }
     }
 
+    @Test func hubTokensAreRemovedWhereverTheyAppear() {
+        let random = String(repeating: "aB", count: 17)
+        let cases = [
+            ("cannot read /etc/hf_\(random): ENOENT", "cannot read /etc/\(mark): ENOENT"),
+            ("sent hf_oauth_\(random).x-y.z to", "sent \(mark) to"), ("HF_TOKEN=short x", "HF_TOKEN=\(mark) x"),
+            ("hf://hf_\(random)@org/m", "hf://\(mark)@org/m"), ("hf://user:p4ss@org/m", "hf://\(mark)@org/m"),
+        ]
+        for (text, expected) in cases { #expect(Redaction.text(text) == expected) }
+    }
+
     @Test(arguments: [
+        "hf://gpt2@main", "hf://org/model@v1@sha256:ab", "hf_hub_download", "hf_quant_config.json", "hf_",
         "passwordFile: /etc/x", "tokenServers: a", "the password is wrong", "reason=\"unauthorized\"", "token",
         "token:", "token:\nnext", "bearer", #"{"reason":"token"}"#, "", "é://ü",
     ])

@@ -13,6 +13,7 @@ struct Chunkctl: AsyncParsableCommand {
             EXAMPLES:
               chunkctl image build ./tree registry.example/models/llama:1
               chunkctl mount registry.example/models/llama:1 /mnt/llama
+              chunkctl mount hf://org/model /mnt/model
               chunkctl stat
               chunkctl doctor
 

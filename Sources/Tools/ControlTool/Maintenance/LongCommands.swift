@@ -8,22 +8,31 @@ struct PrefetchCommand: AsyncParsableCommand {
         discussion: """
             EXAMPLES:
               chunkctl prefetch registry.example/models/llama:1
+              chunkctl prefetch --exclude '*.bin' hf://org/model
             """)
 
     @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], or the digest of one on this node.", completion: .images)
+        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
+        completion: .images)
     var reference: String
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let progress = ProgressLine(common.output)
         defer { progress.end() }
-        let reply = try await common.client().prefetch(PrefetchRequest(reference: reference)) { progress.show($0) }
+        let reference: String = try selection.applied(to: self.reference)
+        let client: ControlClient = try common.client()
+        let request: PrefetchRequest = PrefetchRequest(reference: reference, hub: try ModelRequests.hub(for: reference))
+        let reply: PrefetchReply = try await ModelRequests.explaining(reference, client) {
+            try await client.prefetch(request) { progress.show($0) }
+        }
         progress.end()
         try Console.show(reply, as: common.output) {
             "complete: \(reply.chunks) chunks, \(reply.filledChunks) of them new, "
                 + "\(Table.bytes(reply.fetchedBytes)) fetched in \(Table.seconds(reply.seconds))"
+                + ModelRequests.versionLines(commit: reply.commit, pinnedReference: reply.pinnedReference)
         }
     }
 }
@@ -40,19 +49,25 @@ struct VerifyCommand: AsyncParsableCommand {
             """)
 
     @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], or the digest of one on this node.", completion: .images)
+        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
+        completion: .images)
     var reference: String
 
     @Flag(help: "Fetch bad chunks again.")
     var repair = false
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let progress = ProgressLine(common.output)
         defer { progress.end() }
+        let reference: String = try selection.applied(to: self.reference)
+        let client: ControlClient = try common.client()
         let request = VerifyRequest(reference: reference, repair: repair)
-        let reply = try await common.client().verify(request) { progress.show($0) }
+        let reply: VerifyReply = try await ModelRequests.explaining(reference, client, isLocal: true) {
+            try await client.verify(request) { progress.show($0) }
+        }
         progress.end()
         try Console.show(reply, as: common.output) {
             var lines = [

@@ -19,9 +19,10 @@ struct PinCommand: AsyncParsableCommand {
         completion: .images)
     var reference: String
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
-    func run() async throws { try await setPinned(true, reference, common) }
+    func run() async throws { try await setPinned(true, selection.applied(to: reference), common) }
 }
 
 struct UnpinCommand: AsyncParsableCommand {
@@ -37,13 +38,17 @@ struct UnpinCommand: AsyncParsableCommand {
         completion: .images)
     var reference: String
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
-    func run() async throws { try await setPinned(false, reference, common) }
+    func run() async throws { try await setPinned(false, selection.applied(to: reference), common) }
 }
 
 private func setPinned(_ pinned: Bool, _ reference: String, _ common: CommonOptions) async throws {
-    let reply = try await common.client().pin(PinRequest(reference: reference, pinned: pinned))
+    let client: ControlClient = try common.client()
+    let reply: PinReply = try await ModelRequests.explaining(reference, client, isLocal: true) {
+        try await client.pin(PinRequest(reference: reference, pinned: pinned))
+    }
     try Console.show(reply, as: common.output) {
         "\(reply.pinned ? "pinned" : "unpinned") \(reply.reference) (\(reply.manifestDigest.short))"
     }

@@ -10,21 +10,27 @@ import Settings
 struct MountCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "mount",
-        abstract: "Mount an image on a directory; data is fetched on demand.",
+        abstract: "Mount an image or a model on a directory; data is fetched on demand.",
         discussion: """
             EXAMPLES:
               chunkctl mount registry.example/models/llama:1 /mnt/llama
               chunkctl mount --digest sha256:… registry.example/models/llama:1 /mnt/llama
               chunkctl mount --persist registry.example/models/llama:1 /mnt/llama
               chunkctl mount --rootfs registry.example/debian:12 /srv/root
+              chunkctl mount --exclude '*.bin' hf://org/model@main /mnt/model
+              chunkctl mount --layout hub-cache hf://org/model /mnt/hub
 
             With a digest, in --digest or in the reference, only that exact image is mounted, whatever chunkd returns.
             The mount is read-only and, unless --rootfs is given, nosuid and nodev. It lasts until chunkctl umount, or a
             reboot; --persist adds a line to /etc/fstab that mounts it at every boot.
+
+            For hf://, HF_TOKEN, the token of hf auth login and HF_ENDPOINT override chunkd's settings. --persist keeps
+            the commit and the endpoint, but never the token.
             """)
 
     @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], or the digest of one on this node.", completion: .images)
+        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
+        completion: .images)
     var reference: String
 
     @Argument(help: "Directory to mount on.", completion: .directory)
@@ -47,6 +53,7 @@ struct MountCommand: AsyncParsableCommand {
     )
     var wait: String?
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
     func validate() throws {
@@ -57,6 +64,9 @@ struct MountCommand: AsyncParsableCommand {
         if let wait, Units.duration(wait) == nil {
             throw ValidationError("--wait: expected a duration such as 60s, found \"\(wait.prefix(80))\"")
         }
+        if persist, reference.hasPrefix("hf://") || reference.contains("?") {
+            do { _ = try Reference(reference) } catch { throw ValidationError(error.message) }
+        }
         if persist, (try? Reference(reference)) == nil {
             throw ValidationError(
                 "--persist: expected HOST[:PORT]/NAME[:TAG][@DIGEST], found \"\(reference.prefix(80))\"")
@@ -66,7 +76,13 @@ struct MountCommand: AsyncParsableCommand {
         }
     }
 
-    func run() async throws {
+    mutating func run() async throws {
+        reference = try selection.applied(to: reference)
+        if persist, hubEndpoint?.contains(where: { $0 == "@" || $0 == "?" }) == true {
+            throw ToolError(
+                "invalid_argument", "--persist: HF_ENDPOINT may contain credentials, and /etc/fstab is world-readable",
+                exit: .usage)
+        }
         let target = try MountPoints.resolve(directory: directory)
         if persist, let obstacle = Fstab.obstacle(at: target, options: persistentOptions()) {
             throw ToolError("invalid_argument", "--persist: /etc/fstab cannot have \(obstacle)", exit: .usage)
@@ -90,6 +106,7 @@ struct MountCommand: AsyncParsableCommand {
             if persist { try await self.persist(reply, at: target) }
             return try Console.show(Versioned(reply, more: ["directory": target]), as: common.output) {
                 "\(reference) is already mounted on \(target)"
+                    + ModelRequests.versionLines(commit: reply.commit, pinnedReference: reply.pinnedReference)
             }
         }
         // chunkgate uses the resolved path too.
@@ -100,6 +117,7 @@ struct MountCommand: AsyncParsableCommand {
             "mounted \(reference) on \(target): \(Table.bytes(reply.rawBytes)) in \(reply.chunks) chunks, "
                 + "\(Table.percent(reply.residentChunks, of: reply.chunks)) cached, \(Table.seconds(reply.seconds))"
                 + (persist ? "; mounted again at every boot" : "")
+                + ModelRequests.versionLines(commit: reply.commit, pinnedReference: reply.pinnedReference)
         }
     }
 
@@ -110,11 +128,19 @@ struct MountCommand: AsyncParsableCommand {
     }
 
     /// At the next start, the same image is mounted if a digest was given, else the image that the tag names then.
+    /// A model from the Hub always keeps its commit: resolving a branch may take a token, and none is available at boot.
     private func persist(_ reply: MountReply, at target: String) async throws {
-        let named = try Reference(reference)
-        let image: String =
-            digest == nil && named.digest == nil ? reference : "\(named.pinned(to: reply.manifestDigest))"
-        try await PersistentMounts.add(image, at: target, options: persistentOptions())
+        var named: Reference = try Reference(reference)
+        if named.isHub, let commit = reply.commit {
+            let files: FileSelection = named.selection
+            named = try named.at(.tag(commit))
+                .selecting(include: files.include, exclude: files.exclude, layout: files.layout)
+        }
+        let followsTag: Bool = digest == nil && named.digest == nil && !named.isHub
+        let image: String = followsTag ? reference : "\(named.pinned(to: reply.manifestDigest))"
+        // A model that has to be downloaded again can take longer than systemd's default of 90 s.
+        let timeout: [String] = reply.pinnedReference == nil ? [] : ["x-systemd.mount-timeout=infinity"]
+        try await PersistentMounts.add(image, at: target, options: persistentOptions() + timeout)
     }
 
     /// The image to request from chunkd. A digest takes precedence over the tag beside it.
@@ -123,20 +149,29 @@ struct MountCommand: AsyncParsableCommand {
         return "\(named.pinned(to: digest))"
     }
 
-    /// Mount options for the next start: `rootfs`, and the paths that lead to the same chunkd.
+    /// Mount options for the next start: `rootfs`, and what leads to the same chunkd and the same Hub.
     private func persistentOptions() -> [String] {
         let paths = [("config", common.connection.config), ("socket", common.connection.socket)]
+        let hub: [String] = hubEndpoint.map { ["hub-endpoint=\($0)"] } ?? []
         return (rootfs ? ["rootfs"] : [])
-            + paths.compactMap { name, path in path.map { "\(name)=\(Directory.resolved($0))" } }
+            + paths.compactMap { name, path in path.map { "\(name)=\(Directory.resolved($0))" } } + hub
     }
+
+    /// The caller's HF_ENDPOINT, if it applies.
+    private var hubEndpoint: String? { (try? ModelRequests.hub(for: reference))?.endpoint }
 
     /// Asks chunkd to mount the image. For up to `--wait`, repeats the request while its error may pass with time.
     private func ask(_ client: ControlClient) async throws -> MountReply {
         let end = ContinuousClock.now + (wait.flatMap(Units.duration) ?? .zero)
+        let request: MountRequest = MountRequest(reference: wanted, hub: try ModelRequests.hub(for: reference))
+        let progress: ProgressLine = ProgressLine(common.output)
+        defer { progress.end() }
         while true {
-            do throws(ControlError) {
-                return try await client.mount(MountRequest(reference: wanted))
-            } catch {
+            do {
+                return try await ModelRequests.explaining(reference, client) {
+                    try await client.mount(request) { progress.show($0) }
+                }
+            } catch let error as ControlError {
                 let mayPass = [.agentAway, .gateAway, .unreachable, .deadline, .busy].contains(error.code)
                 guard mayPass, ContinuousClock.now < end else { throw error }
             }
@@ -160,7 +195,7 @@ struct MountCommand: AsyncParsableCommand {
                     "integrity", "requested image \(reference), but chunkd returned \(reply.manifestDigest)")
             }
             var manifest = named ?? reply.manifestDigest
-            if manifest != reply.manifestDigest, try await isIndex(manifest, naming: reply.manifestDigest, client) {
+            if manifest != reply.manifestDigest, try await resolves(manifest, to: reply.manifestDigest, client) {
                 manifest = reply.manifestDigest
             }
             var path = MountPoints.gatePath(of: manifest, stateDirectory: stateDirectory)
@@ -193,18 +228,18 @@ struct MountCommand: AsyncParsableCommand {
 }
 
 extension MountCommand {
-    /// Whether `digest` belongs to an image index that lists `manifest`. The index comes from the registry and is
-    /// verified against its digest.
-    private func isIndex(_ digest: Digest, naming manifest: Digest, _ agent: ControlClient) async throws -> Bool {
+    /// Whether `digest` belongs to an image index that lists `manifest`, or to an artifact whose selected files
+    /// `manifest` describes. Either comes from the registry and is verified against its digest.
+    private func resolves(_ digest: Digest, to manifest: Digest, _ agent: ControlClient) async throws -> Bool {
         // A bare digest names no repository. Any will do, since the index is verified.
         let names: [String] =
             Digest(reference) == nil
             ? [reference] : try await agent.images().images.first { $0.manifestDigest == manifest }?.references ?? []
-        guard let named = names.lazy.compactMap({ try? Reference($0) }).first else { return false }
+        guard let named = names.lazy.compactMap({ try? Reference($0) }).first, !named.isHub else { return false }
         let client = RegistryClient(
             configuration: try common.settings().registryConfiguration(userAgent: "chunkctl/\(chunkdVersion)"))
         let found = try? await client.manifest(named.pinned(to: digest))
-        var isListed: Bool = false
+        var isListed: Bool = found?.descriptor.digest == manifest
         if case .index(let index) = found?.document {
             isListed = index.manifests.contains { $0.digest == manifest }
             if !isListed {

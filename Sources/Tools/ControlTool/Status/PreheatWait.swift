@@ -31,7 +31,7 @@ struct PreheatWait {
 
     private static func names(_ entry: ClusterPreheat, _ wanted: Reference) -> Bool {
         guard let text = entry.reference, let listed = try? Reference(text) else { return false }
-        return listed.name == wanted.name && listed.target == wanted.target
+        return listed.name == wanted.name && listed.target == wanted.target && listed.selection == wanted.selection
     }
 
     /// Returns the last reply, and what was still missing at the timeout.

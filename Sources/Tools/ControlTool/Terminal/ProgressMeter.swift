@@ -7,7 +7,12 @@ package struct ProgressMeter: Sendable {
         "fetch": "fetching", "compare": "looking for known chunks", "pack": "compressing", "store": "storing",
         "verify": "checking",
         "repair": "fetching again",
-        "drain": "fetching the rest", "record": "recording",
+        "drain": "fetching the rest", "record": "recording", "pull": "downloading",
+    ]
+    /// Phases without a byte count.
+    private static let waits: [String: String] = [
+        "resolve": "resolving the reference", "open": "opening the image",
+        "rateLimit": "waiting for the Hub's rate limit",
     ]
     /// The rate is the mean of the last seconds, so it follows the network without jumping.
     private static let window = Duration.seconds(10)
@@ -15,8 +20,9 @@ package struct ProgressMeter: Sendable {
     private var phase = ""
     private var looks: [(time: Duration, bytes: UInt64)] = []
 
-    /// `fetching 35%, 358 MiB of 1 GiB, 120 MiB/s, 6 s left`. `now` is any monotonic time.
+    /// `fetching 35%, 358 MiB of 1 GiB, 120 MiB/s, 6 s left`. `now` is the time since the command started.
     package mutating func line(_ report: ProgressReport, now: Duration) -> String {
+        if let wait = Self.waits[report.phase] { return "\(wait), \(now.components.seconds) s" }
         let done = report.doneBytes
         // A recording ends when the user ends it, not with the last byte of the image.
         let total = report.phase == "record" ? 0 : report.totalBytes

@@ -40,6 +40,7 @@ package struct RegistryOptions: ParsableArguments {
         if settings.dockerConfig.isEmpty {
             configuration.loginFiles = Self.loginFiles(Environment.all, user: getuid())
         }
+        configuration.useHub(environment: Environment.all)
         if let authfile { configuration.credentials = .file(authfile) }
         if plainHTTP || insecure {
             for image in images {

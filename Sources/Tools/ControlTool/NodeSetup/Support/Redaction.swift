@@ -1,5 +1,6 @@
-/// Removes secrets from any text that leaves the node: logins in URLs, and values of keys that are named like secrets.
-/// Pure. Files with secrets are never read in the first place. This is for texts into which one was written by mistake.
+/// Removes secrets from any text that leaves the node: logins in URLs, Hub tokens, and values of keys that are named
+/// like secrets. Pure. Files with secrets are never read in the first place. This is for texts into which one was
+/// written by mistake.
 package enum Redaction {
     /// The text that replaces a secret.
     package static let mark = "[redacted]"
@@ -17,6 +18,9 @@ package enum Redaction {
         while at < bytes.count {
             if let end = login(bytes, at) {
                 out += Array("://\(mark)@".utf8)
+                at = end
+            } else if let end = hubToken(bytes, at) {
+                out += Array(mark.utf8)
                 at = end
             } else if let range = value(bytes, at) {
                 out += bytes[at..<range.lowerBound]
@@ -37,6 +41,8 @@ package enum Redaction {
         guard bytes[at] == UInt8(ascii: ":"), at + 2 < bytes.count, bytes[at + 1] == UInt8(ascii: "/"),
             bytes[at + 2] == UInt8(ascii: "/")
         else { return nil }
+        // In `hf://gpt2@main`, a revision follows the `@`.
+        let isModel: Bool = endsIn(Array("hf".utf8), bytes, before: at)
         var end: Int?
         var next = at + 3
         // This is the last `@` before the path, since a password may contain one.
@@ -44,7 +50,16 @@ package enum Redaction {
             if bytes[next] == UInt8(ascii: "@") { end = next + 1 }
             next += 1
         }
-        return end
+        guard let end, isModel else { return end }
+        return bytes[(at + 3)..<end].contains(UInt8(ascii: ":")) ? end : nil
+    }
+
+    /// The end of a Hub token that begins here: `hf_`, perhaps a kind such as `oauth_`, and a long random word.
+    private static func hubToken(_ bytes: [UInt8], _ at: Int) -> Int? {
+        guard bytes[at] == UInt8(ascii: "h"), bytes[at...].starts(with: "hf_".utf8) else { return nil }
+        func isAlphanumeric(_ byte: UInt8) -> Bool { (48...57).contains(byte) || (97...122).contains(byte | 32) }
+        let word: ArraySlice<UInt8> = bytes[at...].prefix(4096).prefix { isAlphanumeric($0) || "_-.".utf8.contains($0) }
+        return word.split { !isAlphanumeric($0) }.contains { $0.count >= 20 } ? word.endIndex : nil
     }
 
     /// The value of a secret whose key ends right before `at`'s separator; nil when none begins here.

@@ -33,9 +33,8 @@ struct SupportSources: Sendable {
             return try SupportCapture.program(
                 "journalctl",
                 [
-                    "-u", "chunkd", "-u", "chunkgate", "-u", "chunksnap", "-n", "\(journalLines)", "--no-pager",
-                    "--utc", "-o",
-                    "short-iso-precise",
+                    "-u", "chunkd", "-u", "chunkgate", "-u", "chunksnap", "-u", "chunkcsi", "-n", "\(journalLines)",
+                    "--no-pager", "--utc", "-o", "short-iso-precise",
                 ], keeping: .tail)
         }
         return isReached
@@ -175,6 +174,8 @@ struct ShownSettings: Encodable {
 
     /// Collects the fields of values by their names, so that a new setting appears by itself.
     private static func walk(_ value: Any, _ path: String, into out: inout [(key: String, value: String)]) {
+        // It has the caller's HF_TOKEN, and says nothing about the agent.
+        if path == "hub.environment" { return }
         let mirror = Mirror(reflecting: value)
         switch mirror.displayStyle {
         case .struct where !(value is Duration) && !(value is AgentSettings.ListenAddress):

@@ -1,0 +1,51 @@
+import ControlAPI
+import LinuxSystem
+import OCISpec
+import RegistryClient
+
+/// What the commands that may name a model have in common.
+enum ModelRequests {
+    /// The caller's Hub token and endpoint. Nil for other references than `hf://`, so the token file is not even read.
+    static func hub(for reference: String) throws -> HubOverrides? {
+        guard (try? Reference(reference))?.isHub == true else { return nil }
+        let own: RequestCredentials = try RequestCredentials(environment: Environment.all)
+        return HubOverrides(token: own.hubToken, endpoint: own.hubEndpoint)
+    }
+
+    /// Runs a call, and clarifies errors that would mislead: an older chunkd takes a model's reference for a typing
+    /// mistake, sudo hides the user's token, and a model may be on the node with another selection.
+    static func explaining<Reply>(
+        _ text: String, _ client: ControlClient, isLocal: Bool = false, _ call: () async throws -> Reply
+    ) async throws -> Reply {
+        do { return try await call() } catch let error as ControlError {
+            guard let reference = try? Reference(text) else { throw error }
+            if error.code == .invalidRequest, reference.isHub || reference.selection != .all,
+                await client.predatesModels()
+            {
+                throw ControlError(
+                    .unsupported, "this version of chunkd supports neither hf:// nor file selections",
+                    hint: "upgrade and restart chunkd")
+            }
+            if error.code == .unauthorized, reference.isHub, Environment.all["SUDO_USER"] != nil,
+                try hub(for: text)?.token == nil
+            {
+                throw ControlError(error.code, error.message, hint: "to keep your token: sudo --preserve-env=HF_TOKEN")
+            }
+            guard error.code == .notFound, isLocal, let images = try? await client.images().images else { throw error }
+            let similar: [Reference] = images.flatMap(\.references).compactMap { try? Reference($0) }.filter {
+                $0.name == reference.name && ($0.isHub || $0.selection != reference.selection)
+            }
+            guard !similar.isEmpty else { throw error }
+            let names: String = similar.prefix(4).map { "'\($0)'" }.joined(separator: ", ")
+            throw ControlError(.notFound, error.message, hint: "the node has \(names)")
+        }
+    }
+
+    /// The lines that follow a command's result; empty unless it was about a model.
+    static func versionLines(commit: String?, pinnedReference: String?) -> String {
+        let pairs: [(String, String)] = [("commit", commit), ("reference", pinnedReference)].compactMap { name, value in
+            value.map { (name, $0) }
+        }
+        return pairs.isEmpty ? "" : "\n" + Table.pairs(pairs)
+    }
+}
