@@ -141,14 +141,18 @@ package final class SpaceManager {
     }
 
     /// Makes room for a download that a mount waits for, so that it does not fail after hours. Throws if the disk
-    /// cannot hold it, and evicts no image then. The quota is restored later, as after any pull.
+    /// cannot hold it. The quota is restored later, as after any pull.
     func makeRoom(for bytes: UInt64, of name: String) async throws {
         func lacking() async -> UInt64 { await space().map { bytes - min(bytes, SpaceRation.room(in: $0)) } ?? 0 }
         guard await lacking() > 0 else { return }
         _ = await dropLeftovers()
         let short: UInt64 = await lacking()
         let unused: [GarbageItem] = try await evictor.collect(.bytes(short), dryRun: true)
-        let evictable: UInt64 = unused.reduce(0) { $0 + $1.freedBytes }
+        var evictable: UInt64 = unused.reduce(0) { $0 + $1.freedBytes }
+        if evictable >= short {
+            // This frees less than estimated if the download keeps files of the evicted images.
+            evictable = try await evictor.collect(.bytes(short), dryRun: false).reduce(0) { $0 + $1.freedBytes }
+        }
         guard evictable >= short else {
             throw AgentError(
                 .gateRefused,
@@ -156,7 +160,6 @@ package final class SpaceManager {
                     + "\((short - evictable) >> 20 + 1) MiB more than can be freed; free up space or select fewer files",
                 errno: ENOSPC)
         }
-        _ = try await evictor.collect(.bytes(short), dryRun: false)
     }
 
     /// The bytes to free before `bytes` can be written, and the setting that requires it. Nil if they fit.
