@@ -152,7 +152,8 @@ let package = Package(
             "Fetching",
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
-                "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
+                "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
+                logging,
             ]),
         ours(
             "Cluster",
@@ -189,12 +190,12 @@ let package = Package(
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
             ]),
 
-        // Snapshotter: containerd's plugin.
+        // Snapshotter: the plugins of containerd and the kubelet.
         ours(
             "Snapshotter",
             [
-                "Catalogue", "ChunkModel", "LinuxSystem", "Telemetry", argumentParser, grdb, hpack, http1, http2,
-                logging, nioCore, nioPosix, protobuf,
+                "Catalogue", "ChunkModel", "LinuxSystem", "OCISpec", "Telemetry", argumentParser, grdb, hpack, http1,
+                http2, logging, nioCore, nioPosix, protobuf,
             ], exclude: ["Protos"]),
 
         // Tools.
@@ -317,7 +318,7 @@ let package = Package(
         tests(
             "SnapshotterTests",
             [
-                "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity", "LinuxSystem", "Snapshotter",
+                "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity", "LinuxSystem", "OCISpec", "Snapshotter",
                 "TestSupport", "chunksnap", grdb, logging, nioCore, protobuf,
             ]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),

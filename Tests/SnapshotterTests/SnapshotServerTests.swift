@@ -16,7 +16,7 @@ struct SnapshotServerTests {
     ) async throws {
         let path = rig.directory.path + "/snapshotter.sock"
         let listener = try StreamListener.listen(path: path)
-        let server = SnapshotServer(listener: try StreamListener.duplicate(listener), service: rig.service)
+        let server = RPCServer(listener: try StreamListener.duplicate(listener), service: rig.service)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try await server.run() }
             try await body(SnapshotsClient(socket: path))

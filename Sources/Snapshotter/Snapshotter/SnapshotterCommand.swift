@@ -5,7 +5,15 @@ internal import LinuxSystem
 internal import Logging
 internal import Telemetry
 
-/// The command `chunksnap`. It gives up root, keeps the ledger and serves containerd.
+/// One role of chunksnap.
+protocol ServingProgram: Sendable {
+    /// Serves until the process ends. Throws when it cannot continue.
+    func run() async throws
+    /// Prepares for the end of the process.
+    func stop(within milliseconds: Int)
+}
+
+/// The command `chunksnap`. It gives up root, keeps the ledger and serves containerd, or runs the volume driver.
 package struct SnapshotterCommand: ParsableCommand {
     package static let configuration = CommandConfiguration(
         commandName: "chunksnap",
@@ -16,6 +24,9 @@ package struct SnapshotterCommand: ParsableCommand {
             mounts images; chunkd fetches images that are not on the node. `chunkctl snapshot-options` prints the \
             options that match the configuration. Exit status: 0 after SIGTERM or SIGINT, 1 on a fatal error, 2 for \
             invalid options.
+
+            With --role csi it is the CSI driver for Kubernetes instead, and stays root to mount volumes. The Helm \
+            chart starts it.
 
             EXAMPLES:
               exec chunksnap $(chunkctl snapshot-options)
@@ -40,6 +51,19 @@ package struct SnapshotterCommand: ParsableCommand {
     @Option(help: "text or json (default: text on a terminal).")
     var logFormat: LogFormat?
 
+    @Option(help: "Serve containerd's snapshots, or the kubelet's volumes.")
+    var role: Role = .snapshotter
+
+    @Option(help: "For csi: the kubelet's root directory.")
+    var kubeletDir: String = "/var/lib/kubelet"
+
+    @Option(help: "For csi: report a download's progress after this many seconds, 1 to 110.")
+    var progressSeconds: Int = 60
+
+    @Flag(help: "For csi: refuse new volumes.")
+    var unmountOnly: Bool = false
+
+    enum Role: String, ExpressibleByArgument, CaseIterable { case snapshotter, csi }
     enum LogFormat: String, ExpressibleByArgument, CaseIterable { case text, json }
 
     /// Time limit for calls that are under way when the program is told to end.
@@ -62,7 +86,12 @@ package struct SnapshotterCommand: ParsableCommand {
     }
 
     package func validate() throws {
-        guard geteuid() != 0 || Self.numbers(user) != nil else {
+        // The kubelet abandons a call after two minutes.
+        guard (1...110).contains(progressSeconds) else {
+            throw ValidationError("--progress-seconds: expected 1 to 110, found \(progressSeconds)")
+        }
+        guard role == .snapshotter || user == nil else { throw ValidationError("--role csi does not take --user") }
+        guard role == .csi || geteuid() != 0 || Self.numbers(user) != nil else {
             throw ValidationError("chunksnap started as root needs --user UID:GID of a user other than root")
         }
     }
@@ -77,7 +106,7 @@ package struct SnapshotterCommand: ParsableCommand {
     package func run() throws {
         if geteuid() == 0, let user = Self.numbers(user) {
             try Privileges.become(uid: user.uid, gid: user.gid)
-        } else {
+        } else if role == .snapshotter {
             try Privileges.renounce()
         }
         umask(0o077)
@@ -86,11 +115,20 @@ package struct SnapshotterCommand: ParsableCommand {
         let log = try Log(format: logFormat.map { $0 == .json ? .json : .text })
         let logger = log.logger("chunksnap")
         let runDirectory: String = PathArgument.path(of: runDir)
-        let program = SnapshotterProgram(
-            stateDirectory: Directory.resolved(PathArgument.path(of: stateDir)), runDirectory: runDirectory,
-            controlSocket: controlSocket.map(PathArgument.path) ?? runDirectory + "/control.sock",
-            idMapsSkipSubmounts: idMapsSkipSubmounts,
-            logger: logger)
+        let stateDirectory: String = Directory.resolved(PathArgument.path(of: stateDir))
+        let socket: String = controlSocket.map(PathArgument.path) ?? runDirectory + "/control.sock"
+        let program: any ServingProgram
+        switch role {
+        case .snapshotter:
+            program = SnapshotterProgram(
+                stateDirectory: stateDirectory, runDirectory: runDirectory, controlSocket: socket,
+                idMapsSkipSubmounts: idMapsSkipSubmounts, logger: logger)
+        case .csi:
+            let mounts: VolumeMounts = VolumeMounts(stateDirectory: stateDirectory, kubeletDirectory: kubeletDir)
+            let agent: VolumeAgent = VolumeAgent(path: socket, patience: .seconds(progressSeconds))
+            program = VolumeProgram(
+                VolumeService(mounts: mounts, agent: agent, isUnmountOnly: unmountOnly, logger: logger))
+        }
         Task.detached {
             do { try await program.run() } catch { logger.critical("fatal error", metadata: ["error": "\(error)"]) }
             log.flush()

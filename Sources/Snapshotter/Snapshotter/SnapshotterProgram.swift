@@ -5,9 +5,9 @@ internal import Logging
 internal import Telemetry
 
 /// The program chunksnap, composed of its parts. Thread-safe.
-final class SnapshotterProgram: Sendable {
+final class SnapshotterProgram: ServingProgram {
     private struct State {
-        var server: SnapshotServer?
+        var server: RPCServer?
         /// The socket that the server uses.
         var socket: FileIdentity?
         var isStopping = false
@@ -77,7 +77,7 @@ final class SnapshotterProgram: Sendable {
         let socket = try FileIdentity(descriptor: containerd.descriptor)
         guard state.withLock({ $0.socket != socket && !$0.isStopping }) else { return }
         try StreamListener.listen(containerd)
-        let server = SnapshotServer(listener: try StreamListener.duplicate(containerd), service: service)
+        let server = RPCServer(listener: try StreamListener.duplicate(containerd), service: service)
         let former = state.update { state in
             defer { (state.server, state.socket) = (server, socket) }
             return state.server

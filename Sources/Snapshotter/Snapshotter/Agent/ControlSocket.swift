@@ -19,17 +19,20 @@ struct ControlSocket: Sendable {
         var description: String { rawValue }
     }
 
-    /// An hour's pull sends 180 progress lines of 120 bytes.
-    private static let maxResponseBytes: Int = 64 << 10
+    typealias Observer = @Sendable (ByteBuffer) -> Void
 
     let path: String
+    /// An hour's pull sends 180 progress lines of 120 bytes.
+    var maxResponseBytes: Int = 64 << 10
     /// Time to wait for a chunkd that does not listen. A restart takes about a second.
     var connectLimit: TimeAmount = .seconds(3)
     /// Time for which chunkd may send nothing. A bootstrap over a slow link takes longest.
     var silenceLimit: TimeAmount = .seconds(120)
 
-    /// Throws a `Failure`, the error of connecting, or `CancellationError`.
-    func post(_ value: some Encodable, to uri: String, until deadline: NIODeadline) async throws -> Response {
+    /// Throws a `Failure`, the error of connecting, or `CancellationError`. `onBody` sees the body as it arrives.
+    func post(
+        _ value: some Encodable, to uri: String, until deadline: NIODeadline, onBody: @escaping Observer = { _ in }
+    ) async throws -> Response {
         let body: ByteBuffer = ByteBuffer(bytes: try JSONEncoder().encode(value))
         let headers: HTTPHeaders = [
             "host": "chunkd", "content-type": "application/json", "content-length": "\(body.readableBytes)",
@@ -41,9 +44,9 @@ struct ControlSocket: Sendable {
         try await channel.eventLoop.submit {
             guard channel.isActive else { throw Failure.closed }
             let pipeline: ChannelPipeline.SynchronousOperations = channel.pipeline.syncOperations
-            try pipeline.addHandlers(IdleStateHandler(readTimeout: silenceLimit), SizeLimit())
+            try pipeline.addHandlers(IdleStateHandler(readTimeout: silenceLimit), SizeLimit(maxResponseBytes))
             try pipeline.addHTTPClientHandlers()
-            try pipeline.addHandler(Reader(continuation))
+            try pipeline.addHandler(Reader(continuation, onBody))
             channel.write(HTTPClientRequestPart.head(head), promise: nil)
             channel.write(HTTPClientRequestPart.body(.byteBuffer(body)), promise: nil)
             channel.writeAndFlush(HTTPClientRequestPart.end(nil), promise: nil)
@@ -62,7 +65,7 @@ struct ControlSocket: Sendable {
         while true {
             try Task.checkCancellation()
             do {
-                return try await ClientBootstrap(group: SnapshotServer.threads).connect(unixDomainSocketPath: path)
+                return try await ClientBootstrap(group: RPCServer.threads).connect(unixDomainSocketPath: path)
                     .get()
             } catch  where .now() < end { try await Task.sleep(for: .milliseconds(50)) }
         }
@@ -71,11 +74,13 @@ struct ControlSocket: Sendable {
     /// Counts bytes before they are decoded, since the decoder does not limit every part of a response.
     private final class SizeLimit: ChannelInboundHandler {
         typealias InboundIn = ByteBuffer
-        private var count: Int = 0
+        private var remaining: Int
+
+        init(_ limit: Int) { remaining = limit }
 
         func channelRead(context: ChannelHandlerContext, data: NIOAny) {
-            count += unwrapInboundIn(data).readableBytes
-            if count > maxResponseBytes {
+            remaining -= unwrapInboundIn(data).readableBytes
+            if remaining < 0 {
                 context.fireErrorCaught(Failure.invalid)
             } else {
                 context.fireChannelRead(data)
@@ -87,14 +92,20 @@ struct ControlSocket: Sendable {
     private final class Reader: ChannelInboundHandler {
         typealias InboundIn = HTTPClientResponsePart
         private let result: AsyncThrowingStream<Response, any Error>.Continuation
+        private let onBody: Observer
         private var response: Response?
 
-        init(_ result: AsyncThrowingStream<Response, any Error>.Continuation) { self.result = result }
+        init(_ result: AsyncThrowingStream<Response, any Error>.Continuation, _ onBody: @escaping Observer) {
+            self.result = result
+            self.onBody = onBody
+        }
 
         func channelRead(context: ChannelHandlerContext, data: NIOAny) {
             switch unwrapInboundIn(data) {
             case .head(let head): response = Response(status: head.status.code)
-            case .body(let part): response?.body += part.readableBytesView
+            case .body(let part):
+                response?.body += part.readableBytesView
+                onBody(part)
             case .end: if let response { result.yield(response) }
             }
         }

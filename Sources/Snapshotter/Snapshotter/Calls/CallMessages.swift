@@ -11,6 +11,13 @@ package enum CallMessages {
         buffer.writeBytes(bytes)
     }
 
+    /// Reads the message of a request.
+    static func readOne<Item: Message>(_ buffer: ByteBuffer, as type: Item.Type) throws(RPCError) -> Item {
+        let items: [Item] = try read(buffer, as: type)
+        guard items.count == 1 else { throw RPCError(.invalidArgument, "\(items.count) requests in one call") }
+        return items[0]
+    }
+
     /// Reads all messages of a call.
     package static func read<Item: Message>(_ buffer: ByteBuffer, as type: Item.Type) throws(RPCError) -> [Item] {
         var (rest, items) = (buffer, [Item]())

@@ -7,8 +7,10 @@ package struct RPCError: Error, Equatable, CustomStringConvertible {
         case deadlineExceeded = 4
         case notFound = 5
         case alreadyExists = 6
+        case permissionDenied = 7
         case resourceExhausted = 8
         case failedPrecondition = 9
+        case aborted = 10
         case unimplemented = 12
         case unavailable = 14
     }

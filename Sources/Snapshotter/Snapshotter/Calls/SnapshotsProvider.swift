@@ -26,11 +26,7 @@ struct SnapshotsProvider: Sendable {
     }
 
     private func carryOut(_ path: String, _ request: ByteBuffer, _ reply: (any Message) throws -> Void) async throws {
-        func read<Item: Message>(_ type: Item.Type) throws -> Item {
-            let items = try CallMessages.read(request, as: type)
-            guard items.count == 1 else { throw RPCError(.invalidArgument, "\(items.count) requests in one call") }
-            return items[0]
-        }
+        func read<Item: Message>(_ type: Item.Type) throws -> Item { try CallMessages.readOne(request, as: type) }
         switch path {
         case Self.path + "Prepare":
             let request = try read(WirePrepareRequest.self)

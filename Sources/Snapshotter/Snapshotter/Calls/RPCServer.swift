@@ -4,8 +4,8 @@ internal import NIOHTTP2
 internal import NIOPosix
 internal import Synchronization
 
-/// The snapshots service on a unix socket, for containerd's proxy plugin.
-package final class SnapshotServer: Sendable {
+/// A gRPC server on a unix socket, for containerd or the kubelet.
+package final class RPCServer: Sendable {
     /// Limit of calls per connection at a time. containerd has one connection.
     private static let maxCalls = 256
     /// A limit that is never reached: more calls than a client can give up in half a minute.
@@ -23,14 +23,19 @@ package final class SnapshotServer: Sendable {
     }
 
     private let listener: Int32
-    private let provider: SnapshotsProvider
+    private let answer: CallHandler.Answer
     private let state = Mutex(State())
 
     /// - Parameter listener: the descriptor of a listening unix stream socket, which `run` closes. It is as well
     ///   protected as its path.
-    package init(listener: Int32, service: SnapshotService) {
+    init(listener: Int32, answer: @escaping CallHandler.Answer) {
         self.listener = listener
-        provider = SnapshotsProvider(service: service)
+        self.answer = answer
+    }
+
+    /// Serves containerd's snapshots service.
+    package convenience init(listener: Int32, service: SnapshotService) {
+        self.init(listener: listener, answer: SnapshotsProvider(service: service).answer)
     }
 
     /// Serves until `stop`, and until the calls that were made before it have ended. The server cannot be started
@@ -82,10 +87,10 @@ package final class SnapshotServer: Sendable {
         _ = try pipeline.configureHTTP2Pipeline(
             mode: .server, connectionConfiguration: configuration, streamConfiguration: streams,
             streamDelegate: management.http2StreamDelegate
-        ) { [provider] call in
+        ) { [answer] call in
             call.eventLoop.makeCompletedFuture {
                 try call.pipeline.syncOperations.addHandlers(
-                    HTTP2FramePayloadToHTTP1ServerCodec(), CallHandler(Self.executor, provider.answer))
+                    HTTP2FramePayloadToHTTP1ServerCodec(), CallHandler(Self.executor, answer))
             }
         }
         try pipeline.addHandler(management)

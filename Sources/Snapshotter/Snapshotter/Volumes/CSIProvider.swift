@@ -1,0 +1,62 @@
+internal import ChunkModel
+internal import LinuxSystem
+internal import Logging
+internal import NIOCore
+internal import SwiftProtobuf
+
+/// The kubelet's plugin registration, and CSI's Identity and Node services. `VolumeService` does the work.
+struct CSIProvider: Sendable {
+    static let driverName: String = "csi.chunkd.dev"
+
+    let service: VolumeService
+    /// Receives the kubelet's reason for rejecting the driver.
+    let onRejection: @Sendable (String) -> Void
+
+    @Sendable func answer(_ path: String, _ request: ByteBuffer) async -> Result<ByteBuffer, RPCError> {
+        do {
+            let message: any Message = try await perform(path, request)
+            var answer: ByteBuffer = ByteBuffer()
+            try CallMessages.write(message, to: &answer)
+            return .success(answer)
+        } catch let error as RPCError { return .failure(error) } catch {
+            service.logger.error("a call failed", metadata: ["method": "\(path)", "error": "\(error)"])
+            return .failure(RPCError(.unavailable, "\(error)"))
+        }
+    }
+
+    private func perform(_ path: String, _ body: ByteBuffer) async throws -> any Message {
+        switch path {
+        case "/pluginregistration.Registration/GetInfo":
+            return CSIPluginInfo.with {
+                $0.type = "CSIPlugin"
+                $0.name = Self.driverName
+                $0.supportedVersions = ["1.0.0"]
+            }
+        case "/pluginregistration.Registration/NotifyRegistrationStatus":
+            let status: CSIRegistrationStatus = try CallMessages.readOne(body, as: CSIRegistrationStatus.self)
+            if status.pluginRegistered {
+                service.logger.info("registered with the kubelet")
+            } else {
+                onRejection(status.error)
+            }
+        case "/csi.v1.Identity/GetPluginInfo":
+            return CSIGetPluginInfoResponse.with {
+                $0.name = Self.driverName
+                $0.vendorVersion = "\(chunkdVersion)"
+            }
+        // Empty responses mean that the driver is ready and has no optional capabilities.
+        case "/csi.v1.Identity/Probe", "/csi.v1.Identity/GetPluginCapabilities", "/csi.v1.Node/NodeGetCapabilities":
+            break
+        case "/csi.v1.Node/NodeGetInfo": return CSINodeGetInfoResponse.with { $0.nodeID = HostSystem.nodeName }
+        case "/csi.v1.Node/NodePublishVolume":
+            let request: CSINodePublishVolumeRequest = try CallMessages.readOne(
+                body, as: CSINodePublishVolumeRequest.self)
+            try await service.publish(
+                at: request.targetPath, attributes: request.volumeContext, secret: request.secrets)
+        case "/csi.v1.Node/NodeUnpublishVolume":
+            try service.unpublish(at: CallMessages.readOne(body, as: CSINodeUnpublishVolumeRequest.self).targetPath)
+        default: throw RPCError(.unimplemented, "no method \(path)")
+        }
+        return Google_Protobuf_Empty()
+    }
+}

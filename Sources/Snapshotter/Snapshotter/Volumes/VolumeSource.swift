@@ -1,0 +1,89 @@
+package import OCISpec
+
+/// What a pod's volume asks for: docs/use/volumes.md. Attributes and Secrets are written by tenants, so only known
+/// keys are used, and no error quotes a Secret's value.
+package struct VolumeSource: Sendable {
+    /// The `credentials` of `POST /v1/volumes`.
+    package struct Credentials: Encodable, Equatable, Sendable {
+        package var token: String?
+        package var username: String?
+        package var password: String?
+        package var dockerConfig: String?
+    }
+
+    package static let maxAttributeBytes: Int = 4096
+    /// Limit of the values that are used. With JSON's escapes, they still fit into the agent's 64 KiB per request.
+    package static let maxSecretBytes: Int = 24 << 10
+    /// The kubelet adds the pod's name and similar attributes under this prefix.
+    static let kubeletPrefix: String = "csi.storage.k8s.io/"
+    private static let keys: [String] = ["reference", "include", "exclude", "layout"]
+
+    package let reference: Reference
+    /// Nil for anonymous access.
+    package let credentials: Credentials?
+
+    package init(attributes: [String: String], secret: [String: String]) throws(RPCError) {
+        let reference: Reference = try Self.reference(in: attributes)
+        self.credentials = try Self.credentials(in: secret, isHub: reference.isHub)
+        self.reference = reference
+    }
+
+    private static func reference(in attributes: [String: String]) throws(RPCError) -> Reference {
+        func invalid(_ problem: String) -> RPCError { RPCError(.invalidArgument, "volumeAttributes: " + problem) }
+        for (key, value) in attributes.sorted(by: { $0.key < $1.key }) where !key.hasPrefix(kubeletPrefix) {
+            guard keys.contains(key) else {
+                throw invalid("unknown key \(OCISpecError.quote(key)); expected \(keys.joined(separator: ", "))")
+            }
+            guard value.utf8.count <= maxAttributeBytes else {
+                throw invalid("\(key) has \(value.utf8.count) bytes, limit \(maxAttributeBytes)")
+            }
+        }
+        guard let text: String = attributes["reference"] else {
+            throw invalid("reference is required, such as hf://org/model or registry.example/name:tag")
+        }
+        let layout: FileSelection.Layout? = attributes["layout"].flatMap { FileSelection.Layout(rawValue: $0) }
+        if let name: String = attributes["layout"], layout == nil {
+            let known: String = FileSelection.Layout.allCases.map(\.rawValue).joined(separator: " or ")
+            throw invalid("layout: expected \(known), found \(OCISpecError.quote(name))")
+        }
+        do throws(OCISpecError) {
+            return try Reference(trimmed(text[...])).selecting(
+                include: patterns(attributes["include"]), exclude: patterns(attributes["exclude"]), layout: layout)
+        } catch { throw invalid(error.message) }
+    }
+
+    /// Attributes are strings, so a list is separated by commas or newlines.
+    private static func patterns(_ list: String?) -> [String] {
+        (list ?? "").split { $0 == "," || $0.isNewline }.map(trimmed).filter { !$0.isEmpty }
+    }
+
+    private static func trimmed(_ text: Substring) -> String {
+        var rest: Substring = text.drop(while: \.isWhitespace)
+        while rest.last?.isWhitespace == true { rest.removeLast() }
+        return String(rest)
+    }
+
+    /// Takes only what the reference's origin needs, so that one Secret can serve both kinds.
+    private static func credentials(in secret: [String: String], isHub: Bool) throws(RPCError) -> Credentials? {
+        guard !secret.isEmpty else { return nil }
+        var found: Credentials = Credentials()
+        if isHub {
+            found.token = secret["token"] ?? secret["HF_TOKEN"]
+        } else if let config: String = secret[".dockerconfigjson"] {
+            found.dockerConfig = config
+        } else if let username: String = secret["username"], let password: String = secret["password"] {
+            (found.username, found.password) = (username, password)
+        }
+        let values: [String?] = [found.token, found.username, found.password, found.dockerConfig]
+        let size: Int = values.reduce(0) { $0 + ($1?.utf8.count ?? 0) }
+        guard size > 0 else {
+            let needed: String = isHub ? "token or HF_TOKEN" : ".dockerconfigjson, or username and password"
+            throw RPCError(.invalidArgument, "nodePublishSecretRef: the Secret must contain \(needed)")
+        }
+        guard size <= maxSecretBytes else {
+            throw RPCError(
+                .invalidArgument, "nodePublishSecretRef: the credentials have \(size) bytes, limit \(maxSecretBytes)")
+        }
+        return found
+    }
+}
