@@ -19,7 +19,7 @@ import Testing
 @testable import LazyIndex
 
 /// An indexer in this process, with a clock that the test advances.
-private final class IndexerRig: Sendable {
+final class IndexerRig: Sendable {
     struct Connection: IndexerConnection {
         let answer: @Sendable (_ target: String, _ body: [UInt8]) async -> (status: Int, body: [UInt8])
 
@@ -72,7 +72,7 @@ private final class IndexerRig: Sendable {
         IndexerClient(Connection { await self.post($0, $1, as: node) })
     }
 
-    func offer(
+    fileprivate func offer(
         _ layer: SampleLayer, of image: Digest, as node: String = "a", proof: Digest? = nil,
         registry: String = "registry.test"
     ) async throws -> IndexProtocol.LayerState {
@@ -81,17 +81,17 @@ private final class IndexerRig: Sendable {
             named: try Reference("\(registry)/app@\(SHA256.hash([]))"))[0]
     }
 
-    func index(_ layer: SampleLayer, of image: Digest) async throws {
+    fileprivate func index(_ layer: SampleLayer, of image: Digest) async throws {
         try #require(try await offer(layer, of: image) == .upload)
         try await client().upload(layer.bytes, of: layer.digest, at: 0)
         try #require(try await offer(layer, of: image) == .indexed, "\(events.withLock { $0 })")
     }
 
-    func parts(_ layer: SampleLayer, of image: Digest) async throws -> LazyIndex.Layer? {
+    fileprivate func parts(_ layer: SampleLayer, of image: Digest) async throws -> LazyIndex.Layer? {
         try await client().index(of: image, layers: [layer.layer])?.layers[layer.layer.archive]
     }
 
-    func read(_ part: Descriptor?, _ layer: SampleLayer, of image: Digest) async throws -> [UInt8] {
+    fileprivate func read(_ part: Descriptor?, _ layer: SampleLayer, of image: Digest) async throws -> [UInt8] {
         try await client().part(try #require(part), of: layer.layer.archive, in: image, limit: 1 << 24)
     }
 }

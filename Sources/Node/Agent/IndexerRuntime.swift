@@ -89,6 +89,7 @@ final class IndexerRuntime: Sendable {
         case .made(let image, let layers, let bytes):
             logger.info(
                 "index created", metadata: ["image": "\(image)", "layers": "\(layers)", "indexBytes": "\(bytes)"])
+        case .madeFiles(let model): logger.info("index created", metadata: ["image": "\(model)"])
         case .failed(let image, let error):
             logger.error("indexing failed", metadata: ["image": "\(image)", "error": "\(error)"])
         }

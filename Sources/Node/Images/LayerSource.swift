@@ -8,21 +8,25 @@ import LazyIndex
 import OCISpec
 import Zstandard
 
-/// Brings chunks of ordinary layers from a source that has only their compressed archives. All other blobs are left to
-/// the source itself.
+/// Brings chunks of ordinary layers from a source that has only their compressed archives. All other blobs, such as
+/// the files of models, are plain ranges and are left to the source itself.
 package struct LayerSource: ChunkSource {
     private let source: any ChunkSource
     private let layers: KnownLayers
     /// Threads that decompress.
     private let work: WorkQueue
+    /// Nil unless the source is the origin.
+    private let auditor: IndexAuditor?
 
-    package init(_ source: any ChunkSource, layers: KnownLayers, work: WorkQueue) {
+    package init(_ source: any ChunkSource, layers: KnownLayers, work: WorkQueue, auditor: IndexAuditor? = nil) {
         self.source = source
         self.layers = layers
         self.work = work
+        self.auditor = auditor
     }
 
     package func begin(_ request: SourceRequest) -> SourceExchange? {
+        auditor?.note(request)
         guard case .archive = request.description.form else { return source.begin(request) }
         let resumed = Signal()
         return SourceExchange(resume: { resumed.wake() }) { sink in

@@ -29,6 +29,7 @@ struct ClusterIndexStore: Sendable {
     init(_ cache: IndexCache) { self.cache = cache }
 
     var size: UInt64 { cache.size }
+    var limit: UInt64 { cache.limit }
 
     /// The name of a layer's record. Each registry has its own, since a registry can claim to have any layer.
     static func name(of layer: IndexProtocol.Layer, registry: String) -> Digest {
@@ -71,6 +72,11 @@ struct ClusterIndexStore: Sendable {
         links(of: image).compactMap { link in
             record(link.record).map { IndexProtocol.IndexedLayer(layer: link.layer, parts: $0.parts) }
         }
+    }
+
+    /// Nil if it is missing or damaged.
+    mutating func voucher(of layer: LazyIndex.Layer) -> [UInt8]? {
+        cache.piece(of: layer.voucher.digest, at: 0, count: LayerVoucher.maxBytes)
     }
 
     /// Nil unless the part belongs to a layer that is linked to the image.

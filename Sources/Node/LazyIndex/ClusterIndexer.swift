@@ -14,6 +14,8 @@ package final class ClusterIndexer: Sendable {
     package enum Event: Equatable, Sendable {
         /// All layers of an image are indexed.
         case made(image: String, layers: Int, indexBytes: UInt64)
+        /// All files of a model are indexed.
+        case madeFiles(model: String)
         case failed(image: String, error: String)
     }
 
@@ -53,13 +55,14 @@ package final class ClusterIndexer: Sendable {
 
     private struct State {
         var store: ClusterIndexStore
+        var files: FileIndexer
         /// By the digest of the compressed layer. An entry stays until the layer is indexed.
         var uploads: [Digest: Upload] = [:]
         /// Layers that could not be indexed, by the names of their records.
         var failures: [Digest: ContinuousClock.Instant] = [:]
     }
 
-    private struct Refusal: Error {
+    struct Refusal: Error {
         let status: Int
     }
 
@@ -83,7 +86,7 @@ package final class ClusterIndexer: Sendable {
         (self.directory, self.parts) = (directory, parts)
         let cache: IndexCache = try IndexCache(directory: directory, limit: cacheBytes)
         parts.metrics.indexerCacheBytes.set(cache.size)
-        state = Mutex(State(store: ClusterIndexStore(cache)))
+        state = Mutex(State(store: ClusterIndexStore(cache), files: FileIndexer(parts)))
     }
 
     /// Answers a POST of a node whose name the handshake has proven.
@@ -114,13 +117,25 @@ package final class ClusterIndexer: Sendable {
             return piece
         case IndexProtocol.offerPath:
             return try OCIJSON.encode(try consider(try decoded(IndexProtocol.Offer.self), of: peer, &state))
+        case FileIndexProtocol.lookupPath:
+            return try OCIJSON.encode(
+                try state.files.find(try decoded(FileIndexProtocol.Lookup.self), in: &state.store))
+        case FileIndexProtocol.offerPath:
+            let offer: FileIndexProtocol.Offer = try decoded(FileIndexProtocol.Offer.self)
+            return try OCIJSON.encode(try state.files.consider(offer, of: peer, &state.store))
         default:
             guard target.hasPrefix(IndexProtocol.uploadPath) else { throw Refusal(status: 404) }
-            let words: [Substring] = target.dropFirst(IndexProtocol.uploadPath.count).split(separator: "/")
+            let isFile: Bool = target.hasPrefix(FileIndexProtocol.prefix)
+            let prefix: String = isFile ? FileIndexProtocol.prefix : IndexProtocol.uploadPath
+            let words: [Substring] = target.dropFirst(prefix.count).split(separator: "/")
             guard words.count == 2, let layer = Digest(hex: words[0]), let offset = UInt64(words[1]) else {
                 throw Refusal(status: 400)
             }
-            try receive(body, of: layer, at: offset, from: peer, &state)
+            if isFile {
+                try state.files.receive(body, of: layer, at: offset, from: peer, &state.store)
+            } else {
+                try receive(body, of: layer, at: offset, from: peer, &state)
+            }
             return []
         }
     }

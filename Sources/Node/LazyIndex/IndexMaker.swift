@@ -169,12 +169,13 @@ package struct IndexMaker: Sendable {
     }
 
     private func image(_ reference: Reference, _ platform: Platform) async throws -> (Descriptor, OrdinaryImage) {
+        guard !reference.isHub, reference.selection == .all else { throw LazyIndexError.notPublished(reference) }
         let found = try await registry.imageManifest(reference, platform: platform)
         guard found.manifest.layers.first?.mediaType != MediaTypes.bootstrap else {
             throw LazyIndexError.notOrdinary(found.descriptor.digest)
         }
         let config = try await registry.blob(found.manifest.config, of: reference, limit: OCILimits.maxConfigSize)
-        return (found.descriptor, try OrdinaryImage(manifest: found.manifest, config: config))
+        return (found.descriptor, try OrdinaryImage(manifest: found.manifest, bytes: found.bytes, config: config))
     }
 
     /// The parts of a layer from another index; nil unless this signer has vouched for them there.
@@ -213,6 +214,15 @@ package struct IndexMaker: Sendable {
     private func read(
         _ layer: OrdinaryImage.Layer, _ reference: Reference, _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> LayerParts {
+        if let file = layer.file {
+            let download: FileDownload = FileDownload(file, work: work) { range, bypassingCaches in
+                if let inline = layer.inline { return inline }
+                return try await LayerFetcher(registry).piece(
+                    range, of: layer.descriptor, in: reference, bypassingCaches: bypassingCaches)
+            }
+            let index: ChunkIndex = try await download.index { progress($1 + UInt64($0.count)) }
+            return LayerParts(file: file, index: index.chainedFile())
+        }
         let path = "\(directory)/chunkd-layer-\(getpid())-\(layer.archive.hex)"
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
         // The file is gone when it is closed, however this ends.

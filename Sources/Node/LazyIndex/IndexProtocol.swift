@@ -26,6 +26,21 @@ package enum IndexProtocol {
         SHA256.hash(Array("chunkd index 1\0".utf8) + manifest)
     }
 
+    /// The tar layers of an image that are worth an index, in groups that fit one offer. To the indexer, each group is an
+    /// image of its own.
+    package static func groups(
+        of layers: [OrdinaryImage.Layer], manifest: [UInt8]
+    ) -> [(image: Digest, layers: [OrdinaryImage.Layer])] {
+        var seen: Set<Digest> = []
+        let archives: [OrdinaryImage.Layer] = layers.filter {
+            !$0.isFile && $0.mayBeLazy && seen.insert($0.archive).inserted
+        }
+        return stride(from: 0, to: archives.count, by: Limits.maxBlobsPerImage).map { first in
+            let suffix: [UInt8] = first == 0 ? [] : Array("\0\(first)".utf8)
+            return (imageID(manifest: manifest + suffix), Array(archives[first...].prefix(Limits.maxBlobsPerImage)))
+        }
+    }
+
     /// The largest body of a request; 0 for an unknown route.
     package static func bodyLimit(of target: String) -> Int {
         switch target {
@@ -45,6 +60,10 @@ package enum IndexProtocol {
         init(_ layer: OrdinaryImage.Layer) {
             (digest, size) = (layer.descriptor.digest, layer.descriptor.size)
             (compression, archive) = (layer.compression, layer.archive)
+        }
+
+        init(file: FileContent) {
+            (digest, size, compression, archive) = (file.digest, file.size, .none, file.layerID)
         }
     }
 
@@ -105,7 +124,9 @@ extension OrdinaryImage.Layer {
 
     /// `mayBeLazy`, once the index is known. A layer whose media type names the wrong compression has no places, so it is
     /// read from its beginning too.
-    package func mayBeLazy(hasData: Bool, hasPlaces: Bool) -> Bool { mayBeLazy && (hasPlaces || !hasData || isShort) }
+    package func mayBeLazy(hasData: Bool, hasPlaces: Bool) -> Bool {
+        isFile || mayBeLazy && (hasPlaces || !hasData || isShort)
+    }
 
     private var isShort: Bool { descriptor.size <= 256 << 20 }
 }

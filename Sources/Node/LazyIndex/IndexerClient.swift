@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import Integrity
 import OCISpec
 import RegistryClient
@@ -14,6 +15,8 @@ package protocol IndexerConnection: Sendable {
 
 /// A node's side of `IndexProtocol`. `image` is always an `IndexProtocol.imageID`.
 package struct IndexerClient: Sendable {
+    private static let lookupsAtOnce: Int = 4
+
     private let connection: any IndexerConnection
 
     package init(_ connection: any IndexerConnection) { self.connection = connection }
@@ -64,16 +67,65 @@ package struct IndexerClient: Sendable {
 
     /// Uploads the next bytes of a compressed layer: a multiple of 1 MiB, or all that is left.
     package func upload(_ bytes: [UInt8], of layer: Digest, at offset: UInt64) async throws {
+        try await upload(bytes, to: IndexProtocol.uploadPath + layer.hex, at: offset)
+    }
+
+    // MARK: - Files of models
+
+    /// Those of the files that the indexer has. `part` downloads their chunk indexes, with the id in place of an image.
+    package func files(_ ids: [Digest]) async throws -> [FileIndexProtocol.IndexedFile] {
+        let step: Int = FileIndexProtocol.maxLookupFiles
+        let lookups: [FileIndexProtocol.Lookup] = stride(from: 0, to: ids.count, by: step).map {
+            FileIndexProtocol.Lookup(ids: Array(ids[$0...].prefix(step)))
+        }
+        let answers: [[FileIndexProtocol.IndexedFile]] = try await lookups.concurrentMap(width: Self.lookupsAtOnce) {
+            let answer: (status: Int, body: [UInt8]) = try await connection.post(
+                FileIndexProtocol.lookupPath, try OCIJSON.encode($0), limit: FileIndexProtocol.maxLookupAnswer,
+                isUrgent: true)
+            // An older indexer knows no files.
+            if answer.status == 400 { return [] }
+            return try OCIJSON.decode([FileIndexProtocol.IndexedFile].self, from: try Self.body(of: answer))
+        }
+        return answers.flatMap { $0 }
+    }
+
+    package func offer(
+        files: [FileIndexProtocol.OfferedFile], of model: Reference
+    ) async throws -> FileIndexProtocol.OfferAnswer {
+        let offer: FileIndexProtocol.Offer = FileIndexProtocol.Offer(reference: "\(model)", files: files)
+        let response: (status: Int, body: [UInt8]) = try await connection.post(
+            FileIndexProtocol.offerPath, try OCIJSON.encode(offer), limit: IndexProtocol.pieceSize, isUrgent: false)
+        guard response.status != 400 else {
+            throw LazyIndexError.indexer("status 400: upgrade the indexer to a release that indexes models")
+        }
+        let answer: FileIndexProtocol.OfferAnswer = try OCIJSON.decode(
+            FileIndexProtocol.OfferAnswer.self, from: try Self.body(of: response))
+        guard answer.states.count == files.count else {
+            throw LazyIndexError.indexer("\(answer.states.count) states for \(files.count) files")
+        }
+        return answer
+    }
+
+    /// Uploads the next bytes of a file: a multiple of 1 MiB, or all that is left.
+    package func upload(_ bytes: [UInt8], ofFile file: Digest, at offset: UInt64) async throws {
+        try await upload(bytes, to: FileIndexProtocol.prefix + file.hex, at: offset)
+    }
+
+    // MARK: - Requests
+
+    private func upload(_ bytes: [UInt8], to path: String, at offset: UInt64) async throws {
         for start in stride(from: 0, to: bytes.count, by: IndexProtocol.pieceSize) {
             _ = try await post(
-                "\(IndexProtocol.uploadPath)\(layer.hex)/\(offset + UInt64(start))",
-                Array(bytes[start...].prefix(IndexProtocol.pieceSize)), isUrgent: false)
+                "\(path)/\(offset + UInt64(start))", Array(bytes[start...].prefix(IndexProtocol.pieceSize)),
+                isUrgent: false)
         }
     }
 
     private func post(_ target: String, _ body: [UInt8], isUrgent: Bool) async throws -> [UInt8] {
-        let answer: (status: Int, body: [UInt8]) = try await connection.post(
-            target, body, limit: IndexProtocol.pieceSize, isUrgent: isUrgent)
+        try Self.body(of: try await connection.post(target, body, limit: IndexProtocol.pieceSize, isUrgent: isUrgent))
+    }
+
+    private static func body(of answer: (status: Int, body: [UInt8])) throws -> [UInt8] {
         guard answer.status == 200 else {
             let reason: [UInt8] = answer.body.prefix(256).filter { (32..<127).contains($0) }
             throw LazyIndexError.indexer("status \(answer.status) \(String(decoding: reason, as: UTF8.self))")

@@ -6,13 +6,13 @@ import OCISpec
 import Zstandard
 
 /// The parts of a lazy index for one layer.
-struct LayerParts: Sendable {
-    /// The archive without its file data, compressed with zstd.
-    var headers: [UInt8] = []
+package struct LayerParts: Sendable {
+    /// The archive without its file data, compressed with zstd. For a model's file, its record.
+    package var headers: [UInt8] = []
     /// The chunk index of the file data; nil when there is none.
-    var chunks: [UInt8]?
+    package var chunks: [UInt8]?
     /// The places where the compressed layer can be entered; nil when there are no chunks.
-    var places: [UInt8]?
+    package var places: [UInt8]?
 
     /// The unsigned voucher for these parts.
     func voucher(for archive: Digest) -> LayerVoucher {
@@ -23,8 +23,10 @@ struct LayerParts: Sendable {
 extension LayerParts {
     private static let piece = 1 << 20
 
+    init(file: FileContent, index: [UInt8]) { self.init(headers: file.record, chunks: index, places: nil) }
+
     /// Reads a compressed layer once. This blocks. `progress` gets the number of compressed bytes that were read.
-    init(_ layer: OrdinaryImage.Layer, _ file: File, _ progress: (UInt64) throws -> Void) throws {
+    package init(_ layer: OrdinaryImage.Layer, _ file: File, _ progress: (UInt64) throws -> Void) throws {
         let decoder = try LayerDecoder(layer.compression, notingPlaces: .onDemand)
         let compressor = try FrameCompressor()
         var splitter = LayerSplitter()
@@ -95,6 +97,8 @@ package enum LazyIndexError: Error, CustomStringConvertible {
     case notOrdinary(Digest)
     case wrongArchive(layer: Digest, expected: Digest, found: Digest)
     case cannotSign
+    /// A Hub model or a selection of files has no manifest in a registry that an index could refer to.
+    case notPublished(Reference)
     case noIndex(String)
     case wrongLayer(expected: Digest, found: Digest)
     case exceedsCache(size: UInt64, limit: UInt64)
@@ -106,6 +110,10 @@ package enum LazyIndexError: Error, CustomStringConvertible {
         case .notOrdinary(let manifest): "image \(manifest) is a native image: it needs no index"
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
+        case .notPublished(let model) where model.isHub:
+            "\(model) is not in a registry: an indexer with indexer.store: cluster indexes it after its first mount"
+        case .notPublished(let model):
+            "\(model) selects files: index the whole artifact, whose index serves every selection"
         case .noIndex(let image): "\(image) has no lazy index to reuse: index it first"
         case .wrongLayer(let expected, let found): "layer \(expected) hashes to \(found)"
         case .exceedsCache(let size, let limit):

@@ -21,6 +21,9 @@ package struct LayerSecret: Codable, Sendable {
         digest = hasher.finalize()
     }
 
+    /// The secret of a model's file, from its chunk index.
+    init(ofFileIndex index: [UInt8]) { digest = SHA256.hash(Array("chunkd file secret 1\0".utf8) + index) }
+
     /// The proof for one image, which is worthless for any other.
     package func proof(for image: Digest) -> Digest {
         SHA256.hash(Array("chunkd layer proof 1\0".utf8) + digest.rawBytes + image.rawBytes)

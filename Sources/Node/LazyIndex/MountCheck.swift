@@ -13,6 +13,7 @@ package final class MountCheck: @unchecked Sendable {
         fileprivate init(_ reason: String) { description = "no node could mount this image: \(reason)" }
     }
 
+    private let image: OrdinaryImage
     /// The layers that are not merged yet, the lowest first.
     private var remaining: ArraySlice<OrdinaryImage.Layer>
     /// The parts of those of them that were added.
@@ -20,7 +21,7 @@ package final class MountCheck: @unchecked Sendable {
     private var devices: [Digest] = []
     private var tree: LayerTree = LayerTree()
 
-    package init(_ image: OrdinaryImage) { remaining = image.layers[...] }
+    package init(_ image: OrdinaryImage) { (self.image, remaining) = (image, image.layers[...]) }
 
     /// Adds a layer, and merges all that can be merged now. A layer that the image repeats is added once.
     /// - Parameter headers: the layer's headers, compressed with zstd.
@@ -34,7 +35,10 @@ package final class MountCheck: @unchecked Sendable {
             remaining.removeFirst()
             if !remaining.contains(where: { $0.archive == layer.archive }) { added[layer.archive] = nil }
             if parts.hasData, !devices.contains(layer.archive) { devices.append(layer.archive) }
-            guard devices.count <= Limits.maxBlobsPerImage else { throw Failure(ImageDocument.tooManyDataLayers) }
+            if layer.isFile { continue }
+            guard image.files != nil || devices.count <= Limits.maxBlobsPerImage else {
+                throw Failure(ImageDocument.tooManyDataLayers)
+            }
             let device: UInt16 = devices.firstIndex(of: layer.archive).map { UInt16($0 + 1) } ?? 0
             do { try tree.add(compressedHeaders: parts.headers, device: device) } catch {
                 throw Failure("\(layer.descriptor.digest): \(error)")
@@ -45,6 +49,7 @@ package final class MountCheck: @unchecked Sendable {
     /// Checks the merged tree, once all layers were added.
     package func finish() throws(Failure) {
         if let layer = remaining.first { throw Failure("the index lacks layer \(layer.descriptor.digest)") }
+        do throws(LayerError) { try tree.add(filesOf: image, devices: devices) } catch { throw Failure("\(error)") }
         do throws(ErofsError) { try BootstrapWriter.check(tree.fileTree()) } catch { throw Failure("\(error)") }
     }
 }

@@ -24,39 +24,36 @@ package final class IndexOffers: Sendable {
         var isAbandoned: Bool { attempts >= IndexOffers.maxAttempts }
     }
 
-    private enum Outcome { case finished, advanced, waiting }
+    enum Outcome { case finished, advanced, waiting }
 
-    /// Time for which an image is offered: the indexer, or this node's certificate, may come late.
+    /// Time for which an image is offered: the indexer, or this node's certificate, may come late. For a model it counts
+    /// from the first of consecutive failures, since its uploads can take hours.
     private static let lifetime: Duration = .seconds(1800)
     /// The pause between two offers doubles within this range while nothing advances.
     private static let pauses: ClosedRange<Duration> = Duration.milliseconds(250)...Duration.seconds(15)
     /// Time for which nodes that still have a compressed layer go before those that would have to download it again.
     private static let downloadDelay: Duration = .seconds(5)
-    private static let maxAttempts: Int = 4
+    static let maxAttempts: Int = 4
     /// Limit of images that are offered at once. Further ones are left to later pulls.
     private static let maxOffers: Int = 256
 
     private let indexer: IndexerClient
     private let exchange: LayerExchange
     private let puller: LayerPuller
-    private let logger: Logger
+    private let node: ImageDependencies
     /// By manifest digest.
     private let offers: SingleFlight<Digest, Void> = SingleFlight()
     private let isStopped: Mutex<Bool> = Mutex(false)
 
-    package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, logger: Logger) {
-        (self.indexer, self.exchange, self.puller, self.logger) = (indexer, exchange, puller, logger)
+    package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, node: ImageDependencies) {
+        (self.indexer, self.exchange, self.puller, self.node) = (indexer, exchange, puller, node)
     }
 
     /// Begins to offer an image whose layers chunkgate has, unless that is under way.
     func begin(_ manifest: ImageManifest) {
-        var seen: Set<Digest> = []
-        let layers: [OrdinaryImage.Layer] = manifest.layers.filter { $0.mayBeLazy && seen.insert($0.archive).inserted }
         isStopped.withLock { isStopped in
-            guard !isStopped, offers.running.count < Self.maxOffers, !layers.isEmpty else { return }
-            offers.begin(manifest.digest) {
-                await self.run(manifest.reference.byDigest(manifest.digest), manifest, layers)
-            }
+            guard !isStopped, offers.running.count < Self.maxOffers else { return }
+            offers.begin(manifest.digest) { await self.run(manifest) }
         }
     }
 
@@ -65,18 +62,30 @@ package final class IndexOffers: Sendable {
         for offer in offers.running.values { offer.cancel() }
     }
 
-    private func run(_ reference: Reference, _ manifest: ImageManifest, _ layers: [OrdinaryImage.Layer]) async {
-        let image: Digest = IndexProtocol.imageID(manifest: manifest.bytes)
-        let start: ContinuousClock.Instant = .now
-        var progress: [Progress] = layers.map { Progress(layer: $0) }
+    private func run(_ manifest: ImageManifest) async {
+        let reference: Reference = manifest.reference.byDigest(manifest.digest)
+        for (image, layers) in IndexProtocol.groups(of: manifest.layers, manifest: manifest.bytes) {
+            var progress: [Progress] = layers.map { Progress(layer: $0) }
+            await repeatOffer(of: reference, isModel: manifest.isModel) { mayDownload in
+                try await offer(
+                    &progress, of: image, reference, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)
+            }
+        }
+        guard var files = await IndexFileOffer(manifest, indexer: indexer, node: node) else { return }
+        await repeatOffer(of: reference, isModel: true) { _ in try await files.step() }
+    }
+
+    private func repeatOffer(
+        of reference: Reference, isModel: Bool, _ step: (_ mayDownload: Bool) async throws -> Outcome
+    ) async {
+        var deadline: ContinuousClock.Instant? = isModel ? nil : .now + Self.lifetime
         var pause: Duration = Self.pauses.lowerBound
         var firstAnswer: ContinuousClock.Instant?
         var hasFailed: Bool = false
-        while .now < start + Self.lifetime, !Task.isCancelled {
+        while deadline.map({ .now < $0 }) ?? true, !Task.isCancelled {
             do {
-                let mayDownload: Bool = firstAnswer.map { .now > $0 + Self.downloadDelay } ?? false
-                let outcome: Outcome = try await offer(
-                    &progress, of: image, reference, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)
+                let outcome: Outcome = try await step(firstAnswer.map { .now > $0 + Self.downloadDelay } ?? false)
+                if isModel { deadline = nil }
                 if firstAnswer == nil {
                     firstAnswer = .now
                     puller.metrics.indexes["asked"].increment()
@@ -89,11 +98,12 @@ package final class IndexOffers: Sendable {
             } catch {
                 if !hasFailed, !Task.isCancelled {
                     puller.metrics.indexes["unasked"].increment()
-                    logger.warning(
+                    node.logger.warning(
                         "offering an image to the indexer failed, and is retried",
                         metadata: ["image": "\(reference)", "error": "\(error)"])
                 }
                 hasFailed = true
+                deadline = deadline ?? .now + Self.lifetime
             }
             // The jitter spreads out nodes that pulled at the same moment. Cancellation ends the loop.
             try? await Task.sleep(for: pause * Double.random(in: 0.5...1))

@@ -63,18 +63,23 @@ package struct IndexSources: Sendable {
         var failures: Failures = Failures()
         if await visitPeers(of: manifest, isLastResort: false, use) { return failures }
         if let source = await indexerSource(of: manifest, &failures), await use(source) { return failures }
-        let origins: [IndexSearch.Repository] = manifest.origins.map { origin in
-            .ofImage(manifest.imageIndex.flatMap { $0.name == origin.reference.name ? $0 : nil } ?? origin.reference)
+        // The Hub stores no indexes, and a request for one would count against its rate limit.
+        if manifest.indexOrigins[0].isHub { return failures }
+        let published: Digest = manifest.publishedDigest
+        let origins: [IndexSearch.Repository] = manifest.indexOrigins.map { origin in
+            .ofImage(manifest.imageIndex.flatMap { $0.name == origin.name ? $0.withoutSelection : nil } ?? origin)
         }
         let first: [IndexSearch.Repository] = indexPlace.map { [.ofIndexer($0)] } ?? []
         for repository in first + origins {
             let reference: Reference = repository.reference
             var search: IndexSearch = IndexSearch(
-                parts.registry, for: manifest.digest, in: repository, trust: lookups.trust,
+                parts.registry, for: published, in: repository, trust: lookups.trust,
                 listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
             var isDone: Bool = false
             while !isDone, let index = await search.next() { isDone = await use(source(index, in: reference)) }
-            if isPull, let listing = search.listing { note(listing, of: manifest, in: reference) }
+            if isPull, published == manifest.digest, let listing = search.listing {
+                note(listing, of: manifest, in: reference)
+            }
             if isDone { return failures }
             for error in search.errors { report(error, of: manifest, in: repository, &failures) }
         }
@@ -105,7 +110,7 @@ package struct IndexSources: Sendable {
         // to a repository that does not exist, as the indexer's does not before its first index.
         let counts: Bool =
             switch repository {
-            case .ofImage(let reference): reference.name == manifest.reference.name
+            case .ofImage(let reference): reference.name == manifest.indexOrigins[0].name
             case .ofIndexer: error.code != .unauthorized
             }
         if !error.isRefusal { failures.isUnusable = true } else if counts { failures.isRefused = true }
@@ -125,12 +130,16 @@ package struct IndexSources: Sendable {
 
     private func indexerSource(of manifest: ImageManifest, _ failures: inout Failures) async -> IndexSource? {
         guard let indexer else { return nil }
-        let id: Digest = IndexProtocol.imageID(manifest: manifest.bytes)
         do {
-            guard let index = try await indexer.index(of: id, layers: manifest.layers) else { return nil }
-            return IndexSource(name: "indexer", index: index) { _ in
+            let found: [Digest: StoredLayer] = try await layers(of: manifest, at: indexer)
+            guard !found.isEmpty else { return nil }
+            return IndexSource(name: "indexer", index: LazyIndex(layers: found.mapValues(\.parts))) { _ in
                 { archive, kind, part in
-                    let bytes: [UInt8] = try await indexer.part(part, of: archive, in: id, limit: kind.limit)
+                    guard let layer = found[archive] else { throw LazyIndexError.indexer("no layer \(archive)") }
+                    let bytes: [UInt8] =
+                        if kind == .voucher, let voucher = layer.voucher { Array(voucher.utf8) } else {
+                            try await indexer.part(part, of: archive, in: layer.id, limit: kind.limit)
+                        }
                     parts.metrics.imageParts["indexer"].increment(by: part.size)
                     return bytes
                 }
@@ -141,6 +150,34 @@ package struct IndexSources: Sendable {
             failures.isRefused = true
             return nil
         }
+    }
+
+    /// A layer in the cluster store.
+    private struct StoredLayer {
+        /// The id of its image, or of the file itself.
+        let id: Digest
+        let parts: LazyIndex.Layer
+        /// The lookup of a file includes its voucher.
+        var voucher: String?
+    }
+
+    private func layers(of manifest: ImageManifest, at indexer: IndexerClient) async throws -> [Digest: StoredLayer] {
+        var found: [Digest: StoredLayer] = [:]
+        for (id, layers) in IndexProtocol.groups(of: manifest.layers, manifest: manifest.bytes) {
+            for (archive, parts) in try await indexer.index(of: id, layers: layers)?.layers ?? [:] {
+                found[archive] = StoredLayer(id: id, parts: parts)
+            }
+        }
+        var archives: [Digest: Digest] = [:]
+        for layer in manifest.layers where layer.inline == nil {
+            guard let file = layer.file else { continue }
+            archives[FileIndexProtocol.id(of: file, key: manifest.fileKeys[layer.archive])] = layer.archive
+        }
+        for file in try await indexer.files(Array(archives.keys)) {
+            guard let archive = archives[file.id] else { continue }
+            found[archive] = StoredLayer(id: file.id, parts: file.parts, voucher: file.voucher)
+        }
+        return found
     }
 
     /// Passes the indexes of peers to `use` until it returns true, and returns whether it did. A peer without an index
@@ -190,6 +227,15 @@ package struct IndexSources: Sendable {
         parts.metrics.imageParts["peer"].increment(by: part.size)
         return bytes
     }
+}
+
+extension ImageManifest {
+    /// The repositories that may have its lazy index; never empty. A model's index grants access to its files, so only
+    /// the requested repository counts.
+    var indexOrigins: [Reference] { isModel ? [requested.byDigest(publishedDigest)] : origins.map(\.reference) }
+
+    /// The manifest that a lazy index in a registry refers to. One with a selection of files exists only on nodes.
+    var publishedDigest: Digest { isModel ? document.selectedFrom ?? digest : digest }
 }
 
 extension RegistryError {

@@ -19,6 +19,8 @@ struct LazyIndexLoader: Sendable {
 
     /// Limit of layers whose parts are requested at once, three each: a peer sends one node 16 answers at a time.
     private static let peerLayersAtOnce: Int = 5
+    /// The same for a repository, where it keeps a model of thousands of files from filling the gate's queue.
+    private static let repositoryLayersAtOnce: Int = 128
 
     /// The result of offering a layer to the gate.
     private enum Offered: Sendable {
@@ -76,7 +78,7 @@ struct LazyIndexLoader: Sendable {
         }
         let read: IndexSource.Reader = source.reader(
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.archive]?.voucher })
-        let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : missing.count
+        let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : Self.repositoryLayersAtOnce
         let results: [Offered] = await missing.concurrentMap(width: width) { await offer($0.0, $0.1, read) }
         var isTrusted: Bool?
         for ((layer, parts), result) in zip(missing, results) {
@@ -130,7 +132,8 @@ struct LazyIndexLoader: Sendable {
                 "image": "\(progress.manifest.reference)", "lookup": "\(result.rawValue)",
                 "layers": "\(progress.missing.count)",
             ])
-        if result != .refused { sources.onMissingIndex(progress.manifest.reference) }
+        let origin: Reference = progress.manifest.indexOrigins[0]
+        if result != .refused, !origin.isHub { sources.onMissingIndex(origin) }
     }
 
     private func keepForPeers(_ progress: Progress) async {
@@ -146,7 +149,7 @@ struct LazyIndexLoader: Sendable {
     /// is read from its beginning.
     func findPlaces(for manifest: ImageManifest) async {
         var lacking: [OrdinaryImage.Layer] = []
-        for (layer, _) in manifest.devices where layer.compression != .zstd {
+        for (layer, _) in manifest.devices where layer.compression != .zstd && !layer.isFile {
             if await layers.places(of: layer.descriptor.digest) == nil { lacking.append(layer) }
         }
         guard !lacking.isEmpty else { return }
@@ -177,16 +180,24 @@ struct LazyIndexLoader: Sendable {
         _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader
     ) async -> Offered {
         @Sendable func part(_ kind: LazyIndex.Kind) async throws -> [UInt8]? {
+            switch (layer.file, kind) {
+            // These follow from the manifest, so a small file costs no request, and a large one a single request.
+            case (let file?, .headers): return file.record
+            case (let file?, .chunks) where file.chunkCount == 1:
+                return try ChunkIndex(file: file, states: []).chainedFile()
+            case (_?, .places): return nil
+            default: break
+            }
             guard let part = parts[kind] else { return nil }
             return try await read(layer.archive, kind, part)
         }
         do {
             async let voucher = read(layer.archive, .voucher, parts.voucher)
-            async let headers = read(layer.archive, .headers, parts.headers)
+            async let headers = part(.headers)
             async let chunks = part(.chunks)
             async let places = part(.places)
             var files: [File] = [
-                try File.sealed(name: "headers", await headers), try File.sealed(name: "voucher", await voucher),
+                try File.sealed(name: "headers", await headers ?? []), try File.sealed(name: "voucher", await voucher),
             ]
             if let chunks = try await chunks { files.append(try File.sealed(name: "index", chunks)) }
             if let places = try await places { try await node.store(.places, layer.descriptor.digest, places) }

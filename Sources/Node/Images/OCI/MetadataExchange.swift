@@ -93,7 +93,8 @@ final class MetadataExchange: Sendable {
     /// Announces the stored documents of an ordinary image.
     func announce(_ manifest: ImageManifest) async {
         share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        cluster.metadata.settle(.config, of: manifest.digest, isHere: true)
+        let hasConfig: Bool = !manifest.isModel || FileList.needsConfig(manifest: manifest.bytes)
+        cluster.metadata.settle(.config, of: manifest.digest, isHere: hasConfig)
         let hasIndex: Bool = await disk.run { [content] in (try? content.file(.lazy, manifest.digest)) != nil }
         cluster.metadata.settle(.index, of: manifest.digest, isHere: hasIndex)
     }
