@@ -6,7 +6,7 @@ package struct ImageInspection: Equatable, Sendable, Codable {
         package let mediaType: String
         package let digest: Digest
         package let size: UInt64
-        /// SHA-256 of an OCI layer's uncompressed archive. Nil for a native layer.
+        /// SHA-256 of an OCI layer's uncompressed archive, or the layer ID of a model's file. Nil for a native layer.
         package var archiveDigest: Digest?
         /// Bytes of the layer's part of the lazy index. Nil without such a part.
         package var indexSize: UInt64?
@@ -84,11 +84,29 @@ package struct ImageInspection: Equatable, Sendable, Codable {
         package let uuid: String
     }
 
+    /// The files of a Hub model or an artifact.
+    package struct Model: Equatable, Sendable, Codable {
+        package struct File: Equatable, Sendable, Codable {
+            package let path: String
+            package let digest: Digest
+            package let bytes: UInt64
+        }
+
+        /// `hub`, `modelPack`, `oras`, `dockerModel` or `ollama`.
+        package let format: String
+        /// The commit of a Hub model.
+        package let commit: String?
+        /// The artifact's digest in its registry, if only some of its files are selected.
+        package let publishedDigest: Digest?
+        /// Files inside tar layers are not listed.
+        package let files: [File]
+    }
+
     package let reference: String
     package let manifestDigest: Digest
     /// Version of docs/internals/formats/image.md; nil when the manifest names none.
     package let version: String?
-    /// Whether this is an OCI image. Its layers are then tar archives, and `tree` is missing.
+    /// Whether this is an OCI image or a model. Its layers are then tar archives or files, and `tree` is missing.
     package var isOrdinary = false
     package let config: Config
     package var layers: [Layer]
@@ -96,6 +114,8 @@ package struct ImageInspection: Equatable, Sendable, Codable {
     package let tree: Tree?
     /// Nil when there is none, and for native images.
     package var lazyIndex: LazyIndex?
+    /// Nil for container images and native images.
+    package var model: Model?
 
     /// Bytes of all raw blobs.
     package var rawSize: UInt64 { blobs.reduce(0) { $0 + $1.rawSize } }

@@ -24,6 +24,16 @@ package struct ImageInspector: Sendable {
         _ reader: any ImageReader, _ name: String, _ platform: Platform
     ) async throws -> ImageInspection {
         let (descriptor, manifest, bytes) = try await reader.manifest(platform)
+        if let model = try await reader.model(manifest, bytes: bytes, named: name), let list = model.files {
+            // A model's config has no container settings.
+            var result: ImageInspection = Self.summary(
+                of: model, try ImageConfig(FileList.canonicalConfig), descriptor.digest, name)
+            result.model = ImageInspection.Model(
+                format: manifest.hubCommit == nil ? list.format.rawValue : "hub", commit: manifest.hubCommit,
+                publishedDigest: manifest.selectedFrom,
+                files: list.files.map { .init(path: $0.path, digest: $0.digest, bytes: $0.size) })
+            return result
+        }
         if manifest.artifactType == nil, MediaTypes.layerCompression(manifest.layers.first?.mediaType ?? "") != nil {
             return try await ordinary(manifest, descriptor.digest, reader, name)
         }
@@ -52,9 +62,15 @@ package struct ImageInspector: Sendable {
         let image: OrdinaryImage = try ImageBuildError.wrapping(.badSource, name) {
             try OrdinaryImage(manifest: manifest, config: bytes)
         }
-        return ImageInspection(
+        return Self.summary(of: image, try ImageConfig(bytes), digest, name)
+    }
+
+    private static func summary(
+        of image: OrdinaryImage, _ config: ImageConfig, _ digest: Digest, _ name: String
+    ) -> ImageInspection {
+        ImageInspection(
             reference: name, manifestDigest: digest, version: nil, isOrdinary: true,
-            config: Self.summary(of: try ImageConfig(bytes), image.config.digest),
+            config: Self.summary(of: config, image.config.digest),
             layers: image.layers.map {
                 .init(
                     mediaType: $0.descriptor.mediaType, digest: $0.descriptor.digest, size: $0.descriptor.size,

@@ -1,3 +1,4 @@
+import ChunkModel
 import Glibc
 import LinuxSystem
 import OCISpec
@@ -24,6 +25,26 @@ package protocol ImageReader: Sendable {
 extension ImageReader {
     package func part(_ descriptor: Descriptor, _ range: Range<UInt64>) async throws -> [UInt8] {
         try await part(descriptor, range, bypassingCaches: false)
+    }
+
+    /// The model or artifact that a manifest describes; nil for a container image or a native image. Throws for
+    /// any other kind of artifact.
+    package func model(_ manifest: Manifest, bytes: [UInt8], named name: String) async throws -> OrdinaryImage? {
+        guard FileList.isModel(manifest: bytes) else {
+            let first: String = manifest.layers.first?.mediaType ?? ""
+            let hasImageLayers: Bool = first == MediaTypes.bootstrap || MediaTypes.layerCompression(first) != nil
+            if hasImageLayers || MediaTypes.isConfig(manifest.config.mediaType) { return nil }
+            throw ImageBuildError(
+                .badSource,
+                "\(name) has the type \(OCISpecError.quote(manifest.artifactType ?? manifest.config.mediaType)): it is "
+                    + "neither an image nor a ModelPack, ORAS, Docker Model Runner or Ollama artifact")
+        }
+        let config: [UInt8] =
+            FileList.needsConfig(manifest: bytes)
+            ? try await content(manifest.config, limit: OCILimits.maxConfigSize) : []
+        return try ImageBuildError.wrapping(.badSource, name) {
+            try OrdinaryImage(manifest: manifest, bytes: bytes, config: config)
+        }
     }
 }
 

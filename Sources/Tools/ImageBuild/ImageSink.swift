@@ -13,6 +13,10 @@ enum ImageSink: Sendable {
         switch destination {
         case .layout(let path, let tag): self = .layout(path: path, tag: tag ?? Reference.defaultTag)
         case .registry(let reference):
+            guard !reference.isHub, reference.selection == .all else {
+                throw ImageBuildError(
+                    .invalidArgument, "\(reference): a destination is oci:PATH[:TAG] or HOST[:PORT]/NAME[:TAG]")
+            }
             guard reference.digest == nil else {
                 throw ImageBuildError(
                     .invalidArgument, "\(reference): a destination takes a tag; the digest is computed from the content"

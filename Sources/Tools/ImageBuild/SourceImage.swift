@@ -31,7 +31,13 @@ struct SourceImage: Sendable {
 
     /// Reads manifest and config.
     init(_ reader: any ImageReader, _ source: ImageSource, expecting platform: Platform?) async throws {
-        let (_, manifest, _) = try await reader.manifest(platform ?? .current)
+        let (_, manifest, bytes) = try await reader.manifest(platform ?? .current)
+        guard !FileList.isModel(manifest: bytes) else {
+            throw ImageBuildError(
+                .unsupported,
+                "\(source) is a model or an artifact, which chunkctl mount reads from its origin without a build. "
+                    + "To repack it anyway, build from the directory that chunkctl image extract writes")
+        }
         guard !manifest.layers.contains(where: { [MediaTypes.blobRaw, MediaTypes.blobZstd].contains($0.mediaType) })
         else {
             throw ImageBuildError(.unsupported, "\(source) is already a native image: mount it as it is")

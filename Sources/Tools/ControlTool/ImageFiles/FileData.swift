@@ -23,12 +23,27 @@ extension ImageFiles {
         _ pieces: [WantedPiece], progress: @Sendable (_ done: UInt64, _ total: UInt64) -> Void = { _, _ in },
         take: @escaping Taker
     ) async throws {
+        let total: UInt64 = pieces.reduce(0) { $0 &+ $1.piece.count }
+        var (rest, done): (ArraySlice<WantedPiece>, UInt64) = (pieces[...], 0)
+        while let first = rest.first?.piece.device {
+            let group: ArraySlice<WantedPiece> = rest.prefix {
+                devices[first].isOpenedAlone ? $0.piece.device == first : !devices[$0.piece.device].isOpenedAlone
+            }
+            try await readTogether(Array(group), progress: { progress(done &+ $0, total) }, take: take)
+            done = group.reduce(done) { $0 &+ $1.piece.count }
+            rest.removeFirst(group.count)
+        }
+    }
+
+    /// Opens all devices of the pieces, and reads them.
+    private func readTogether(
+        _ pieces: [WantedPiece], progress: (_ done: UInt64) -> Void, take: @escaping Taker
+    ) async throws {
         var readers: [Int: any ChunkReader] = [:]
         for wanted in pieces where readers[wanted.piece.device] == nil {
             readers[wanted.piece.device] = try await devices[wanted.piece.device].open()
         }
         var runs = ChunkRuns(pieces: pieces, indexes: readers.mapValues(\.index))
-        let total = pieces.reduce(UInt64(0)) { $0 &+ $1.piece.count }
         let delivery = Delivery(pieces, take)
         try await withThrowingTaskGroup(of: (Int, ChunkRuns.Run, [[UInt8]]).self) { group in
             var (begun, delivered, next) = (0, 0, runs.next())
@@ -61,7 +76,7 @@ extension ImageFiles {
                     return delivery.done
                 }
                 delivered += 1
-                progress(done, total)
+                progress(done)
             }
         }
     }

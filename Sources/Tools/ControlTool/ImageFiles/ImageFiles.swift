@@ -27,6 +27,12 @@ package struct ImageFiles: Sendable {
 protocol ImageDevice: Sendable {
     /// Fetches what is needed to read chunks.
     func open() async throws -> any ChunkReader
+    /// Whether its reader may hold a temporary copy, so that it should exist only while the device is read.
+    var isOpenedAlone: Bool { get }
+}
+
+extension ImageDevice {
+    var isOpenedAlone: Bool { false }
 }
 
 /// Brings chunks of one device.

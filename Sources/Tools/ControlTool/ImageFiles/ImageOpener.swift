@@ -3,6 +3,7 @@ import Concurrency
 import Glibc
 import ImageBuild
 import ImageFormat
+import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient
@@ -28,6 +29,11 @@ package struct ImageOpener: Sendable {
         let (descriptor, manifest, bytes) = try await reader.manifest(platform ?? .current)
         if manifest.layers.first?.mediaType == MediaTypes.bootstrap {
             return try await body(try await files(location, reader, descriptor.digest, manifest, bytes, work))
+        }
+        if let model = try await reader.model(manifest, bytes: bytes, named: location.description) {
+            let opener: ModelOpener = await modelOpener(
+                location, reader, manifest.selectedFrom ?? descriptor.digest, work)
+            return try await body(try await opener.open(model, digest: descriptor.digest))
         }
         let reason: String
         switch location {
@@ -61,6 +67,19 @@ package struct ImageOpener: Sendable {
         return ImageFiles(
             location.description, digest, tree,
             blobs: image.blobs.map { BlobDevice(blob: $0, reader: reader, work: work) }, work: work)
+    }
+
+    private func modelOpener(
+        _ location: ImageDestination, _ reader: any ImageReader, _ published: Digest, _ work: WorkQueue
+    ) async -> ModelOpener {
+        let pem: [UInt8] = (try? File(path: indexers, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
+        let finder: IndexFinder = IndexFinder(client: registry, repository: indexRepository)
+        // A model is readable without an index.
+        let index: IndexFinder.Found? =
+            pem.isEmpty ? nil : try? await finder.index(of: published, at: location, trusting: pem)
+        return ModelOpener(
+            location: location, reader: reader, index: index, authorities: VoucherAuthorities(pem: pem),
+            downloads: TemporaryDownloads(directory: temporaryDirectory, work: work, progress: progress))
     }
 
     // MARK: - Whole images

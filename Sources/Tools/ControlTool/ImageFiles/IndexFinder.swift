@@ -41,7 +41,8 @@ package struct IndexFinder: Sendable {
                 if await isChosen(found) { return found }
             }
         case .registry(let reference):
-            var places: [IndexSearch.Repository] = [.ofImage(reference)]
+            if reference.isHub { return nil }
+            var places: [IndexSearch.Repository] = [.ofImage(reference.withoutSelection)]
             if !repository.isEmpty {
                 do { places.insert(.ofIndexer(try Reference(repository)), at: 0) } catch {
                     Console.note("chunkctl: no lazy index from \(repository): \(error)")

@@ -96,7 +96,10 @@ struct IndexedImage {
             blobs: devices.compactMap { device in
                 device.index.map {
                     LayerDevice(
-                        layer: device.layer, index: $0, headers: device.headers, places: device.places, reader: reader,
+                        layer: device.layer, index: $0, headers: device.headers, places: device.places,
+                        source: { [reader] range, bypassingCaches in
+                            try await reader.part(device.layer.descriptor, range, bypassingCaches: bypassingCaches)
+                        },
                         work: work)
                 }
             }, work: work)

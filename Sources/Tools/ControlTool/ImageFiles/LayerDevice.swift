@@ -17,7 +17,8 @@ struct LayerDevice: ImageDevice {
     /// The archive without its file data, compressed with zstd.
     let headers: [UInt8]
     let places: Places?
-    let reader: any ImageReader
+    /// Reads the compressed layer.
+    let source: FileDownload.Source
     let work: WorkQueue
 
     func open() async throws -> any ChunkReader {
@@ -134,7 +135,7 @@ private actor LayerChunks: ChunkReader {
         }
         let far = end.map { $0 > cursor.stored ? $0 : cursor.stored + Self.pieceSize / 16 } ?? layer.size
         let range = cursor.stored..<min(far, cursor.stored + Self.pieceSize, layer.size)
-        cursor.reader.decoder.add(try await device.reader.part(layer, range, bypassingCaches: bypassesCaches))
+        cursor.reader.decoder.add(try await device.source(range, bypassesCaches))
         cursor.stored = range.upperBound
     }
 }

@@ -17,10 +17,11 @@ struct ImageFileOptions: ParsableArguments {
 
     @Option(
         help: ArgumentHelp(
-            "Directory for OCI images that must be downloaded in full (default: TMPDIR, or /var/tmp).",
+            "Directory for images and files that must be downloaded in full (default: TMPDIR, or /var/tmp).",
             valueName: "path"))
     var tempDir: String?
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var registry: RegistryOptions
 
     /// Opens an image for the time of `body`. SIGINT and SIGTERM end it cleanly.
@@ -28,7 +29,7 @@ struct ImageFileOptions: ParsableArguments {
         _ image: String, _ connection: ConnectionOptions, _ output: OutputFormat,
         _ body: @escaping @Sendable (ImageFiles, ProgressLine) async throws -> Value
     ) async throws -> Value {
-        let reference = try await connection.reference(image)
+        let reference = try selection.applied(to: try await connection.reference(image))
         let location = try ImageDestination(argument: reference)
         let progress = ProgressLine(output)
         defer { progress.end() }

@@ -11,7 +11,7 @@ import RegistryClient
 
 struct ImageIndexCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "index", abstract: "Make an OCI image start lazily, without changing it.",
+        commandName: "index", abstract: "Make an OCI image or artifact mount lazily, without changing it.",
         discussion: """
             EXAMPLES:
               chunkctl image index registry.example/app:1 --cert pki/pipeline.crt --key pki/pipeline.key
@@ -87,6 +87,9 @@ struct ImageIndexCommand: AsyncParsableCommand {
 
     func run() async throws {
         let target = try Reference(reference)
+        guard !target.isHub, target.selection == .all else {
+            throw ToolError("invalid_argument", "\(LazyIndexError.notPublished(target))", exit: .usage)
+        }
         let platform = try self.platform.map { text throws(OCISpecError) in try Platform(text) } ?? .current
         let client = try registry.client(common.connection, for: reference)
         let progress = ProgressLine(common.output)
@@ -164,7 +167,7 @@ private struct IndexCarrier {
                 hint: "copy the image without changing it, for example with skopeo copy --preserve-digests")
         }
         for (artifact, manifest) in artifacts {
-            try await check(LazyIndex(manifest, artifact: artifact), of: found.manifest, in: image)
+            try await check(LazyIndex(manifest, artifact: artifact), of: found.manifest, found.bytes, in: image)
         }
         let place = RegistryIndexStore(client, .ofImage(image))
         var made: [IndexMaker.Made] = []
@@ -187,9 +190,9 @@ private struct IndexCarrier {
 
     /// Checks that the index is whole before it takes the place of another: every layer has its parts, as an indexer has
     /// signed them.
-    private func check(_ index: LazyIndex, of manifest: Manifest, in image: Reference) async throws {
+    private func check(_ index: LazyIndex, of manifest: Manifest, _ bytes: [UInt8], in image: Reference) async throws {
         let config = try await client.blob(manifest.config, of: image, limit: OCILimits.maxConfigSize)
-        let ordinary: OrdinaryImage = try OrdinaryImage(manifest: manifest, config: config)
+        let ordinary: OrdinaryImage = try OrdinaryImage(manifest: manifest, bytes: bytes, config: config)
         let wanted = ordinary.layers.map(\.archive)
         let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
         let signed: Set<Digest>
@@ -268,6 +271,11 @@ private struct ImageLister {
     private func images(in found: FetchedManifest, of reference: Reference) async throws -> [Descriptor] {
         switch found.document {
         case .manifest(let manifest):
+            guard !FileList.isModel(manifest: found.bytes) else {
+                throw ToolError(
+                    "invalid_argument", "the lazy index is stored, but --in-index applies only to container images",
+                    hint: "to copy an artifact's index to another registry, use --to and --from")
+            }
             var image: Descriptor = found.descriptor
             let config = try await client.blob(manifest.config, of: reference, limit: OCILimits.maxConfigSize)
             image.platform = try OCIJSON.decode(Platform.self, from: config)

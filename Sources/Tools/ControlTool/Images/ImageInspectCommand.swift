@@ -14,9 +14,10 @@ struct ImageInspectCommand: AsyncParsableCommand {
               chunkctl image inspect registry.example/data/set:1
               chunkctl image inspect oci:/srv/out:v1 -o json | jq .tree
               chunkctl image inspect registry.example/app:1 -o json | jq .lazyIndex
+              chunkctl image inspect hf://org/model -o json | jq .model
 
             For an OCI image, it shows whether there is a lazy index, who signed it, and how much of the image can be
-            read before it is downloaded.
+            read before it is downloaded. For a model or an artifact, it also lists the files and their digests.
             """)
 
     @Argument(help: "Image: a reference, oci:PATH[:TAG], or the digest of one on this node.", completion: .images)
@@ -30,13 +31,14 @@ struct ImageInspectCommand: AsyncParsableCommand {
         completion: .file())
     var indexers = "/etc/chunkd/indexers.pem"
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var registry: RegistryOptions
     @OptionGroup var common: CommonOptions
 
     private static let maxAuthorities = 1 << 20
 
     func run() async throws {
-        let reference = try await common.connection.reference(reference)
+        let reference = try selection.applied(to: try await common.connection.reference(reference))
         let location = try ImageDestination(argument: reference)
         let wanted = try platform.map { try Platform($0) }
         let client = try registry.client(common.connection, for: reference)
@@ -44,8 +46,8 @@ struct ImageInspectCommand: AsyncParsableCommand {
         if summary.isOrdinary {
             let finder = IndexFinder(client: client, repository: try common.settings().indexer.repository)
             if let found = try await finder.index(
-                of: summary.manifestDigest, at: location, trusting: try? authorities())
-            {
+                of: summary.model?.publishedDigest ?? summary.manifestDigest, at: location, trusting: try? authorities()
+            ) {
                 try await summary.add(found, authorities: authorities())
             }
         }
@@ -63,6 +65,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
     }
 
     private func text(_ image: ImageInspection) -> String {
+        if let model = image.model { return text(image, model) }
         let head = [
             ("image", image.reference), ("digest", image.manifestDigest.description),
             ("platform", image.config.platform ?? "-"),
@@ -105,8 +108,26 @@ struct ImageInspectCommand: AsyncParsableCommand {
         ].joined(separator: "\n\n")
     }
 
+    private func text(_ image: ImageInspection, _ model: ImageInspection.Model) -> String {
+        var head: [(String, String)] = [
+            ("image", image.reference), ("digest", image.manifestDigest.description), ("format", model.format),
+        ]
+        if let commit = model.commit { head.append(("commit", commit)) }
+        if let published = model.publishedDigest { head.append(("selected from", published.description)) }
+        let digests: Set<Digest> = Set(model.files.map(\.digest))
+        let files: [[String]] = model.files.map { [$0.path, $0.digest.short, Table.bytes($0.bytes)] }
+        let archives: [[String]] = image.layers.filter { !digests.contains($0.digest) }.map {
+            ["(tar layer)", $0.digest.short, Table.bytes($0.size)]
+        }
+        return Table.pairs(head + summary(ofOrdinary: image)) + "\n\n"
+            + Table.render(header: ["FILE", "DIGEST", "SIZE"], rows: files + archives, right: [2])
+    }
+
     private func summary(ofOrdinary image: ImageInspection) -> [(String, String)] {
-        let data = [("data", "\(Table.bytes(image.storedSize)) in \(image.layers.count) layers of an OCI image")]
+        let form: String = image.model == nil ? " in \(image.layers.count) layers of an OCI image" : ""
+        let data = [("data", Table.bytes(image.storedSize) + form)]
+        // Only the cluster's indexer has indexes of Hub models, and only nodes can ask it.
+        if image.model?.commit != nil, image.lazyIndex == nil { return data }
         guard let index = image.lazyIndex else {
             return data + [("lazy index", "none; chunkctl image index creates one")]
         }

@@ -11,6 +11,7 @@ struct ImageListCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl image ls registry.example/data/set:1
               chunkctl image ls -l registry.example/app:1 /etc
+              chunkctl image ls -lR hf://org/model
               chunkctl image ls -R oci:/srv/out:v1 -o json | jq -r '.entries[].path'
               chunkctl image ls
 
@@ -169,10 +170,14 @@ struct ImageRemoveCommand: AsyncParsableCommand {
         completion: .images)
     var reference: String
 
+    @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
-        let reply = try await common.client().removeImage(RemoveImageRequest(reference: reference))
+        let (name, client): (String, ControlClient) = (try selection.applied(to: reference), try common.client())
+        let reply: RemoveImageReply = try await ModelRequests.explaining(name, client, isLocal: true) {
+            try await client.removeImage(RemoveImageRequest(reference: name))
+        }
         try Console.show(reply, as: common.output) {
             "removed \(reply.reference) (\(reply.manifestDigest.short)), freed \(Table.bytes(reply.freedBytes))"
         }
