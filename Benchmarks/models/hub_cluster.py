@@ -5,6 +5,7 @@ import ctypes
 import itertools
 import json
 import os
+import re
 import subprocess
 import urllib.request
 from collections.abc import Iterable, Iterator
@@ -145,6 +146,10 @@ class Cluster(contextlib.ExitStack):
 
     def restart(self, *nodes: Node) -> None:
         """Restarts agents, and waits until all nodes see each other again."""
+        # The first node has only itself as a seed, so it would have to wait for the others to contact it.
+        seeds = json.dumps([f"{node.address}:4710" for node in self.nodes])
+        for node in nodes:
+            node.config.write_text(re.sub("seeds: .*", f"seeds: {seeds}", node.config.read_text()))
         self.script("scenarios/restart", ",".join(str(node.number) for node in nodes))
         rig.until(TIMEOUT, "the nodes see each other", lambda: all(
             sum(peer["state"] in ("alive", "self") for peer in node.control("peers")["peers"]) == len(self.nodes) for node in self.nodes))

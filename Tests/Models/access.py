@@ -105,3 +105,14 @@ def volumes(bed: Testbed) -> None:
     with closing(Hub(HOST)) as other:
         expect_refusal(node, "token", f"{bed.reference}-other", HF_ENDPOINT=other.endpoint)
         expect_equal({entry["authorization"] for entry in other.log}, {None})
+
+
+@scenario
+def container_pulls(bed: Testbed) -> None:
+    """an artifact that containerd pulls is left to containerd, even if the node has it"""
+    artifact = bed.push_modelpack(bed.raw_layers(bed.model(0)))
+    digest = bed.node.control("prefetch", artifact)["manifestDigest"]
+    for node in bed.nodes[:2]:
+        reply = post(node, "container-pulls", {"reference": artifact, "manifestDigest": digest})
+        expect_equal(reply["result"]["outcome"], "leftToContainerd")
+    expect_equal(bed.nodes[1].images(), [])

@@ -53,8 +53,8 @@ def ollama(bed: Testbed) -> None:
 
     program, port = bed.program("ollama"), rig.free_port()
     variables = {"HOME": str(bed.scratch), "OLLAMA_HOST": f"127.0.0.1:{port}", "OLLAMA_NO_CLOUD": "1"}
-    source = shutil.copytree(bed.minilm, bed.scratch / "source")
-    # The converter cannot open the subdirectory that this file refers to.
+    # ollama flattens subdirectories, so it could take 1_Pooling/config.json for the model's. modules.json refers to that file.
+    source = shutil.copytree(bed.minilm, bed.scratch / "source", ignore=shutil.ignore_patterns("1_Pooling"))
     (source / "modules.json").write_text("[]")
     (source / "Modelfile").write_text(f"FROM {source}\nSYSTEM hello\nLICENSE one\nLICENSE two\nPARAMETER num_ctx 256\n")
     with bed.background([program, "serve"], **variables):

@@ -75,10 +75,14 @@ def unusual_files(bed: Testbed) -> None:
 
 @scenario
 def many_files(bed: Testbed) -> None:
-    """a model has more files than an image may have layers"""
-    files = {f"model-{number:05}.safetensors": bed.weights(0) for number in range(200)}
+    """a model has more files than an image may have layers, and a peer serves all of them"""
+    files = {f"model-{number:05}.safetensors": bed.weights(0) for number in range(600)}
     bed.publish(files)
     expect_files(bed.node.mount(bed.reference), files)
+    bed.hub.log.clear()
+    expect_files(bed.nodes[1].mount(bed.reference), files)
+    expect_equal(bed.origin_bytes(kind="cdn"), 0)
+    expect_equal([log for log in bed.logs() if "cannot be served to peers" in log.read_text(errors="replace")], [])
 
 
 @scenario
@@ -132,6 +136,7 @@ def persist(bed: Testbed) -> None:
     target = node.mount(bed.reference, "--persist", "--exclude", "*.md", "--exclude", "a, b", LIBMOUNT_FSTAB=str(fstab))
     del files["README.md"]
     bed.script("scenarios/reboot", node.number)
+    bed.hub.log.clear()
     bed.restart(node)
     assert not os.path.ismount(target)
     bed.hub.options.api_limit = bed.hub.options.resolve_limit = 0
@@ -140,6 +145,7 @@ def persist(bed: Testbed) -> None:
     helper = re.sub(r"/usr/\S*bin/chunkctl", f"{rig.PROGRAMS}/chunkctl", Path(rig.TOP, "packaging/systemd/mount.chunkd").read_text())
     rig.run("sh", "-c", helper, "mount.chunkd", line["source"], line["target"], "-o", line["options"], env=bed.environment, timeout=TIMEOUT)
     expect_files(target, files)
+    expect_equal(bed.hub.log, [])
     node.control("umount", target, LIBMOUNT_FSTAB=str(fstab))
     expect_equal(fstab.read_text(), "")
 

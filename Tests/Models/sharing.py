@@ -50,3 +50,14 @@ def forks_and_formats(bed: Testbed) -> None:
         expect_files(node.mount(reference), renamed)
         expect_equal(len(node.blobs(len(files[WEIGHTS]))), 1)
     expect_equal(bed.origin_bytes(kind="cdn"), 0)
+
+
+@scenario
+def small_files(bed: Testbed) -> None:
+    """later nodes get the files that Git stores from a peer, which spares the Hub's rate limit"""
+    files = {f"{number}.json": f"small file {number}".encode() for number in range(8)}
+    bed.publish(files)
+    expect_files(bed.node.mount(bed.reference), files)
+    bed.hub.log.clear()
+    expect_files(bed.nodes[1].mount(bed.reference), files)
+    expect_equal(bed.requests(kind="resolve"), [])

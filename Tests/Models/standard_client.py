@@ -8,7 +8,7 @@ from unittest import TestCase
 
 import huggingface_hub as hf
 import numpy
-from huggingface_hub import errors
+from huggingface_hub import constants, errors
 from safetensors.numpy import load_file
 
 WEIGHTS = "model.safetensors"
@@ -23,7 +23,7 @@ def compare(directory: str, source: str) -> None:
 
 def from_cache(repository: str, commit: str, source: str) -> None:
     """Makes the calls that from_pretrained makes, and expects paths inside HF_HUB_CACHE."""
-    snapshot = f"{hf.constants.HF_HUB_CACHE}/models--{repository.replace('/', '--')}/snapshots/{commit}"
+    snapshot = f"{constants.HF_HUB_CACHE}/models--{repository.replace('/', '--')}/snapshots/{commit}"
     for revision in (None, commit):
         assert hf.snapshot_download(repository, revision=revision) == snapshot
         for name in ("config.json", "1_Pooling/config.json", WEIGHTS):

@@ -124,7 +124,7 @@ class Testbed(Cluster):
                     node.clear()
                     stat = node.control("stat")
                     expect_equal((stat["images"], stat["gateRestarts"], stat["integrity"]["integrityGaps"]), ([], 0, 0))
-        shutil.rmtree(self.scratch)
+            shutil.rmtree(self.scratch)
 
     def logs(self) -> list[Path]:
         return sorted([*self.directory.glob("*.log"), *self.directory.glob("n[0-9]/*.log")])
