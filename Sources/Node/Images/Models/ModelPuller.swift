@@ -43,7 +43,11 @@ struct ModelPuller {
         guard parts.cluster != nil, let key = await images.peers.sharing(of: manifest)?.key else { return manifest }
         var keyed: ImageManifest = manifest
         do {
-            keyed.fileKeys = Self.keys(try await jobs(for: manifest, at: manifest.reference, isPublic: false))
+            // The origin is asked only if the ledger lacks a key. A cached model must not wait for its retries.
+            let all: [FilePuller.Job] = try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
+                try await jobs(for: manifest, at: manifest.reference, isPublic: false)
+            }
+            keyed.fileKeys = Self.keys(all)
         } catch {
             parts.logger.warning(
                 "the files of a model are not shared with peers, because access to them could not be shown",

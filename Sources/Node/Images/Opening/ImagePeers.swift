@@ -18,7 +18,8 @@ struct ImagePeers: Sendable {
 
     /// Nil when the image is not shared with peers. The repository that decides is `origin`, or else its best one.
     func sharing(of manifest: ImageManifest, at origin: Reference? = nil) async -> SharingPolicy.SharingKey? {
-        let reference: Reference = origin ?? manifest.reference
+        // Visibility is recorded per image, and origins from the catalogue have no digest.
+        let reference: Reference = (origin ?? manifest.reference).byDigest(manifest.digest)
         return await policy.sharing(of: reference.name, manifest: manifest.bytes) {
             await parts.registry.isAnonymous(reference)
         }
