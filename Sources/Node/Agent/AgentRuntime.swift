@@ -129,7 +129,7 @@ package final class AgentRuntime: Sendable {
         let parts: ImageDependencies = ImageDependencies(
             registry: registry, gate: gate, pipeline: pipeline, catalogue: catalogue, content: content, disk: disk,
             metrics: metrics, logger: logger, cluster: cluster)
-        if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata)) }
+        if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: parts)) }
         if let indexer, let exchange {
             indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, node: parts)
         } else {

@@ -43,7 +43,11 @@ struct OCIImageKind: ImageKind {
     }
 
     /// `blobs` has announced its metadata.
-    func offerToPeers() { if manifest.isModel { Task { await puller.offerToIndexer(manifest) } } }
+    func offerToPeers() {
+        guard manifest.isModel else { return }
+        Task { await puller.offerToIndexer(manifest) }
+        Task { await parts.registry.offerSmallFiles(of: manifest.reference, manifest: manifest.bytes) }
+    }
 
     /// Read-ahead stops at the end of a file.
     func guideReadAhead() {
