@@ -9,6 +9,8 @@ package protocol SmallFilePeers: Sendable {
     /// The verified contents from a peer; nil if none has them in time. Peers may wait for this node until `settle`.
     func fetch(_ bundle: SmallFileBundle) async -> [[UInt8]]?
     func settle(_ bundle: SmallFileBundle, isHere: Bool)
+    /// Serves the bundle from the stored files of an image, for as long as the node has that.
+    func offer(_ bundle: SmallFileBundle, of image: Digest) async
 }
 
 /// Files that git stores, concatenated: docs/internals/formats/hub.md, "Small files".
@@ -17,30 +19,43 @@ package struct SmallFileBundle: Sendable {
     /// What a node must know to find and request the bundle.
     package let secret: [UInt8]
     package let id: Digest
-    fileprivate let files: [HubFile]
+    package let sizes: [Int]
+    private let gitIDs: [String]
     private let cache: ExpiringCache<[UInt8]>
+    private let records: HubRecords
 
-    fileprivate init(_ files: [HubFile], of repository: String, access: Digest?, cache: ExpiringCache<[UInt8]>) {
-        (self.files, self.repository, self.cache) = (files, repository, cache)
-        let fields: [String] = ["chunkd hub files 1", repository, access?.hex ?? ""] + files.compactMap(\.gitID)
+    fileprivate init(
+        _ files: [(gitID: String, size: UInt64)], of repository: String, access: String?, _ client: RegistryClient
+    ) {
+        (self.repository, cache, records) = (repository, client.hub.smallFiles, client.configuration.hub.records)
+        (gitIDs, sizes) = (files.map { $0.gitID }, files.map { Int($0.size) })
+        let fields: [String] = ["chunkd hub files 1", repository, access ?? ""] + gitIDs
         secret = Array(fields.joined(separator: "\0").utf8)
         id = SHA256.hash(secret)
     }
 
     static func key(_ gitID: String, in repository: String) -> String { "\(repository)@\(gitID)" }
 
-    private var keys: [String] { files.compactMap(\.gitID).map { Self.key($0, in: repository) } }
-    package var size: Int { files.reduce(0) { $0 + Int($1.size) } }
+    private var keys: [String] { gitIDs.map { Self.key($0, in: repository) } }
+    package var size: Int { sizes.reduce(0, +) }
+
+    /// Nil unless this node has verified all files for this repository before.
+    package func contents() async -> [FileContent]? {
+        let known: [String: FileContent] = await records.smallFiles(of: repository)
+        let found: [FileContent] = gitIDs.compactMap { known[$0] }
+        return found.count == gitIDs.count ? found : nil
+    }
 
     /// Nil unless all files are in memory.
     fileprivate var cached: [[UInt8]]? {
         let contents: [[UInt8]] = keys.compactMap { cache[$0] }
-        return contents.count == files.count ? contents : nil
+        return contents.count == gitIDs.count ? contents : nil
     }
 
     package func cachedBytes() -> [UInt8]? { cached?.reduce(into: []) { $0 += $1 } }
 
-    fileprivate func store(_ contents: [[UInt8]]) {
+    /// Keeps verified contents in memory.
+    package func store(_ contents: [[UInt8]]) {
         for (key, bytes) in zip(keys, contents) { cache.store(bytes, bytes: bytes.count, for: key) }
     }
 
@@ -49,9 +64,9 @@ package struct SmallFileBundle: Sendable {
         guard bytes.count == size else { return nil }
         var rest: ArraySlice<UInt8> = bytes[...]
         var contents: [[UInt8]] = []
-        for file in files {
-            let content: [UInt8] = Array(rest.prefix(Int(file.size)))
-            guard GitObject.id(ofBlob: content) == file.gitID else { return nil }
+        for (gitID, size) in zip(gitIDs, sizes) {
+            let content: [UInt8] = Array(rest.prefix(size))
+            guard GitObject.id(ofBlob: content) == gitID else { return nil }
             contents.append(content)
             rest = rest.dropFirst(content.count)
         }
@@ -65,6 +80,21 @@ extension RegistryClient {
 
     package func shareSmallFiles(with peers: any SmallFilePeers) { hub.peers.withLock { $0 = peers } }
 
+    /// Offers peers all small files of a Hub model on this node.
+    package func offerSmallFiles(of image: Reference, manifest: [UInt8]) async {
+        guard image.isHub, let peers = hub.peers.withLock({ $0 }), let list = try? FileList(manifest: manifest),
+            list.annotations[ModelAnnotations.repository] == image.repository
+        else { return }
+        var gitIDs: [FileContent: String] = [:]
+        for (id, content) in await configuration.hub.records.smallFiles(of: image.name) { gitIDs[content] = id }
+        let files: [(gitID: String, size: UInt64)] = list.files.compactMap { file in
+            gitIDs.removeValue(forKey: file.content).map { ($0, file.size) }
+        }
+        if files.isEmpty { return }
+        let access: String? = list.annotations[ModelAnnotations.access]
+        await peers.offer(SmallFileBundle(files, of: image.name, access: access, self), of: SHA256.hash(manifest))
+    }
+
     /// The SHA-256 and size of small files by git id. Those not seen before are fetched, from a peer if possible.
     func smallFiles(
         among files: [HubFile], at commit: String, _ access: HubAccess, secret: Digest?
@@ -74,9 +104,10 @@ extension RegistryClient {
         var seen: Set<String> = Set(known.keys)
         let missing: [HubFile] = files.filter { $0.gitID.map { seen.insert($0).inserted } ?? false }
         if missing.isEmpty { return known }
-        let bundle: SmallFileBundle = SmallFileBundle(missing, of: name, access: secret, cache: hub.smallFiles)
+        let bundle: SmallFileBundle = SmallFileBundle(
+            Array(zip(missing.compactMap(\.gitID), missing.map(\.size))), of: name, access: secret?.hex, self)
         let contents: [[UInt8]]
-        do { contents = try await hub.turns.run(name) { try await fetch(bundle, at: commit, access) } } catch {
+        do { contents = try await hub.turns.run(name) { try await fetch(missing, bundle, at: commit, access) } } catch {
             throw error as? RegistryError ?? .cancellation
         }
         for (id, bytes) in zip(missing.compactMap(\.gitID), contents) {
@@ -86,7 +117,7 @@ extension RegistryClient {
     }
 
     private func fetch(
-        _ bundle: SmallFileBundle, at commit: String, _ access: HubAccess
+        _ files: [HubFile], _ bundle: SmallFileBundle, at commit: String, _ access: HubAccess
     ) async throws(RegistryError) -> [[UInt8]] {
         if let contents = bundle.cached { return contents }
         let peers: (any SmallFilePeers)? = hub.peers.withLock { $0 }
@@ -95,7 +126,7 @@ extension RegistryClient {
         if let shared = await peers?.fetch(bundle) {
             contents = shared
         } else {
-            contents = try await bundle.files.concurrentMap(width: Self.smallFileWidth) { file throws(RegistryError) in
+            contents = try await files.concurrentMap(width: Self.smallFileWidth) { file throws(RegistryError) in
                 try await self.download(file, at: commit, access)
             }
         }
