@@ -157,9 +157,9 @@ final class VolumeDriverTests {
         try start()
         let status = CSIRegistrationStatus.with { $0.error = "no API server" }
         _ = await call("/pluginregistration.Registration/NotifyRegistrationStatus", status)
-        #expect(driver?.wait(atMost: .seconds(30)) == 1 << 8 && driver?.log.contains("no API server") == true)
+        #expect(driver?.wait(atMost: .seconds(30)) == 1 && driver?.log.contains("no API server") == true)
         try start()
         unlink(socket)
-        #expect(driver?.wait(atMost: .seconds(30)) == 1 << 8)
+        #expect(driver?.wait(atMost: .seconds(30)) == 1)
     }
 }
