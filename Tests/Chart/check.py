@@ -73,6 +73,11 @@ def check_pod(pod, values):
     said = {variable["name"]: variable.get("value") for variable in gate["env"]}
     expect(said["AGENT_USER"] == user, f"gate: expects the agent as {said['AGENT_USER']}, which is {user}")
     expect(said["LEASE_SECONDS"] == str(values["gate"]["leaseSeconds"]), "gate: another lease")
+    expect(said["CSI"] == str(values["csi"]["enabled"]).lower(), "gate: csi.enabled is lost")
+    expect(said["KUBELET_DIR"] == values["csi"]["kubeletDir"], "gate: csi.kubeletDir is lost")
+    readers = [container["name"] for container in pod["initContainers"] + pod["containers"]
+               if any(mount["name"] == "hub-token" for mount in container["volumeMounts"])]
+    expect(readers == (["agent"] if values["hub"]["tokenSecret"] else []), f"the Hub token is mounted in {readers}")
     if values["containerd"]["mirror"]:
         extra = values["agent"]["extraVolumeMounts"]
         expect(all(mount in gate["volumeMounts"] for mount in extra), "gate: cannot copy the registries' authorities")
@@ -125,6 +130,7 @@ def rendered(values_file, rendered_file):
             serves = made.get("snapshotter", {}).get("enabled", False)
             expect(serves or not values["containerd"]["register"], "containerd is told of a socket that nothing serves")
     expect(("RuntimeClass" in kinds) == values["containerd"]["register"], "a RuntimeClass without its runtime, or the reverse")
+    expect(("CSIDriver" in kinds) == values["csi"]["enabled"], "a CSIDriver without its driver, or the reverse")
     if not over:
         # What a security team sees first: no CA key in the chart or in a pod, no control plane, containerd left alone.
         expect(not any(document.get("data") for document in documents if document["kind"] == "Secret"), "a Secret has data")
@@ -133,7 +139,7 @@ def rendered(values_file, rendered_file):
         agents = next(pod for pod in pods if "initContainers" in pod)
         expect("node-role.kubernetes.io/control-plane" in str(agents["affinity"]), "agents run on the control plane")
         said = {variable["name"]: variable.get("value") for variable in agents["initContainers"][0]["env"]}
-        consents = ["REMOVE_STATE", "CONTAINERD_DEFAULT", "CONTAINERD_REGISTER", "CONTAINERD_RESTART"]
+        consents = ["REMOVE_STATE", "CONTAINERD_DEFAULT", "CONTAINERD_REGISTER", "CONTAINERD_RESTART", "CSI"]
         expect(all(said[name] == "false" for name in consents), "the defaults go too far")
 
 
@@ -155,6 +161,8 @@ def sources():
         "an unknown value": {"imag": {}}, "an unknown setting": {"chunkd": {"quota": {"highWatr": "1GiB"}}},
         "a size without unit": {"chunkd": {"quota": {"highWater": "50"}}}, "a short lease": {"gate": {"leaseSeconds": 5}},
         "a top directory": {"gate": {"hostDir": "/opt"}}, "root": {"agent": {"uid": 0}},
+        "a relative kubelet directory": {"csi": {"kubeletDir": "kubelet"}},
+        "a wait beyond the kubelet's timeout": {"csi": {"progressSeconds": 120}},
         "a mode there is not": {"certificates": {"mode": "magic"}},
     }.items():
         expect(schema_errors(values_with(over)), f"the schema takes {name}")

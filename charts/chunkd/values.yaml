@@ -75,11 +75,27 @@ containerd:
   # are left unchanged.
   mirror: false
 
+csi:
+  # -- Install the CSI driver `csi.chunkd.dev`, with which any pod can mount a model, an artifact or an image. It does
+  # not depend on the `containerd` values. See docs/use/volumes.md.
+  enabled: false
+  # -- Root directory of the kubelet. If empty, the `--root-dir` of kubelet.service, or else `/var/lib/kubelet`.
+  kubeletDir: ""
+  # -- Seconds that each mount attempt waits for a download before it reports the progress in a pod event; at most 110.
+  progressSeconds: 60
+
+hub:
+  # -- URL of the Hugging Face Hub, or of a mirror, for `hf://` references. If empty, the public Hub.
+  endpoint: ""
+  # -- Secret in this namespace whose key `token` holds the nodes' own Hub token, for preheating. It grants pods no
+  # access to volumes.
+  tokenSecret: ""
+
 indexer:
   # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If
-  # null, follows `containerd.defaultSnapshotter`. Requires `certificates.mode` `auto`, `issuer`, `certManager` or
-  # `generated`. With `containerd.registryAccess` the indexer stores the indexes itself; otherwise it needs push
-  # credentials in `chunkd.registries`.
+  # null, it is on with `containerd.defaultSnapshotter` or `csi.enabled`. Requires `certificates.mode` `auto`, `issuer`,
+  # `certManager` or `generated`. With `containerd.registryAccess` or `csi.enabled` the indexer stores the indexes
+  # itself; otherwise it needs push credentials in `chunkd.registries`.
   enabled: null
   # -- Repository to push indexes to, as `HOST[:PORT]/NAME`. If empty, they are stored in the indexer's cache or next to
   # their images.

@@ -10,7 +10,7 @@
 {{- $certificates := ternary "none" .Values.certificates.mode (and $ownFiles (eq .Values.certificates.mode "issuer")) -}}
 {{- $peers := or $ownFiles (ne $certificates "none") -}}
 {{- $canSign := has $certificates (list "issuer" "certManager" "generated") -}}
-{{- $indexer := ternary (and $isDefault $canSign) .Values.indexer.enabled (kindIs "invalid" .Values.indexer.enabled) -}}
+{{- $indexer := ternary (and (or $isDefault (.Values.csi.enabled | default false)) $canSign) .Values.indexer.enabled (kindIs "invalid" .Values.indexer.enabled) -}}
 {{- if and (not $peers) (or (dig "cluster" "seeds" "" .Values.chunkd) (dig "cluster" "seedsFile" "" .Values.chunkd)) -}}
 {{- fail "chunkd.cluster.seeds needs certificates: set certificates.mode, or chunkd.cluster.certFile" -}}
 {{- end -}}
@@ -86,7 +86,10 @@ caFile: /etc/chunkd/tls/ca.crt
 {{- if $mode.snapshots -}}
 {{- $_ := set $needed "snapshotter" (dict "enabled" true) -}}
 {{- end -}}
-{{- if $mode.isDefault -}}
+{{- with .Values.hub.endpoint -}}
+{{- $_ := set $needed "hub" (dict "endpoint" .) -}}
+{{- end -}}
+{{- if or $mode.isDefault .Values.csi.enabled -}}
 {{- /* A failed read kills a program, so readers outwait a slow restart of the agent's pod. */ -}}
 {{- $_ := set $needed "gate" (dict "agentAwayDeadline" "10m") -}}
 {{- end -}}
@@ -97,7 +100,7 @@ caFile: /etc/chunkd/tls/ca.crt
     "providerConfig" "/etc/chunkd/node/providers/config" "providerBinDir" "/etc/chunkd/node/providers/bin") -}}
 {{- end -}}
 {{- if $mode.indexer -}}
-{{- $store := ternary "cluster" "registry" (and $mode.registryAccess (not .Values.indexer.repository)) -}}
+{{- $store := ternary "cluster" "registry" (and (or $mode.registryAccess (.Values.csi.enabled | default false)) (not .Values.indexer.repository)) -}}
 {{- $_ := set $needed "indexer" (dict "store" $store "repository" .Values.indexer.repository) -}}
 {{- end -}}
 {{- $_ := set $needed "preheat" (dict "file" "/etc/chunkd/preheat/images.yaml") -}}

@@ -167,6 +167,10 @@ env:
   - {name: CONTAINERD_RESTART, value: {{ or $mode.isDefault .Values.containerd.restart | quote }}}
   - {name: CONTAINERD_REGISTRY_ACCESS, value: {{ $mode.registryAccess | quote }}}
   - {name: CONTAINERD_MIRROR, value: {{ .Values.containerd.mirror | quote }}}
+  - {name: CSI, value: {{ .Values.csi.enabled | default false | quote }}}
+  - {name: CSI_PROGRESS_SECONDS, value: {{ .Values.csi.progressSeconds | int64 | quote }}}
+  - {name: KUBELET_DIR, value: {{ .Values.csi.kubeletDir | default "" | quote }}}
+  - {name: CONTROL_SOCKET, value: {{ .Values.chunkd.controlSocket | default "" | quote }}}
   - {name: CHUNKD_CONFIG, value: /etc/chunkd/config.yaml}
   - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
 securityContext:

@@ -10,6 +10,8 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- $_ := set .Values.containerd "runtimeClass" "chunkd" -}}
 {{- end -}}
 {{- $_ := set .Values "preheat" (.Values.preheat | default dict) -}}
+{{- $_ := set .Values "hub" (.Values.hub | default dict) -}}
+{{- $_ := set .Values "csi" (mergeOverwrite (dict "progressSeconds" 60) (.Values.csi | default dict)) -}}
 {{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}
 {{- $indexer := .Values.indexer | default dict -}}
 {{- if not (hasKey $indexer "repository") -}}

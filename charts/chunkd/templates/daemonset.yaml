@@ -115,6 +115,9 @@ spec:
             {{- if eq .Values.zone.from "podLabel" }}
             - {name: CHUNKD_CLUSTER_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ .Values.zone.label }}']"}}}
             {{- end }}
+            {{- if .Values.hub.tokenSecret }}
+            - {name: HF_TOKEN_PATH, value: /etc/chunkd/hub/token}
+            {{- end }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.agent.resources | nindent 12 }}
@@ -151,6 +154,9 @@ spec:
             {{- end }}
             - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
             - {name: labels, mountPath: /run/labels, readOnly: true}
+            {{- if .Values.hub.tokenSecret }}
+            - {name: hub-token, mountPath: /etc/chunkd/hub, readOnly: true}
+            {{- end }}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
         {{- if $is.labelsFromNode }}
         - name: labels
@@ -204,5 +210,9 @@ spec:
         {{- if eq $mode "spire" }}
         - {name: workload-api, csi: {driver: csi.spiffe.io, readOnly: true}}
         - {name: spiffe-helper, configMap: {name: {{ include "chunkd.fullname" . }}-spiffe-helper}}
+        {{- end }}
+        {{- with .Values.hub.tokenSecret }}
+        # A missing Secret must not keep the agent from serving reads.
+        - {name: hub-token, secret: {secretName: {{ . | quote }}, optional: true}}
         {{- end }}
         {{- with .Values.agent.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
