@@ -57,6 +57,40 @@ image() {
 }
 source_of() { echo "$state/images/${1//\//-}"; }
 
+# data_files NAME: creates the source of a volume, and prints its directory.
+data_files() {
+    local files
+    files=$(source_of "$1")/files
+    mkdir -p "$files"
+    echo "{\"name\": \"$1\"}" >"$files/config.json"
+    head -c 12000000 /dev/urandom >"$files/weights.bin"
+    echo "$files"
+}
+
+# push_native HOST/NAME: a native image of such files, tagged 1.
+push_native() {
+    env -i "${CHUNKD_PROGRAMS:-$repository/.build/debug}/chunkctl" image build "$(data_files "$1")" "oci:$state/layout:1" >/dev/null
+    skopeo copy -q --preserve-digests --authfile "$state/auth.json" "oci:$state/layout:1" "docker://$1:1"
+    rm -rf "$state/layout"
+}
+
+# push_artifact HOST/NAME: a ModelPack artifact of such files, tagged 1.
+push_artifact() {
+    local layout=$state/layout file hex
+    mkdir "$layout"
+    echo '{}' >"$layout/config"
+    for file in "$layout/config" "$(data_files "$1")"/*; do
+        hex=$(sha256sum <"$file" | cut -d ' ' -f 1)
+        cp "$file" "$layout/$hex"
+        jq -n --arg hex "$hex" --arg path "${file##*/}" --argjson size "$(stat -c %s "$file")" '{digest: "sha256:\($hex)", $size,
+            mediaType: "application/vnd.cncf.model.weight.v1.raw", annotations: {"org.cncf.model.filepath": $path}}'
+    done | jq -s '{schemaVersion: 2, mediaType: "application/vnd.oci.image.manifest.v1+json", layers: .[1:],
+        artifactType: "application/vnd.cncf.model.manifest.v1+json",
+        config: (.[0] | {digest, size, mediaType: "application/vnd.cncf.model.config.v1+json"})}' >"$layout/manifest.json"
+    skopeo copy -q --preserve-digests --authfile "$state/auth.json" "dir:$layout" "docker://$1:1"
+    rm -rf "$layout"
+}
+
 # size_of HOST/NAME: bytes of one copy.
 size_of() { skopeo inspect --raw --authfile "$state/auth.json" "docker://$1:1" | jq '[.config.size, .layers[].size] | add'; }
 

@@ -81,8 +81,21 @@ spec:
       ${5:-}
 YAML
 }
+# volume_pod NAME NODE [VOLUME ATTRIBUTES SECRET]…: mounts each CSI volume at /VOLUME. SECRET may be empty.
+volume_pod() {
+    local name=$1 node=$2 volumes='' mounts='' access
+    shift 2
+    while [ $# -gt 0 ]; do
+        access=
+        if [ -n "$3" ]; then access=", nodePublishSecretRef: {name: $3}"; fi
+        volumes+="{name: $1, csi: {driver: csi.chunkd.dev, readOnly: true, volumeAttributes: {$2}$access}},"
+        mounts+="{name: $1, mountPath: /$1},"
+        shift 3
+    done
+    pod "$name" "$node" registry.test/pause "volumes: [$volumes]" "volumeMounts: [$mounts]"
+}
 # shellcheck disable=SC2034  # for the scenarios
-secret='imagePullSecrets: [{name: private}]'
+secret='imagePullSecrets: [{name: private}]' hub=https://registry.test:8443 hub_token=hf_test
 # FailedMount is a busy kubelet that waits for its cache of ConfigMaps.
 warnings() { kubectl get events --field-selector "involvedObject.name=$1,type=Warning,reason!=FailedMount" -o 'jsonpath={range .items[*]}{.message}{"\n"}{end}'; }
 ready() { kubectl wait --for=condition=Ready "pod/$1" --timeout=180s >/dev/null || fail "pod $1 does not start: $(warnings "$1")"; }
