@@ -149,7 +149,7 @@ final class VolumeDriverTests {
         try start("--progress-seconds", "2")
         let lines = [1, 3].map { #"{"progress":{"doneBytes":\#($0 << 20),"totalBytes":\#(4 << 20)}}"# + "\n" }
         let error = await publish(["HTTP/1.1 200 OK\r\n\r\n" + lines.joined() + #"{"progr"#])
-        #expect(error == RPCError(.unavailable, "still downloading hf://org/m: 3 of 4 MiB (75%)"))
+        #expect(error == RPCError(.unavailable, "still downloading hf://org/m: 3 of 4 MiB"))
     }
 
     @Test("the driver exits when the kubelet rejects it or its socket is gone, so that it registers again")

@@ -85,11 +85,10 @@ struct VolumeAgent: Sendable {
             return RPCError(.unavailable, "still waiting for chunkd to open \(source.reference.name)")
         }
         let done: UInt64 = min(download.doneBytes, download.totalBytes)
-        let percent: Int = Int(Double(done) / Double(download.totalBytes) * 100)
+        // No percentage: the kubelet uses the message as a format string.
         return RPCError(
             .unavailable,
-            "still downloading \(source.reference.name): \(done >> 20) of \(download.totalBytes >> 20) MiB (\(percent)%)"
-        )
+            "still downloading \(source.reference.name): \(done >> 20) of \(download.totalBytes >> 20) MiB")
     }
 
     /// chunkd's hints are for the node's administrator, so the pod's owner gets different ones.
