@@ -115,6 +115,7 @@ final class RangeFetch: Sendable {
             frameSize: parts.decoders == nil ? 0 : sizeOnTheWire(chunk), rank: state.rank, source: plan.source,
             yieldsToReaders: plan.yieldsToReaders)
         state.slot = parts.slots.take(request, resume: parts.resume)
+        if let slot: UInt32 = state.slot { parts.arena.populate(slot: slot, size: request.size) }
         return state.slot
     }
 
