@@ -215,6 +215,35 @@ import Testing
         #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(2))?.keys == keys(blob, 0, 1, 2, 3))
     }
 
+    /// The delay of the hydration, the second of the last new read, and the second of the first batch.
+    @Test(arguments: [(1, 3, 5), (1, 99, 12), (0, 99, 2)])
+    mutating func hydrationYieldsToAStartForALimitedTime(delay: Int, lastRead: Int, expected: Int) throws {
+        let blob = try addBlob(1)
+        var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
+        bulk.start(
+            .init(id: 1, kind: .hydration, portions: [.init(book[blob].key)], delay: .seconds(delay)), &book, now: .zero
+        )
+        // The pacer rests during the first call that reaches it.
+        let first = (1...20).first { second in
+            if second <= lastRead { book[blob].noteAccess(0, isMiss: false, now: .seconds(second)) }
+            return bulk.batch(of: 0, book, scheduler, Recordings(), now: .seconds(second)) != nil
+        }
+        #expect(first == expected)
+    }
+
+    @Test mutating func aLearnedTraceLimitsReadAheadUntilItProvesWrong() throws {
+        let blob = try addBlob(1)
+        var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
+        bulk.start(
+            .init(id: 1, kind: .replay, portions: [.init(book[blob].key, 0..<2)], delay: .zero, isLearned: true), &book,
+            now: .zero)
+        for _ in 0..<15 { for chunk in [0, 3] { book[blob].noteAccess(chunk, isMiss: true, now: .zero) } }
+        #expect(book[blob].isLikely(1, after: 0) && !book[blob].isLikely(2, after: 0))
+        #expect(book[blob].isLikely(3, after: 2))
+        book[blob].noteAccess(3, isMiss: true, now: .zero)
+        #expect(book[blob].isLikely(2, after: 0))
+    }
+
     // MARK: - Recordings and Repairs
 
     @Test mutating func aRecordingHasTheFirstAccessesOfItsBlobs() throws {

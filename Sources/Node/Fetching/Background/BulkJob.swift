@@ -31,12 +31,17 @@ package struct BulkJob {
         package init() {}
     }
 
+    /// A start is over when no new chunk has been read for `quiet`, and at the latest after `longest`.
+    private static let start: (quiet: Duration, longest: Duration) = (.seconds(1), .seconds(10))
+
     let id: UInt64
     let kind: Kind
     /// Chunks of one blob each; nil means all of them.
     let portions: [(blob: BlobID, chunks: Range<Int>?)]
     /// The job does nothing before this time.
     var notBefore: Duration
+    /// The time at which a hydration stops yielding to a starting program; nil until it first does.
+    var yieldsUntil: Duration?
     /// Next chunk to look at: the `offset`-th of a portion.
     var portion = 0
     var offset = 0
@@ -51,6 +56,15 @@ package struct BulkJob {
     var isAtEnd: Bool { portion >= portions.count }
 
     func covers(_ blob: BlobID) -> Bool { portions.contains { $0.blob == blob } }
+
+    /// Whether a program is still starting from these blobs.
+    mutating func yieldsToStart(_ book: BlobBook, now: Duration) -> Bool {
+        if let end: Duration = yieldsUntil, now >= end { return false }
+        let accesses: [Duration] = portions.compactMap { book[$0.blob].lastAccess }
+        guard let last: Duration = accesses.max(), now - last < Self.start.quiet else { return false }
+        yieldsUntil = yieldsUntil ?? now + Self.start.longest
+        return true
+    }
 
     /// Whether every chunk of every blob is resident, except for blobs that are gone.
     func isComplete(_ book: BlobBook) -> Bool {

@@ -27,12 +27,15 @@ struct BulkJobs {
     mutating func start(_ request: FetchPipeline.BulkRequest, _ book: inout BlobBook, now: Duration) {
         let job = BulkJob(
             id: request.id, kind: request.kind, portions: request.portions.map { (book.id(of: $0.blob), $0.chunks) },
-            notBefore: now + request.delay, progress: request.progress, completion: request.completion)
+            notBefore: now + request.delay, yieldsUntil: request.delay == .zero ? now : nil, progress: request.progress,
+            completion: request.completion)
         jobs.append(job)
         // The chunks of a trace start no read-ahead. The trace itself names the chunks that follow.
-        // A learned trace comes from any peer, and must not be able to slow down a sequential reader.
-        guard job.kind == .replay, !request.isLearned else { return }
-        for portion in job.portions { if let chunks = portion.chunks { book[portion.blob].setTraced(chunks) } }
+        guard job.kind == .replay else { return }
+        for (blob, chunks) in job.portions {
+            guard let chunks else { continue }
+            if request.isLearned { book[blob].setLearned(chunks) } else { book[blob].setTraced(chunks) }
+        }
     }
 
     mutating func hasten(_ id: UInt64, to time: Duration) {
@@ -101,6 +104,8 @@ struct BulkJobs {
                 jobs[number].notBefore = now + .seconds(1)
                 return nil
             }
+            // A starting program needs the CPUs and the link, except while it waits for a distant source.
+            if jobs[number].yieldsToStart(book, now: now), !link.isFar || scheduler.urgentDemand == 0 { return nil }
             // Images are hydrated one after the other, rather than a little of each.
             guard scheduler.pendingBackground < window else { return nil }
             // A distant link is idle while readers wait, unless their read-ahead fills it.

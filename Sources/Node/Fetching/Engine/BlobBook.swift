@@ -63,6 +63,13 @@ struct BlobBook {
         var traced: [UInt8] = []
         /// Whether the blob was read since the last snapshot.
         var isUsed = false
+        /// The last time at which a chunk was read for the first time.
+        var lastAccess: Duration?
+        /// The chunks of a learned trace, and the misses of other chunks since it arrived.
+        private var learned: (chunks: Set<Int>, surprises: Int) = ([], 0)
+        /// Misses outside a learned trace after which it no longer limits read-ahead. It comes from any peer, and can
+        /// cost a reader only this many round trips.
+        private static let maxSurprises: Int = 16
 
         init(id: BlobID, key: BlobKey) { (self.id, self.key) = (id, key) }
 
@@ -78,6 +85,23 @@ struct BlobBook {
             let size = (chunkCount + 7) / 8
             if traced.count != size { traced = [UInt8](repeating: 0, count: size) }
             for chunk in chunks.clamped(to: 0..<chunkCount) { traced[chunk >> 3] |= 1 << UInt8(chunk & 7) }
+        }
+
+        mutating func setLearned(_ chunks: Range<Int>) {
+            learned.chunks.formUnion(chunks.clamped(to: 0..<chunkCount))
+        }
+
+        mutating func noteAccess(_ chunk: Int, isMiss: Bool, now: Duration) {
+            (isUsed, lastAccess) = (true, now)
+            guard isMiss, !learned.chunks.isEmpty, !learned.chunks.contains(chunk) else { return }
+            learned.surprises += 1
+            // The detector starts again, since chunks that it counts as requested were left out.
+            if learned.surprises >= Self.maxSurprises { (learned, detector) = (([], 0), nil) }
+        }
+
+        /// Whether a reader of `chunk` may want `guess`. One that follows a learned trace is expected to stay within it.
+        func isLikely(_ guess: Int, after chunk: Int) -> Bool {
+            !learned.chunks.contains(chunk) || learned.chunks.contains(guess)
         }
 
         /// All repositories that name the blob, each once, the last described first.
@@ -161,6 +185,7 @@ struct BlobBook {
 
         fileprivate mutating func forgetHandle() {
             (handle, residency, traced, detector, around) = (nil, [], [], nil, nil)
+            learned = ([], 0)
         }
 
         mutating func setResident(_ chunk: Int) {

@@ -166,7 +166,7 @@ package final class FetchEngine {
         case .touched(let list):
             for at in list {
                 guard let id = book.id(ofHandle: at.blob) else { continue }
-                book[id].isUsed = true
+                book[id].noteAccess(Int(at.chunk), isMiss: false, now: now)
                 recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
                 readAhead(id, Int(at.chunk), isMiss: false)
             }
@@ -189,7 +189,7 @@ package final class FetchEngine {
             return
         }
         let key = ChunkKey(id, chunk)
-        book[id].isUsed = true
+        book[id].noteAccess(chunk, isMiss: true, now: now)
         recordings.noteAccess(key)
         if book[id].isRefused { return fail(key, .unknownBlob) }
         guard book[id].description != nil else {
@@ -208,12 +208,13 @@ package final class FetchEngine {
         // While the disk is nearly full, wrong guesses would take the room of chunks that are read.
         let mayGuess: Bool = limits.isAdaptive && bulk.hydrationAllowed == nil
         let roundTrip: RoundTrip = mayGuess ? RoundTrip(scheduler.estimate(for: id), layout) : .negligible
-        wantAhead(book[id].readAhead(after: chunk, limits, roundTrip), of: id)
-        if isMiss { wantAhead(book[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id) }
+        wantAhead(book[id].readAhead(after: chunk, limits, roundTrip), of: id, after: chunk)
+        guard isMiss else { return }
+        wantAhead(book[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id, after: chunk)
     }
 
-    private func wantAhead(_ chunks: some Sequence<Int>, of id: BlobID) {
-        let keys: [ChunkKey] = chunks.map { ChunkKey(id, $0) }
+    private func wantAhead(_ chunks: some Sequence<Int>, of id: BlobID, after chunk: Int) {
+        let keys: [ChunkKey] = chunks.filter { book[id].isLikely($0, after: chunk) }.map { ChunkKey(id, $0) }
             .filter { !book[id].isResident($0.chunk) && !scheduler.isPending($0) }
         guard !keys.isEmpty else { return }
         metrics.readAheadChunks.increment(by: UInt64(keys.count))
