@@ -108,6 +108,7 @@ def index_advice(bed: Testbed) -> None:
                               layers=[bed.push_blob(b"chart", "application/vnd.cncf.helm.chart.content.v1.tar+gzip")])
     for command in ("ls", "inspect"):
         expect_error(bed.node, "helm.* neither an image nor", "image", command, chart)
+    expect_refusal(bed.node, "helm.* neither an image nor", chart)
 
 
 @scenario

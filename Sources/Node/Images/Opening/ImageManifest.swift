@@ -67,8 +67,11 @@ package struct ImageManifest: Sendable {
                     try OrdinaryImage(manifest: manifest, bytes: bytes, config: config), config: config, indexes: [:])
                 : .chunkd(try ChunkdImage(manifest: manifest, bytes: bytes))
         } catch {
-            guard FileList.isModel(manifest: bytes) else { throw AgentError(.image, "image \(digest): \(error)") }
-            throw AgentError(.ordinaryImage, "\(origins[0].reference.name) cannot be mounted: \(error)")
+            let reason: String? =
+                FileList.isModel(manifest: bytes)
+                ? "\(error)" : (try? OCIJSON.decode(Manifest.self, from: bytes))?.reasonItIsNoImage
+            guard let reason else { throw AgentError(.image, "image \(digest): \(error)") }
+            throw AgentError(.ordinaryImage, "\(origins[0].reference.name) cannot be mounted: \(reason)")
         }
         self.origins = origins.map { ImageOrigin(reference: $0.reference.byDigest(digest), provenAt: $0.provenAt) }
         requested = origins[0].reference.byDigest(digest)
@@ -196,5 +199,16 @@ package struct ImageManifest: Sendable {
         case .chunkd(let image): return try image.traceBlobs()
         case .ordinary: return devices.map { .init(digest: $0.layer.archive, chunks: $0.index.index.count) }
         }
+    }
+}
+
+extension Manifest {
+    /// For a manifest that is not a model's: nil if it is meant as an image.
+    fileprivate var reasonItIsNoImage: String? {
+        let first: String = layers.first?.mediaType ?? ""
+        let hasImageLayers: Bool = first == MediaTypes.bootstrap || MediaTypes.layerCompression(first) != nil
+        if hasImageLayers || MediaTypes.isConfig(config.mediaType) { return nil }
+        return
+            "its type is \(OCISpecError.quote(artifactType ?? config.mediaType)), so it is neither an image nor a model"
     }
 }
