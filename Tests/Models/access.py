@@ -59,6 +59,21 @@ def gated_peers(bed: Testbed) -> None:
 
 
 @scenario
+def contradicted_pin(bed: Testbed) -> None:
+    """a cached digest is refused under another layout, selection, commit or repository"""
+    files = bed.model(1)
+    bed.publish(files)
+    reply = bed.node.control("mount", bed.reference, bed.node.mount_point())
+    pinned, digest = reply["pinnedReference"], reply["manifestDigest"]
+    commit = bed.publish(files | {"new.txt": b"new"})
+    bed.publish(files, suffix="-other")
+    for reference in (f"{pinned}?layout=hub-cache", f"{pinned}?include=*.safetensors", f"{bed.reference}@{commit}@{digest}",
+                      f"{bed.reference}-other@main@{digest}"):
+        expect_refusal(bed.node, f"expected {digest}", reference)
+    expect_files(bed.node.mount(pinned), files)
+
+
+@scenario
 def claimed_digest(bed: Testbed) -> None:
     """an artifact that merely names a gated file's digest gets it neither from the node nor from a peer"""
     files = {WEIGHTS: bed.weights(5)}

@@ -28,6 +28,8 @@ package struct ImageResolver {
         if DigestPrefix(text) != nil { return (try await stored(text), nil) }
         let reference = try Reference(text)
         let name = Self.canonical(reference)
+        // The Hub's answer gives the same error as on a node without the model.
+        if await contradictsStoredModel(reference) { return (try await loader.fetchManifest(reference), name) }
         var known = await recorder.knownManifest(of: name)
         // A reference with a digest does not prove that its registry has given the image, so proven repositories come
         // first.
@@ -52,6 +54,22 @@ package struct ImageResolver {
                 metadata: ["reference": "\(name)", "manifest": "\(known)", "error": "\(error)"])
             return (try await loader.manifest(known, [origin]), name)
         }
+    }
+
+    /// Whether a Hub reference pins a stored manifest of another repository, commit or layout, or with unselected files.
+    private func contradictsStoredModel(_ reference: Reference) async -> Bool {
+        guard reference.isHub, let digest: Digest = reference.digest,
+            let stored: RawManifest = await loader.stored(digest, [])
+        else { return false }
+        let origin: ImageOrigin = ImageOrigin(reference: reference, provenAt: 0)
+        guard let model: ImageManifest = try? ImageManifest(digest: digest, bytes: stored.bytes, origins: [origin]),
+            let snapshot: HubSnapshot = HubSnapshot(annotations: model.document.annotations),
+            snapshot.repository == reference.repository, snapshot.layout == reference.selection.layout
+        else { return true }
+        if let revision: String = reference.tag, HubRevision.isGitID(revision), revision != snapshot.commit {
+            return true
+        }
+        return model.files.compactMap(snapshot.publishedPath).contains { !reference.selection.matches($0) }
     }
 
     private nonisolated func fetchPromptly(_ reference: Reference) async throws -> ImageManifest {
