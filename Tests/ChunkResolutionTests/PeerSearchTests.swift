@@ -52,11 +52,11 @@ import Testing
         #expect(first.peer == order[9] && first.wait == .zero && !first.fetch)
     }
 
-    @Test func theRootWaitsOnlyForItsFirstChildAndOnlyForAPiece() {
+    @Test func theRootWaitsForEightNodesAndOnlyForAPiece() {
         #expect(requests(.part, .first, rank: 0).isEmpty && requests(.blob, .first, rank: 0).isEmpty)
         #expect(requests(.document, .first, rank: 0).map(\.wait) == [.zero, .zero, .zero, .zero])
         let piece = requests(.piece, .first, rank: 0)
-        #expect(piece.map(\.peer) == [order[1]] && piece.allSatisfy { $0.wait > .zero && !$0.fetch })
+        #expect(piece.map(\.peer) == Array(order[1...8]) && piece.allSatisfy { $0.wait > .zero && !$0.fetch })
     }
 
     @Test func aPartIsRequestedFromParentAndGrandparent() {

@@ -58,6 +58,8 @@ package struct PeerSearch: Sendable {
     /// Limit of one request for a piece, and the time after which a peer that failed is asked for it again.
     private static let pieceTime: Duration = .seconds(10)
     private static let pieceRest: Duration = .milliseconds(300)
+    /// Nodes that the root of a piece's tree asks before the origin. Any may have begun before it knew of the root.
+    private static let childrenAsked: Int = 8
     private static let pause: Duration = .milliseconds(200)
     private static let forever: Duration = .seconds(1 << 30)
 
@@ -67,7 +69,6 @@ package struct PeerSearch: Sendable {
     private var timeLeft: Duration
     /// The peers that were asked, and the time from which each may be asked again.
     private var resting: [NodeName: Duration] = [:]
-    /// The root of a piece's tree asks this many children: one may have begun first, and its record lags.
     private var childrenLeft: Int
     private var began: Duration = .zero
 
@@ -75,12 +76,12 @@ package struct PeerSearch: Sendable {
     /// - Parameter segment: the tree that fetches it, if that is not the usual one of its kind.
     package init(
         _ kind: Kind, _ round: Round, number: Int = 0, of count: Int = 1, in id: WireID, bytes: Int = 0,
-        within time: Duration? = nil, segment: UInt64? = nil, children: Int = 1
+        within time: Duration? = nil, segment: UInt64? = nil
     ) {
         (self.kind, self.round, timeLeft) = (kind, round, time ?? Self.forever)
         let tree: UInt64 = segment ?? kind.segment(of: number)
         item = .init(blob: id, segment: tree, chunk: number, chunkCount: count, bytes: bytes)
-        childrenLeft = kind == .piece && round == .first ? children : 0
+        childrenLeft = kind == .piece && round == .first ? Self.childrenAsked : 0
     }
 
     /// How long one request waits for a peer that is getting the object. A live node responds by then.

@@ -24,8 +24,6 @@ package final class FileSharing: Sendable {
 
     /// Time for one piece from all peers. It includes the wait for a connection behind the other pieces.
     private static let pieceTime: Duration = .seconds(60)
-    /// Nodes that the root of a tree asks before the origin. Any of them may have begun before it knew of the root.
-    private static let childrenAsked: Int = 8
     /// Limit of the time between the end of a pull and the opening of its model, in which its downloads still serve.
     private static let handoverTime: Duration = .seconds(10)
 
@@ -109,7 +107,7 @@ package final class FileSharing: Sendable {
         var download: PartDownload = .init(view: view, client: client, digest: nil, size: UInt64(size), file: buffer)
         var search: PeerSearch = PeerSearch(
             .piece, round, number: piece, of: file.pieceCount, in: file.id, bytes: size, within: Self.pieceTime,
-            segment: file.tree(of: piece), children: Self.childrenAsked)
+            segment: file.tree(of: piece))
         var last: NodeName?
         while let (asked, peer) = await view.next(in: &search, avoiding: reputation.avoided(now: view.now)) {
             var request: PartRequest = file.request(piece, asker: view.own, holder: peer.name)
