@@ -31,13 +31,8 @@ extension ImageReader {
     /// any other kind of artifact.
     package func model(_ manifest: Manifest, bytes: [UInt8], named name: String) async throws -> OrdinaryImage? {
         guard FileList.isModel(manifest: bytes) else {
-            let first: String = manifest.layers.first?.mediaType ?? ""
-            let hasImageLayers: Bool = first == MediaTypes.bootstrap || MediaTypes.layerCompression(first) != nil
-            if hasImageLayers || MediaTypes.isConfig(manifest.config.mediaType) { return nil }
-            throw ImageBuildError(
-                .badSource,
-                "\(name) has the type \(OCISpecError.quote(manifest.artifactType ?? manifest.config.mediaType)): it is "
-                    + "neither an image nor a ModelPack, ORAS, Docker Model Runner or Ollama artifact")
+            guard let reason: String = manifest.reasonItIsNoImage else { return nil }
+            throw ImageBuildError(.badSource, "\(name): \(reason)")
         }
         let config: [UInt8] =
             FileList.needsConfig(manifest: bytes)

@@ -15,6 +15,15 @@ extension Manifest {
     package var hubCommit: String? { HubSnapshot(annotations: annotations)?.commit }
     /// The digest of the published artifact of which this manifest is a selection.
     package var selectedFrom: Digest? { annotations[ModelAnnotations.selectedFrom].flatMap { Digest($0) } }
+
+    /// For a manifest that is not a model's: nil if it is meant as an image.
+    package var reasonItIsNoImage: String? {
+        let first: String = layers.first?.mediaType ?? ""
+        let hasImageLayers: Bool = first == MediaTypes.bootstrap || MediaTypes.layerCompression(first) != nil
+        if hasImageLayers || MediaTypes.isConfig(config.mediaType) { return nil }
+        let kind: String = OCISpecError.quote(artifactType ?? config.mediaType)
+        return "its type is \(kind), so it is neither an image nor a model"
+    }
 }
 
 /// A commit of a Hub repository in one layout. Value type.

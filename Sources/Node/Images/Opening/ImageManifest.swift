@@ -201,14 +201,3 @@ package struct ImageManifest: Sendable {
         }
     }
 }
-
-extension Manifest {
-    /// For a manifest that is not a model's: nil if it is meant as an image.
-    fileprivate var reasonItIsNoImage: String? {
-        let first: String = layers.first?.mediaType ?? ""
-        let hasImageLayers: Bool = first == MediaTypes.bootstrap || MediaTypes.layerCompression(first) != nil
-        if hasImageLayers || MediaTypes.isConfig(config.mediaType) { return nil }
-        return
-            "its type is \(OCISpecError.quote(artifactType ?? config.mediaType)), so it is neither an image nor a model"
-    }
-}
