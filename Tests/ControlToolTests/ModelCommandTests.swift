@@ -100,4 +100,18 @@ import Testing
         #expect(try AnswerSchema.read().problems(of: answer, as: "mount") == [])
         await agent.end()
     }
+
+    @Test(arguments: [
+        ("mount --revision v2 hf://o/m /mnt/m", "hf://o/m@v2"), ("prefetch hf://o/m --revision=v2", "hf://o/m@v2"),
+        ("mount --include a b hf://o/m /mnt/m", "--include 'a' --include 'b'"),
+        ("mount hf://o/m /mnt/m --exclude a b c", "--exclude 'a' --exclude 'b'"),
+        ("image ls --include a b hf://o/m", "--include 'a' --include 'b'"),
+        ("mount --include a dir hf://o/m", "the image comes first"),
+        ("mount --persist https://huggingface.co/o/m/tree/v2 /mnt/m", "hf://o/m@v2"),
+    ])
+    func aUsageErrorSaysWhatToType(line: String, advice: String) async throws {
+        let words: [String] = line.split(separator: " ").map { String($0) }
+        let run = try await ChunkctlRun.run(words + ["--socket", "/nonexistent"])
+        #expect(run.status == 2 && run.errors.contains(advice), "\(run.errors)")
+    }
 }

@@ -29,7 +29,7 @@ import Testing
         ("hf://o/m@a@b", "branch"), ("hf://o/m@sha256:12", "64"), ("hf://o/m?token=secret", "include=GLOB"),
         ("hf://o/m?include=%", "percent"), ("hf://o/m?include=", "empty"), ("hf://o/m?layout=x", "hub-cache"),
         ("hf://o/m?exclude=a@\(digest)", "before '?'"), ("r.example/m?layout=hub-cache", "hf://"),
-        ("https://huggingface.co/o/m", "hf://"),
+        ("hf://o/m/", "trailing '/'"),
     ])
     func errorsGiveAdvice(typed: String, advice: String) throws {
         let error = try #require(throws: OCISpecError.self) { try Reference(typed) }
@@ -60,5 +60,15 @@ import Testing
         for mistaken in ["hf://org/model@main", "hf://org/", "org/model"] {
             #expect(RepositoryPattern.covering(mistaken).contains { $0.matches("hf://org/model") })
         }
+    }
+
+    @Test(arguments: [
+        ("o/m/", "o/m"), ("o/m?token=secret", "o/m"), ("o/m#usage", "o/m"), ("o/m/tree/v2/onnx", "o/m@v2"),
+        ("gpt2/blob/main/config.json", "gpt2@main"), ("o/m/tree/refs%2Fpr%2F7", "o/m@refs/pr/7"),
+        ("o/m/tree/refs/pr/7", "o/m@refs/pr/7"), ("datasets/o/m", "ORG/MODEL[@REVISION]"), ("", "ORG/MODEL[@REVISION]"),
+    ])
+    func aPastedURLIsAnsweredWithItsReference(path: String, meant: String) throws {
+        let error = try #require(throws: OCISpecError.self) { try Reference("https://huggingface.co/" + path) }
+        #expect(error.message.hasSuffix("write hf://\(meant)"))
     }
 }

@@ -113,8 +113,8 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         guard let mark = bytes.firstRange(of: Array("://".utf8)) else { return bytes[...] }
         let rest: ArraySlice<UInt8> = bytes[mark.upperBound...]
         guard bytes[..<mark.lowerBound].elementsEqual("docker".utf8) else {
-            if rest.starts(with: "huggingface.co/".utf8) {
-                throw OCISpecError(.invalidReference, "for a model on the Hub, write hf://ORG/MODEL[@REVISION]")
+            if let meant: String = HubName.suggestion(forPage: rest) {
+                throw OCISpecError(.invalidReference, "for a model on the Hub, write \(meant)")
             }
             // The rest is not quoted if it has user information, which may be a password.
             let hasUser: Bool = rest.prefix { $0 != UInt8(ascii: "/") }.contains(UInt8(ascii: "@"))

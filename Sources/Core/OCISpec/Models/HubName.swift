@@ -13,6 +13,9 @@ struct HubName {
 
     init(_ bytes: ArraySlice<UInt8>) throws(OCISpecError) {
         var parts: [ArraySlice<UInt8>] = bytes.split(separator: UInt8(ascii: "@"), omittingEmptySubsequences: false)
+        guard !parts.contains(where: { $0.last == UInt8(ascii: "/") }) else {
+            throw Self.invalid("remove the trailing '/'")
+        }
         repository = try Self.repository(parts.removeFirst())
         if let last = parts.last, last.starts(with: "sha256:".utf8) {
             digest = Digest(String(decoding: parts.removeLast(), as: UTF8.self))
@@ -23,6 +26,24 @@ struct HubName {
             throw Self.invalid("expected one branch, tag or commit of up to \(Self.maxRevisionLength) bytes after '@'")
         }
         revision = decoded
+    }
+
+    /// What to write instead of the URL of a page on the Hub, given without its scheme. Nil for another host.
+    static func suggestion(forPage url: ArraySlice<UInt8>) -> String? {
+        let page: ArraySlice<UInt8> = url.prefix { $0 != UInt8(ascii: "#") }
+        let parts: [String] = page.split(separator: UInt8(ascii: "/")).map { String(decoding: $0, as: UTF8.self) }
+        let hosts: [String] = ["huggingface.co", "www.huggingface.co", "hf.co"]
+        guard let host: String = parts.first, hosts.contains(host) else { return nil }
+        let views: [String] = ["tree", "blob", "resolve", "commit"]
+        let view: Int = parts.dropFirst(2).firstIndex(where: { views.contains($0) }) ?? parts.count
+        var name: String = parts[1..<min(view, 3)].joined(separator: "/")
+        if view + 1 < parts.count {
+            let length: Int = parts[view + 1] == "refs" ? 3 : 1
+            let revision: String = parts.dropFirst(view + 1).prefix(length).joined(separator: "/")
+            name += "@" + revision
+        }
+        let meant: Reference? = try? Reference(scheme + name)
+        return meant?.description ?? "hf://ORG/MODEL[@REVISION]"
     }
 
     /// The reference is not quoted, since it may have the form `USER:TOKEN@…`.

@@ -58,13 +58,13 @@ struct MountCommand: AsyncParsableCommand {
 
     func validate() throws {
         func isImage(_ text: String) -> Bool { (try? Reference(text)) != nil || DigestPrefix(text) != nil }
-        if !isImage(reference), isImage(directory) {
+        if !isImage(reference), !reference.contains("://"), isImage(directory) {
             throw ValidationError("the image comes first: chunkctl mount \(directory) \(reference)")
         }
         if let wait, Units.duration(wait) == nil {
             throw ValidationError("--wait: expected a duration such as 60s, found \"\(wait.prefix(80))\"")
         }
-        if persist, reference.hasPrefix("hf://") || reference.contains("?") {
+        if persist, reference.contains("://") || reference.contains("?") {
             do { _ = try Reference(reference) } catch { throw ValidationError(error.message) }
         }
         if persist, (try? Reference(reference)) == nil {

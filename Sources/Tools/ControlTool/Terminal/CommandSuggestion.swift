@@ -1,4 +1,5 @@
 import ArgumentParser
+import OCISpec
 import Settings
 
 /// Suggests a command for a mistyped one.
@@ -9,12 +10,51 @@ enum CommandSuggestion {
         "logs": "events", "prune": "gc", "convert": "image build", "push": "image build",
     ]
 
-    /// Returns the error itself, or a clearer one if `arguments` name no command.
+    /// Returns the error itself, or a clearer one if `arguments` name no command or use the syntax of `hf download`.
     static func clearer(_ error: any Error, _ arguments: [String]) -> any Error {
-        guard Chunkctl.exitCode(for: error) == .validationFailure, let message = message(arguments) else {
+        guard Chunkctl.exitCode(for: error) == .validationFailure else {
+            // `image ls` and `image cat` take a stray pattern for the image.
+            guard (error as? OCISpecError)?.code == .missingRegistry, let advice: String = patternAdvice(arguments)
+            else { return error }
+            return ValidationError(advice)
+        }
+        guard let advice: String = message(arguments) ?? revisionAdvice(arguments) ?? patternAdvice(arguments) else {
             return error
         }
-        return ValidationError(message)
+        return ValidationError(advice)
+    }
+
+    private static func revisionAdvice(_ arguments: [String]) -> String? {
+        let own: [String] = Array(arguments.prefix { $0 != "--" })
+        guard let index: Int = own.firstIndex(where: { $0 == "--revision" || $0.hasPrefix("--revision=") }) else {
+            return nil
+        }
+        let attached: String = String(own[index].dropFirst("--revision=".count))
+        let revision: String = attached.isEmpty ? own.dropFirst(index + 1).first ?? "" : attached
+        let references: [Reference] = own.compactMap { try? Reference($0) }
+        let model: Reference? = references.first(where: { $0.isHub })
+        let meant: Reference? = try? model?.at(.tag(revision))
+        let example: String = meant?.description ?? "hf://ORG/MODEL@REVISION"
+        return "there is no --revision; the revision is part of the reference: \(example)"
+    }
+
+    /// Nil unless the command is valid without the words that follow the value of `--include` or `--exclude`.
+    private static func patternAdvice(_ arguments: [String]) -> String? {
+        func isImage(_ word: String) -> Bool { (try? Reference(word)) != nil }
+        var kept: [String] = []
+        var advice: String?
+        for word in arguments {
+            let option: String = kept.dropLast().last ?? ""
+            let isOptionOrPath: Bool = word.hasPrefix("-") || word.hasPrefix("/") || word.hasPrefix("./")
+            guard option == "--include" || option == "--exclude", !isOptionOrPath, !isImage(word) else {
+                kept.append(word)
+                continue
+            }
+            let example: String = "\(option) '\(kept[kept.count - 1])' \(option) '\(word)'"
+            if advice == nil { advice = "\(option) takes one pattern, in quotes; repeat it for more: \(example)" }
+        }
+        guard advice != nil, kept.contains(where: isImage), (try? Chunkctl.parseAsRoot(kept)) != nil else { return nil }
+        return advice
     }
 
     /// The message for an unknown command; nil when the words name a command.
