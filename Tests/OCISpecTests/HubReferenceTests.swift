@@ -71,4 +71,9 @@ import Testing
         let error = try #require(throws: OCISpecError.self) { try Reference("https://huggingface.co/" + path) }
         #expect(error.message.hasSuffix("write hf://\(meant)"))
     }
+
+    @Test func aQuotedPathKeepsOnlyVisibleCharacters() {
+        #expect(OCISpecError.quote(path: "模型/é\u{1B}\u{9B}\u{202E}\u{2028}.txt") == "'模型/é????.txt'")
+        #expect(OCISpecError.quote(path: String(repeating: "é", count: 500)).count == 63)
+    }
 }

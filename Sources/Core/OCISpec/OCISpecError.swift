@@ -33,6 +33,20 @@ package struct OCISpecError: Error, Equatable, Sendable, CustomStringConvertible
         let shown: [UInt8] = text.utf8.prefix(limit).map { (0x20...0x7E).contains($0) ? $0 : UInt8(ascii: "?") }
         return "'" + String(decoding: shown, as: UTF8.self) + (text.utf8.count > limit ? "…'" : "'")
     }
+
+    /// The same for a file's name, which keeps its visible non-ASCII characters.
+    package static func quote(path: String) -> String {
+        let limit: Int = 120
+        var shown: String = ""
+        for scalar in path.unicodeScalars {
+            guard shown.utf8.count < limit else { return "'" + shown + "…'" }
+            switch scalar.properties.generalCategory {
+            case .control, .format, .lineSeparator, .paragraphSeparator, .privateUse, .unassigned: shown += "?"
+            default: shown.unicodeScalars.append(scalar)
+            }
+        }
+        return "'" + shown + "'"
+    }
 }
 
 /// Limits on what OCISpec parses. Documents as a whole are bounded by `Limits.maxManifestSize` before they get here.

@@ -90,7 +90,7 @@ package struct FileSelection: Hashable, Sendable {
             throw OCISpecError(.limitExceeded, "too many patterns for \(paths.count) files: use fewer or shorter ones")
         }
         if paths.contains(where: matches) { return }
-        let examples: String = paths.prefix(8).map { OCISpecError.quote($0) }.joined(separator: ", ")
+        let examples: String = paths.prefix(8).map { OCISpecError.quote(path: $0) }.joined(separator: ", ")
         throw OCISpecError(
             .noMatchingFile,
             "no file matches the include and exclude patterns. It has \(examples)"

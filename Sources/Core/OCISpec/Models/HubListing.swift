@@ -163,6 +163,6 @@ package struct HubListing: Sendable {
     }
 
     private static func invalid(_ path: String, _ what: String) -> OCISpecError {
-        OCISpecError(.invalidDocument, "file \(OCISpecError.quote(path)) \(what)")
+        OCISpecError(.invalidDocument, "file \(OCISpecError.quote(path: path)) \(what)")
     }
 }

@@ -51,7 +51,7 @@ struct HubResolver: Sendable {
     }
 
     private func entry(for file: HubFile, _ small: [String: FileContent]) throws(RegistryError) -> FileList.File {
-        let subject: String = "\(reference.name): file \(OCISpecError.quote(file.path))"
+        let subject: String = "\(reference.name): file \(OCISpecError.quote(path: file.path))"
         switch file.content {
         case .lfs(let digest): return FileList.File(path: file.path, size: file.size, digest: digest)
         case .hidden: throw RegistryError(.unauthorized, "\(subject) cannot be verified: the listing hides its SHA-256")

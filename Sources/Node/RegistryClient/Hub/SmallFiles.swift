@@ -151,7 +151,7 @@ extension RegistryClient {
         }
         throw RegistryError(
             .digestMismatch,
-            "\(access.reference.name): file \(OCISpecError.quote(file.path)) hashes to git id \(found), "
+            "\(access.reference.name): file \(OCISpecError.quote(path: file.path)) hashes to git id \(found), "
                 + "expected \(file.gitID ?? "")")
     }
 }
