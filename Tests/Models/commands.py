@@ -60,6 +60,17 @@ def selection(bed: Testbed) -> None:
 
 
 @scenario
+def unmatched_pattern(bed: Testbed) -> None:
+    """a pattern that selects no file causes a warning, in either layout"""
+    bed.publish(bed.model())
+    for layout in ("flat", "hub-cache"):
+        model = ["--include", "config.json", "--include", "*.safetensor", "--layout", layout, bed.reference]
+        for command in (["image", "ls", *model], ["prefetch", *model], ["mount", *model, str(bed.node.mount_point())]):
+            result = bed.node.attempt(*command)
+            expect_equal((result.returncode, re.findall(rb"'(.*)' selects no file", result.stderr)), (0, [b"*.safetensor"]))
+
+
+@scenario
 def unusual_files(bed: Testbed) -> None:
     """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
     files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}

@@ -44,6 +44,8 @@ package struct PrefetchReply: Codable, Equatable, Sendable {
     package var commit: String?
     /// For a model: a reference that always gives these files. Nil if the request named only a digest.
     package var pinnedReference: String?
+    /// For a model: the include patterns that select no file. Nil if there are none.
+    package var unmatchedPatterns: [String]?
 
     package init(
         reference: String, manifestDigest: Digest, chunks: UInt64, filledChunks: UInt64, fetchedBytes: UInt64,

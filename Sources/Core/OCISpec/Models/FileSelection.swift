@@ -1,3 +1,5 @@
+import ChunkModel
+
 /// Which files of a model are wanted, and where they appear: docs/internals/formats/hub.md, "References". Value type.
 package struct FileSelection: Hashable, Sendable {
     package enum Layout: String, CaseIterable, Sendable {
@@ -81,6 +83,21 @@ package struct FileSelection: Hashable, Sendable {
         let scalars: [Unicode.Scalar] = Glob.scalars(path)
         return (included.isEmpty || included.contains { $0.matches(scalars) })
             && !excluded.contains { $0.matches(scalars) }
+    }
+
+    /// The include patterns that select no file of `manifest`, which was generated for this selection; nil if none.
+    package func unmatchedPatterns(in manifest: [UInt8]) -> [String]? {
+        guard include.count > 1, let list: FileList = try? FileList(manifest: manifest) else { return nil }
+        var paths: [String] = list.files.map(\.path)
+        if let snapshot: HubSnapshot = HubSnapshot(annotations: list.annotations) {
+            paths = list.files.compactMap { snapshot.publishedPath(of: $0) }
+        }
+        for name in list.archives.compactMap(\.path) { paths += [name, name + "/"] }
+        // Bounds the work of matching.
+        do { try check(paths) } catch { return nil }
+        let scalars: [[Unicode.Scalar]] = paths.map(Glob.scalars)
+        let unmatched: [Int] = include.indices.filter { !scalars.contains(where: included[$0].matches) }
+        return unmatched.isEmpty ? nil : unmatched.map { include[$0] }
     }
 
     /// Throws unless at least one of a model's paths is selected.

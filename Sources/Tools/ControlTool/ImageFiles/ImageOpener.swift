@@ -31,6 +31,9 @@ package struct ImageOpener: Sendable {
             return try await body(try await files(location, reader, descriptor.digest, manifest, bytes, work))
         }
         if let model = try await reader.model(manifest, bytes: bytes, named: location.description) {
+            if case .registry(let reference) = location {
+                ModelRequests.warn(unmatched: reference.selection.unmatchedPatterns(in: bytes))
+            }
             let opener: ModelOpener = await modelOpener(
                 location, reader, manifest.selectedFrom ?? descriptor.digest, work)
             return try await body(try await opener.open(model, digest: descriptor.digest))

@@ -29,6 +29,7 @@ struct PrefetchCommand: AsyncParsableCommand {
             try await client.prefetch(request) { progress.show($0) }
         }
         progress.end()
+        ModelRequests.warn(unmatched: reply.unmatchedPatterns)
         try Console.show(reply, as: common.output) {
             "complete: \(reply.chunks) chunks, \(reply.filledChunks) of them new, "
                 + "\(Table.bytes(reply.fetchedBytes)) fetched in \(Table.seconds(reply.seconds))"

@@ -112,6 +112,7 @@ struct MountCommand: AsyncParsableCommand {
         // chunkgate uses the resolved path too.
         let stateDirectory = Directory.resolved(try common.settings().stateDirectory)
         let reply = try await mount(client, stateDirectory, target, attempts: Self.maxAttempts)
+        ModelRequests.warn(unmatched: reply.unmatchedPatterns)
         if persist { try await self.persist(reply, at: target) }
         try Console.show(Versioned(reply, more: ["directory": target]), as: common.output) {
             "mounted \(reference) on \(target): \(Table.bytes(reply.rawBytes)) in \(reply.chunks) chunks, "

@@ -48,4 +48,10 @@ enum ModelRequests {
         }
         return pairs.isEmpty ? "" : "\n" + Table.pairs(pairs)
     }
+
+    static func warn(unmatched patterns: [String]?) {
+        for pattern in patterns ?? [] {
+            Console.note("chunkctl: warning: --include \(OCISpecError.quote(path: pattern)) selects no file")
+        }
+    }
 }
