@@ -71,6 +71,18 @@ def unmatched_pattern(bed: Testbed) -> None:
 
 
 @scenario
+def token_origin(bed: Testbed) -> None:
+    """the error for a malformed or rejected token names its variable or file"""
+    bed.publish(bed.model(), "private")
+    file = bed.scratch / "token"
+    for token, problem in (("two words", "is malformed"), ("unknown", "does not give access")):
+        for variable in ("HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"):
+            expect_refusal(bed.node, f"from {variable} {problem}", bed.reference, **{variable: token})
+        file.write_text(token)
+        expect_refusal(bed.node, re.escape(f"from {file} {problem}"), bed.reference, HF_TOKEN_PATH=str(file))
+
+
+@scenario
 def unusual_files(bed: Testbed) -> None:
     """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
     files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}

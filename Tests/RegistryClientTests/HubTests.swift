@@ -67,6 +67,8 @@ import Testing
         #expect(await client.refusal("hf://o/m@v9").contains("revision 'v9' was not found"))
         #expect(await client.refusal("hf://o/m?include=*.gguf").contains("no file matches"))
         #expect(await client.refusal(as: RequestCredentials(hubToken: "a\r\nb")).contains("malformed"))
+        let pod: RequestCredentials = RequestCredentials(hubToken: "a b", isExclusive: true)
+        #expect(await client.refusal(as: pod).contains("the volume's Secret is malformed"))
         try await hub.set(#""corrupt":["README.md"]"#)
         #expect(await client.refusal().contains("'README.md' hashes to git id"))
         try await hub.restrict("gated")

@@ -110,7 +110,8 @@ extension RegistryClient {
             throw RegistryError(.configuration, "a volume cannot choose the Hub's endpoint")
         }
         let endpoint: HubEndpoint = try hubEndpoint(given.hubEndpoint)
-        var token: HubToken? = try HubToken(Array((given.hubToken ?? "").utf8), from: "the request")
+        let place: String = given.isExclusive ? "the volume's Secret" : "the request"
+        var token: HubToken? = try HubToken(Array((given.hubToken ?? "").utf8), from: place)
         if token == nil, !given.isExclusive { token = try await nodeToken(for: endpoint) }
         return HubAccess(endpoint: endpoint, reference: reference, token: token, isExclusive: given.isExclusive)
     }

@@ -20,6 +20,7 @@ package struct HubConfiguration: Sendable {
 package struct HubEnvironment: Equatable, Sendable, CustomStringConvertible {
     package let endpoint: String?
     private var token: String?
+    private var tokenVariable: String = "HF_TOKEN"
     private var tokenFile: String?
     /// Whether a variable names the file or its directory.
     private var isFileNamed: Bool = false
@@ -28,7 +29,8 @@ package struct HubEnvironment: Equatable, Sendable, CustomStringConvertible {
         func value(_ name: String) -> String? { variables[name].flatMap { $0.isEmpty ? nil : $0 } }
         endpoint = value("HF_ENDPOINT")
         if ["1", "ON", "YES", "TRUE"].contains(value("HF_HUB_DISABLE_IMPLICIT_TOKEN")?.uppercased() ?? "") { return }
-        token = value("HF_TOKEN") ?? value("HUGGING_FACE_HUB_TOKEN")
+        let names: [String] = ["HF_TOKEN", "HUGGING_FACE_HUB_TOKEN"]
+        if let name: String = names.first(where: { value($0) != nil }) { (token, tokenVariable) = (value(name), name) }
         let cache: String = value("XDG_CACHE_HOME") ?? "~/.cache"
         let named: String? = value("HF_TOKEN_PATH") ?? value("HF_HOME").map { $0 + "/token" }
         let path: String = named ?? cache + "/huggingface/token"
@@ -38,7 +40,7 @@ package struct HubEnvironment: Equatable, Sendable, CustomStringConvertible {
 
     /// Unless `isRequired`, a token file in the default place that cannot be read counts as missing.
     package func source(isRequired: Bool = false) -> HubTokenSource? {
-        if let token, !token.allSatisfy(\.isWhitespace) { return HubTokenSource(.variable(token)) }
+        if let token, !token.allSatisfy(\.isWhitespace) { return HubTokenSource(.variable(token, name: tokenVariable)) }
         return tokenFile.map { HubTokenSource(.file($0, isRequired: isRequired || isFileNamed)) }
     }
 

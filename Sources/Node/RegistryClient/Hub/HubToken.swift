@@ -24,7 +24,7 @@ struct HubToken: Equatable, Sendable, CustomStringConvertible {
 /// A token in a variable, or in a file that may appear, change and disappear. Thread-safe.
 package final class HubTokenSource: Sendable {
     package enum Place: Equatable, Sendable {
-        case variable(String)
+        case variable(String, name: String)
         /// Unless `isRequired`, a file that cannot be read counts as missing.
         case file(String, isRequired: Bool)
     }
@@ -33,6 +33,14 @@ package final class HubTokenSource: Sendable {
     private let last: Mutex<(token: HubToken?, stamp: FileStamp?, time: ContinuousClock.Instant)?> = Mutex(nil)
 
     package init(_ place: Place) { self.place = place }
+
+    /// The name of the variable, or the path of the file.
+    package var origin: String {
+        switch place {
+        case .variable(_, let name): name
+        case .file(let path, _): path
+        }
+    }
 
     var exists: Bool { if case .file(let path, _) = place { FileStamp(path: path) != nil } else { true } }
 
@@ -56,7 +64,7 @@ package final class HubTokenSource: Sendable {
     /// Blocks. If the file can no longer be read, its last token stays in use.
     func read() throws(RegistryError) -> HubToken? {
         switch place {
-        case .variable(let text): return try HubToken(Array(text.utf8), from: "HF_TOKEN")
+        case .variable(let text, let name): return try HubToken(Array(text.utf8), from: name)
         case .file(let path, let isRequired):
             let stamp: FileStamp? = FileStamp(path: path)
             var token: HubToken? = last.withLock { $0?.token }

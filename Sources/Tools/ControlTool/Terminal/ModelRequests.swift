@@ -31,6 +31,12 @@ enum ModelRequests {
             {
                 throw ControlError(error.code, error.message, hint: "to keep your token: sudo --preserve-env=HF_TOKEN")
             }
+            // chunkd does not know where the caller's token came from.
+            let vague: String = "the token from the request"
+            if error.message.contains(vague), let origin: String = HubEnvironment(Environment.all).source()?.origin {
+                let message: String = error.message.replacing(vague, with: "the token from " + origin)
+                throw ControlError(error.code, message, hint: error.hint)
+            }
             guard error.code == .notFound, isLocal, let images = try? await client.images().images else { throw error }
             let similar: [Reference] = images.flatMap(\.references).compactMap { try? Reference($0) }.filter {
                 $0.name == reference.name && ($0.isHub || $0.selection != reference.selection)
