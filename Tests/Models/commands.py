@@ -83,6 +83,15 @@ def token_origin(bed: Testbed) -> None:
 
 
 @scenario
+def readable_errors(bed: Testbed) -> None:
+    """errors of image ls and cat name the model once, and its files as they are spelled"""
+    bed.publish({"模型.txt": b"a"})
+    for command in ("ls", "cat"):
+        message = bed.node.attempt("image", command, "--include", "*.gguf", bed.reference, "a").stderr.decode()
+        assert message.count(bed.reference) == 1 and "'模型.txt'" in message, message
+
+
+@scenario
 def unusual_files(bed: Testbed) -> None:
     """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
     files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}

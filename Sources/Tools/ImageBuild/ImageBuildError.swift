@@ -44,5 +44,11 @@ package struct ImageBuildError: Error, Sendable, CustomStringConvertible {
 
     /// The cause as a metric label from a closed set.
     package var reason: String { code.rawValue }
-    package var description: String { cause.map { "\(message): \($0)" } ?? message }
+
+    /// The message is omitted if the cause begins with it.
+    package var description: String {
+        guard let cause else { return message }
+        let text: String = "\(cause)"
+        return text.hasPrefix(message) ? text : "\(message): \(text)"
+    }
 }

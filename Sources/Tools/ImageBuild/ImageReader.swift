@@ -109,5 +109,6 @@ func registryFailure(_ error: any Error, _ reference: Reference) -> ImageBuildEr
         case .digestMismatch, .sizeMismatch: .corruptSource
         default: .registry
         }
-    return ImageBuildError(mine, reference.description, cause: error)
+    let isNamed: Bool = "\(error)".hasPrefix(reference.name)
+    return ImageBuildError(mine, isNamed ? reference.name : reference.description, cause: error)
 }
