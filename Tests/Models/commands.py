@@ -92,6 +92,17 @@ def readable_errors(bed: Testbed) -> None:
 
 
 @scenario
+def image_column(bed: Testbed) -> None:
+    """tables abbreviate a pinned reference, and JSON does not"""
+    commit = bed.publish(bed.model())
+    pinned = bed.nodes[1].control("prefetch", bed.reference)["pinnedReference"]
+    bed.node.mount(pinned)
+    table = bed.node.attempt("images").stdout.decode()
+    assert f"{bed.reference}@{commit[:8]}…  " in table, table
+    assert pinned in json.dumps(bed.node.control("images"))
+
+
+@scenario
 def unusual_files(bed: Testbed) -> None:
     """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
     files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}

@@ -114,8 +114,9 @@ struct GarbageCommand: AsyncParsableCommand {
             let size = Table.bytes(reply.freedBytes)
             let total = reply.dryRun ? "would remove \(images) and free \(size)" : "removed \(images), freed \(size)"
             if reply.removed.isEmpty { return total }
-            let rows = reply.removed.map { item in
-                [item.references.first ?? "-", item.manifestDigest.short, Table.bytes(item.freedBytes)]
+            let rows: [[String]] = reply.removed.map { item in
+                let name: String = ImagesText.abbreviated(item.references.first ?? "-")
+                return [name, item.manifestDigest.short, Table.bytes(item.freedBytes)]
             }
             return Table.render(header: ["IMAGE", "DIGEST", "SIZE"], rows: rows, right: [2]) + "\n" + total
         }

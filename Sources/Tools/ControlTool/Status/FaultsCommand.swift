@@ -38,12 +38,12 @@ enum FaultsText {
 
     static func text(_ reply: FaultsReply) -> String {
         guard !reply.blocked.isEmpty else { return "no reader is blocked" }
-        let rows = reply.blocked.map { reader in
-            [
+        let rows: [[String]] = reply.blocked.map { reader in
+            let image: String = ImagesText.abbreviated(reader.image ?? reader.blob?.short ?? "-")
+            return [
                 reader.pid == 0 ? "-" : "\(reader.pid)", reader.command ?? "-",
                 reader.container.map { String($0.prefix(containerLength)) } ?? "-",
-                reader.image ?? reader.blob?.short ?? "-",
-                "\(reader.chunk)", Table.seconds(reader.blockedSeconds), reader.step, source(reader),
+                image, "\(reader.chunk)", Table.seconds(reader.blockedSeconds), reader.step, source(reader),
                 reader.sourceSeconds.map(Table.seconds) ?? "-",
                 reader.asked.isEmpty ? "-" : reader.asked.joined(separator: ", "),
             ]

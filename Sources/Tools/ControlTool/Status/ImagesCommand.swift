@@ -114,9 +114,26 @@ enum ImagesText {
             header: ["IMAGE", "DIGEST", "STATE", "SIZE", "HERE", "%"], rows: rows, right: [3, 4, 5])
     }
 
-    /// The first reference, and the number of others.
+    /// The first reference, and the number of others. A model's pinned reference counts only if it has no other name.
     static func name(_ references: [String]) -> String {
-        (references.first ?? "-") + (references.count > 1 ? " (+\(references.count - 1))" : "")
+        let unpinned: [String] = references.filter { !($0.hasPrefix("hf://") && $0.contains("@sha256:")) }
+        let names: [String] = unpinned.isEmpty ? references : unpinned
+        return abbreviated(names.first ?? "-") + (names.count > 1 ? " (+\(names.count - 1))" : "")
+    }
+
+    /// Shortens the commit and the digest of an `hf://` reference, which take 113 columns.
+    static func abbreviated(_ text: String) -> String {
+        guard let reference: Reference = try? Reference(text), reference.isHub else { return text }
+        var shown: String = text
+        if let digest: Digest = reference.digest {
+            let short: String = reference.tag == nil ? "@sha256:\(digest.hex.prefix(8))…" : ""
+            shown = shown.replacing("@" + digest.description, with: short)
+        }
+        if let commit: String = reference.tag, HubRevision.isGitID(commit) {
+            let short: String = "\(commit.prefix(8))…"
+            shown = shown.replacing(commit, with: short)
+        }
+        return shown
     }
 
     private static func state(of image: ImageSummary) -> String {
