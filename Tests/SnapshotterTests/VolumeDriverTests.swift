@@ -131,6 +131,16 @@ final class VolumeDriverTests {
         #expect(!Directory.exists(target))
     }
 
+    @Test("a registry's refusal points only to the pod's Secret")
+    func registryRefusal() async throws {
+        try start()
+        for advice in [", but none are configured for it: docs/use/registries.md", ". See docs/use/registries.md"] {
+            let line: String = #"{"error":{"code":"unauthorized","message":"denied\#(advice)"}}"#
+            let error: RPCError? = await publish([Self.response(line)])
+            #expect(error?.message.hasPrefix("denied; check that the Secret") == true)
+        }
+    }
+
     @Test("only the directories of pods are touched")
     func targets() async throws {
         try start()

@@ -94,6 +94,8 @@ struct VolumeAgent: Sendable {
     /// chunkd's hints are for the node's administrator, so the pod's owner gets different ones.
     private static func error(_ refusal: Refusal, _ source: VolumeSource) -> RPCError {
         let text: String = TerminalText.escaped(refusal.message)
+            .replacing(", but none are configured for it: docs/use/registries.md", with: "")
+            .replacing(". See docs/use/registries.md", with: "")
         let message: String = String(decoding: text.utf8.prefix(maxMessageBytes), as: UTF8.self)
         let advice: String =
             source.credentials == nil
