@@ -103,6 +103,18 @@ def image_column(bed: Testbed) -> None:
 
 
 @scenario
+def files_by_digest(bed: Testbed) -> None:
+    """image cat reads a version by its digest after the branch has moved"""
+    files = bed.model()
+    bed.publish(files)
+    digest = bed.node.control("prefetch", bed.reference)["manifestDigest"]
+    bed.publish(bed.model())
+    expect_equal(bed.node.attempt("image", "cat", digest, "config.json").stdout, files["config.json"])
+    bed.node.control("prefetch", bed.reference)
+    expect_equal(bed.node.attempt("image", "cat", digest, "config.json").stdout, files["config.json"])
+
+
+@scenario
 def unusual_files(bed: Testbed) -> None:
     """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
     files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}

@@ -54,6 +54,11 @@ package struct ConnectionOptions: ParsableArguments {
                     : "no image on this node has the digest \(text)",
                 hint: "chunkctl images lists them")
         }
-        return "\(try Reference(name).pinned(to: found[0].manifestDigest))"
+        let digest: Digest = found[0].manifestDigest
+        // The Hub cannot be asked for a digest, and a branch may have moved.
+        let references: [Reference] = found[0].references.compactMap { try? Reference($0) }
+        let atCommit: Reference? = references.first(where: { $0.isHub && HubRevision.isGitID($0.tag ?? "") })
+        let chosen: Reference = try atCommit ?? Reference(name)
+        return chosen.pinned(to: digest).description
     }
 }
