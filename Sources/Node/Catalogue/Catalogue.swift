@@ -240,7 +240,10 @@ package final class Catalogue: Sendable {
         func rows(_ sql: String) throws -> [Row] {
             try Row.fetchAll(try database.cachedStatement(sql: sql), arguments: [hex])
         }
-        let references: [String] = try rows("SELECT name FROM reference WHERE manifest = ? ORDER BY name").map { $0[0] }
+        // The first name is the one that people see, so a model's branch comes before its pinned reference.
+        let references: [String] = try rows(
+            "SELECT name FROM reference WHERE manifest = ? ORDER BY name LIKE 'hf://%@sha256:%', name"
+        ).map { $0[0] }
         let blobs = try rows(
             """
             SELECT digest, indexDigest, rawSize, chunkCount FROM imageBlob JOIN blob ON blob.id = imageBlob.blob

@@ -28,13 +28,12 @@ package struct ImageResolver {
         if DigestPrefix(text) != nil { return (try await stored(text), nil) }
         let reference = try Reference(text)
         let name = Self.canonical(reference)
-        // The Hub's answer gives the same error as on a node without the model.
-        if await contradictsStoredModel(reference) { return (try await loader.fetchManifest(reference), name) }
-        var known = await recorder.knownManifest(of: name)
+        var known: Digest? = await lastKnownImage(reference)
         // A reference with a digest does not prove that its registry has given the image, so proven repositories come
         // first.
         let origin = ImageOrigin(reference: reference, provenAt: 0)
-        let named: Digest? = await imageDigest(in: reference)
+        // Only the Hub can tell whether a digest belongs to a commit and a selection.
+        let named: Digest? = reference.isHub ? nil : await imageDigest(in: reference)
         if let digest = known ?? named, reference.digest != nil {
             // A request's credentials are kept for later reads only once the origin has accepted them.
             guard RegistryClient.requester != nil else { return (try await loader.manifest(digest, [origin]), name) }
@@ -56,20 +55,12 @@ package struct ImageResolver {
         }
     }
 
-    /// Whether a Hub reference pins a stored manifest of another repository, commit or layout, or with unselected files.
-    private func contradictsStoredModel(_ reference: Reference) async -> Bool {
-        guard reference.isHub, let digest: Digest = reference.digest,
-            let stored: RawManifest = await loader.stored(digest, [])
-        else { return false }
-        let origin: ImageOrigin = ImageOrigin(reference: reference, provenAt: 0)
-        guard let model: ImageManifest = try? ImageManifest(digest: digest, bytes: stored.bytes, origins: [origin]),
-            let snapshot: HubSnapshot = HubSnapshot(annotations: model.document.annotations),
-            snapshot.repository == reference.repository, snapshot.layout == reference.selection.layout
-        else { return true }
-        if let revision: String = reference.tag, HubRevision.isGitID(revision), revision != snapshot.commit {
-            return true
-        }
-        return model.files.compactMap(snapshot.publishedPath).contains { !reference.selection.matches($0) }
+    /// The image that the origin last returned for a reference. A commit of the Hub is found by its pinned reference.
+    package func lastKnownImage(_ reference: Reference) async -> Digest? {
+        if let known = await recorder.knownManifest(of: reference.canonical) { return known }
+        guard reference.isHub, reference.digest == nil, HubRevision.isGitID(reference.tag ?? "") else { return nil }
+        let records: [CatalogueImage] = await recorder.images()
+        return records.first { $0.references.contains(reference.pinned(to: $0.manifest).canonical) }?.manifest
     }
 
     private nonisolated func fetchPromptly(_ reference: Reference) async throws -> ImageManifest {
@@ -127,7 +118,7 @@ package struct ImageResolver {
             digest = try await only(manifests.isEmpty ? await images(inIndex: prefix.matches) : manifests, text)
         } else {
             let reference = try Reference(text)
-            let known = await recorder.knownManifest(of: Self.canonical(reference))
+            let known: Digest? = await lastKnownImage(reference)
             let named: Digest? = await imageDigest(in: reference)
             if known == nil, let named, table.states[named] == nil {
                 digest = try await only(await images(inIndex: { $0 == named }), text)

@@ -54,12 +54,13 @@ package final class ImageRecorder {
 
     /// Lets a name stand for an image, which is here now. Until then it stands for the one before.
     func record(_ name: String?, of manifest: ImageManifest, _ blobs: [BlobParts]) async {
-        guard let name, await knownManifest(of: name) != manifest.digest else { return }
-        await record(manifest, blobs, name)
-        // A selection from an artifact is pinned by the artifact's digest, which is not the digest of this image.
-        if manifest.document.selectedFrom != nil, let reference = try? Reference(name) {
-            await record(manifest, blobs, reference.pinned(to: manifest.digest, manifest: manifest.document).canonical)
+        guard let name else { return }
+        var names: [String] = [name]
+        // A generated manifest cannot be requested by its digest, so it also gets the name that reproduces it.
+        if let reference = try? Reference(name), reference.isHub || manifest.document.selectedFrom != nil {
+            names.append(reference.pinned(to: manifest.digest, manifest: manifest.document).canonical)
         }
+        for name in names where await knownManifest(of: name) != manifest.digest { await record(manifest, blobs, name) }
     }
 
     /// Records the image before the gate has it. A crash in between leaves an unneeded record, and not an image whose
