@@ -87,15 +87,6 @@ extension RegistryClient {
         return try await read.stream(progress, bypassingCaches: bypassingCaches, self)
     }
 
-    func proveHubAccess(to blob: Descriptor, of reference: Reference) async throws(RegistryError) {
-        let location: HubRecords.Location = try await hubLocation(of: blob.digest, in: reference)
-        guard let path = location.path else { return }
-        let read: HubRead = try HubRead(
-            path, id: location.gitID ?? blob.digest.hex, size: blob.size, at: location.commit,
-            try await hubAccess(to: reference))
-        _ = try await read.bytes(0..<1, self)
-    }
-
     /// Records where the files of a Hub model are. `gitIDs` is nil if the list does not come from the Hub just now.
     func record(_ list: FileList, of reference: Reference, gitIDs: [Digest: String]?) async {
         guard let snapshot = HubSnapshot(annotations: list.annotations), snapshot.repository == reference.repository

@@ -76,7 +76,6 @@ extension RegistryClient {
     /// Reads one byte of a blob from its origin, past this node's caches, on behalf of the current requester.
     package func proveAccess(to blob: Descriptor, of reference: Reference) async throws(RegistryError) {
         guard blob.size > 0 else { return }
-        if reference.isHub { return try await proveHubAccess(to: blob, of: reference) }
         // An exclusive client has no caches from other requests, and may depend on a mirror.
         let isShared: Bool = try exclusiveClient(for: reference) == nil
         _ = try await self.blob(blob, range: 0..<1, of: reference, bypassingCaches: isShared)
