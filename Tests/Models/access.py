@@ -1,12 +1,16 @@
 """Tokens, and who gets a gated or private model."""
 
+import gzip
 import json
+import subprocess
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
 import rig
+from artifacts import tar
 from hub import Hub
-from hub_cluster import HOST, TIMEOUT, Node
+from hub_cluster import HOST, REGISTRY, TIMEOUT, Node
 from support import (
     OTHER_TOKEN, SAMPLES, SECRET, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
     sha256)
@@ -71,6 +75,22 @@ def contradicted_pin(bed: Testbed) -> None:
                       f"{bed.reference}-other@main@{digest}"):
         expect_refusal(bed.node, f"expected {digest}", reference)
     expect_files(bed.node.mount(pinned), files)
+    narrow = bed.node.control("prefetch", "--include", "*.json", bed.reference)
+    expect_refusal(bed.node, f"expected {narrow['manifestDigest']}", narrow["pinnedReference"].split("?")[0])
+
+
+@scenario
+def moved_branch(bed: Testbed) -> None:
+    """a version keeps its pinned reference when its branch moves, and is found by its commit"""
+    files = bed.model(1)
+    commit = bed.publish(files)
+    old = bed.node.control("prefetch", bed.reference)
+    bed.publish(files | {"README.md": b"new"})
+    new = bed.node.control("prefetch", bed.reference)
+    expect_equal({image["manifestDigest"]: image["references"] for image in bed.node.images()}, {
+        old["manifestDigest"]: [old["pinnedReference"]], new["manifestDigest"]: [f"{bed.reference}@main", new["pinnedReference"]]})
+    expect_equal(bed.node.control("verify", f"{bed.reference}@{commit}")["badChunks"], 0)
+    expect_equal(bed.node.attempt("image", "cat", old["manifestDigest"], "README.md").stdout, files["README.md"])
 
 
 @scenario
@@ -120,6 +140,36 @@ def volumes(bed: Testbed) -> None:
     with closing(Hub(HOST)) as other:
         expect_refusal(node, "token", f"{bed.reference}-other", HF_ENDPOINT=other.endpoint)
         expect_equal({entry["authorization"] for entry in other.log}, {None})
+
+
+@scenario
+def claimed_layer(bed: Testbed) -> None:
+    """a volume gets a tar layer or a native blob from the node or a peer only if its own repository serves the data"""
+    def archive(suffix: str, encode: Callable[[bytes], bytes]) -> str:
+        layer = bed.push_blob(encode(tar(files)), f"application/vnd.cncf.model.weight.v1.{suffix}", WEIGHTS)
+        return bed.push_modelpack([layer], [f"sha256:{sha256(tar(files))}"])
+
+    def native(compression: str) -> str:
+        name = f"{REGISTRY}/{bed.repository}:{compression}"
+        bed.node.control("image", "build", bed.write(files), name, "--plain-http", "--compression", compression)
+        return name
+
+    for push, *arguments in [(archive, "tar", bytes), (archive, "tar+gzip", gzip.compress),
+                             (archive, "tar+zstd", lambda data: subprocess.check_output(["zstd"], input=data, timeout=TIMEOUT)),
+                             (native, "raw"), (native, "zstd")]:
+        files = {WEIGHTS: bed.weights(6)}
+        reference = push(*arguments)
+        manifest = json.loads(bed.registry_file(bed.node.control("prefetch", reference)["manifestDigest"]).read_bytes())
+        stored = bed.registry_file(max(manifest["layers"], key=lambda layer: layer["size"])["digest"])
+        content = stored.read_bytes()
+        # Headers and seek tables are easy to guess.
+        stored.write_bytes(content[:4096] + bytes(len(content) - 8192) + content[-4096:])
+        for node in bed.nodes[:2]:
+            reply = post(node, "volumes", {"reference": reference})
+            assert "does not match" in reply.get("error", {}).get("message", ""), (arguments, reply)
+        stored.write_bytes(content)
+        for node in bed.nodes[:2]:
+            expect_files(Path(post(node, "volumes", {"reference": reference})["result"]["mountPath"]), files)
 
 
 @scenario

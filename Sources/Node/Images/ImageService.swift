@@ -71,6 +71,7 @@ package struct ImageService: Sendable {
     package let evictor: Evictor
     package let space: SpaceManager
     package let opener: ImageOpener
+    package let challenge: OriginChallenge
     package let containers: ContainerImages
     package let sync: GateSync
     package let stranded: StrandedImages
@@ -108,6 +109,7 @@ package struct ImageService: Sendable {
         opener = ImageOpener(
             parts: parts, table: table, locks: locks, kinds: ImageKinds(parts: parts, puller: images, models: models),
             resolver: resolver, recorder: recorder, peers: peers, space: space, hydrator: hydrator, replayer: replayer)
+        challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
         containers = ContainerImages(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
         stranded = StrandedImages(parts, table, space)

@@ -27,10 +27,10 @@ package struct LayerSource: ChunkSource {
 
     package func begin(_ request: SourceRequest) -> SourceExchange? {
         auditor?.note(request)
-        guard case .archive = request.description.form else { return source.begin(request) }
+        guard case .archive(let compression) = request.description.form else { return source.begin(request) }
         let resumed = Signal()
         return SourceExchange(resume: { resumed.wake() }) { sink in
-            do { return try await read(request, resumed, sink) } catch { return Self.unreadable(error) }
+            do { return try await read(request, compression, resumed, sink) } catch { return Self.unreadable(error) }
         }
     }
 
@@ -42,7 +42,8 @@ package struct LayerSource: ChunkSource {
     }
 
     private func read(
-        _ request: SourceRequest, _ resumed: Signal, _ sink: @escaping SourceExchange.Sink
+        _ request: SourceRequest, _ compression: MediaTypes.LayerCompression, _ resumed: Signal,
+        _ sink: @escaping SourceExchange.Sink
     ) async throws -> RangeEnd {
         let data = try await layers.data(of: request.blob.blob)
         let isWhole = request.storedRange == 0..<request.stored.size
@@ -59,7 +60,13 @@ package struct LayerSource: ChunkSource {
         }()
         // The window of a place may have to come from disk. It is read while the request is under way.
         let reader: LayerReader
-        do { reader = try await work.run { try Self.reader(request, data, at: entrance) } } catch {
+        do {
+            reader = try await work.run {
+                try Self.reader(
+                    request.plan.chunks, request.description.layout, compression, data, at: entrance,
+                    isChecked: request.plan.bypassCaches)
+            }
+        } catch {
             pieces.stop()
             return Self.unreadable(error, usesPlaces: false)
         }
@@ -110,16 +117,15 @@ package struct LayerSource: ChunkSource {
         return place.firstByte == request.storedRange.lowerBound ? (places, place) : nil
     }
 
-    /// Makes the reader for a request. It blocks.
-    private static func reader(
-        _ request: SourceRequest, _ data: LayerData, at entrance: (KnownLayers.Places, LayerPlaces.Place)?
+    /// Makes the reader for chunks of a layer. It blocks.
+    static func reader(
+        _ chunks: Range<Int>, _ layout: BlobLayout, _ compression: MediaTypes.LayerCompression, _ data: LayerData,
+        at entrance: (KnownLayers.Places, LayerPlaces.Place)?, isChecked: Bool
     ) throws -> LayerReader {
-        guard case .archive(let compression) = request.description.form else { preconditionFailure("no archive") }
-        let (layout, plan) = (request.description.layout, request.plan)
         let decoder = try entrance.map { try LayerDecoder(compression, at: $1, window: try $0.window(of: $1)) }
         return LayerReader(
             try decoder ?? LayerDecoder(compression),
-            .init(layout.rawRange(of: plan.chunks), of: data, from: entrance?.1.archive ?? 0),
-            checking: plan.bypassCaches ? plan.chunks.map { layout.index[$0] } : nil)
+            .init(layout.rawRange(of: chunks), of: data, from: entrance?.1.archive ?? 0),
+            checking: isChecked ? chunks.map { layout.index[$0] } : nil)
     }
 }

@@ -68,7 +68,11 @@ final class Mounter: Sendable {
                     }
                 } prepare: { manifest in
                     try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
-                        try await tracking(manifest.digest) { try await images.opener.pull(manifest, progress: $0) }
+                        let pulled: ImageManifest = try await tracking(manifest.digest) {
+                            try await images.opener.pull(manifest, progress: $0)
+                        }
+                        try await images.challenge.check(pulled)
+                        return pulled
                     }
                 }
             }
@@ -78,8 +82,9 @@ final class Mounter: Sendable {
     /// A pinned model that is on the node needs no Hub. That lets /etc/fstab, which has no token, mount a gated one.
     private func requester(of request: MountRequest) async -> Requester? {
         guard let requester = Requester.administrator(request.hub, for: request.reference) else { return nil }
-        guard request.hub?.token == nil, (try? Reference(request.reference))?.digest != nil else { return requester }
-        return (try? await images.resolver.storedDigest(request.reference)) == nil ? requester : nil
+        guard request.hub?.token == nil, let reference = try? Reference(request.reference), reference.digest != nil
+        else { return requester }
+        return await images.resolver.lastKnownImage(reference) == nil ? requester : nil
     }
 
     /// - Parameter prepare: runs between resolving and mounting.
@@ -106,6 +111,7 @@ final class Mounter: Sendable {
             rawBytes: info.rawSize, blobs: info.blobs.count, chunks: info.chunkCount,
             residentChunks: info.residentCount, alreadyMounted: wasMounted, seconds: start.secondsElapsed)
         (reply.commit, reply.pinnedReference) = resolved.modelVersion(requestedAs: reference)
+        reply.unmatchedPatterns = (try? Reference(reference))?.selection.unmatchedPatterns(in: resolved.bytes)
         return reply
     }
 

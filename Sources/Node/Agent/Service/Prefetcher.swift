@@ -82,6 +82,7 @@ struct Prefetcher {
             filledChunks: whole.reduce(outcome.filled) { $0 + UInt64($1.chunkCount) },
             fetchedBytes: outcome.fetchedBytes + pulled.withLock { $0 }, seconds: start.secondsElapsed)
         (reply.commit, reply.pinnedReference) = manifest.modelVersion(requestedAs: reference)
+        reply.unmatchedPatterns = (try? Reference(reference))?.selection.unmatchedPatterns(in: manifest.bytes)
         return reply
     }
 

@@ -33,7 +33,7 @@ package struct BlobDescription: Sendable {
     /// Repositories of one image that has the blob, the best first; never empty.
     let origins: [ImageOrigin]
     /// Digest and size of the stored blob.
-    let stored: Descriptor
+    package let stored: Descriptor
     package let form: StoredForm
     /// The manifest of the image.
     package let manifest: Digest

@@ -1,0 +1,108 @@
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Concurrency
+import Fetching
+import HTTPTransfer
+import ImageFormat
+import Integrity
+import LazyIndex
+import OCISpec
+import RegistryClient
+import Synchronization
+import Zstandard
+
+/// Makes a volume's repository serve one chunk of each tar layer and native blob: docs/operate/security.md, "Models".
+///
+/// A tenant's own registry can list any digest, and the data would then come from this node or its peers. Thread-safe.
+package final class OriginChallenge: Sendable {
+    private struct Claim: Hashable {
+        let repository: String
+        let blob: BlobKey
+    }
+
+    private static let blobsAtOnce: Int = 4
+    private static let requestSize: UInt64 = 2 << 20
+    /// Limit of remembered results. Forgetting one costs a chunk.
+    private static let maxProven: Int = 4096
+
+    private let kinds: ImageKinds
+    private let layers: KnownLayers
+    private let work: WorkQueue
+    private let proven: Mutex<Set<Claim>> = Mutex([])
+
+    init(_ kinds: ImageKinds, _ layers: KnownLayers, work: WorkQueue) {
+        (self.kinds, self.layers, self.work) = (kinds, layers, work)
+    }
+
+    /// Throws unless the requested repository of a pulled image serves its data to the current requester.
+    package func check(_ manifest: ImageManifest) async throws {
+        let origin: Reference = manifest.requested
+        let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: false)
+        // The files of models have their own proof: FileAccess.
+        _ = try await blobs.filter { !$0.isFile }.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
+            let claim: Claim = Claim(repository: origin.name, blob: blob.key)
+            if proven.withLock({ $0.contains(claim) }) { return }
+            try await check(blob, at: origin)
+            proven.withLock { proven in
+                if proven.count >= Self.maxProven { proven = [] }
+                proven.insert(claim)
+            }
+        }
+    }
+
+    private func check(_ blob: BlobParts, at origin: Reference) async throws {
+        let layout: BlobLayout = blob.description.layout
+        guard layout.index.count > 0 else { return }
+        // The choice is fixed, so that retries cannot find a chunk that the tenant happens to know.
+        let chunk: Int = layout.isStream ? 0 : layout.index.count / 2
+        for isRetry in [false, true] {
+            if try await serves(chunk, of: blob, origin, isRetry: isRetry) { return }
+        }
+        throw RegistryError(
+            .digestMismatch,
+            "\(origin.name) serves data for \(blob.description.storedDigest) that does not match the image")
+    }
+
+    /// A retry bypasses caches and gzip checkpoints, since either may be at fault.
+    private func serves(_ chunk: Int, of blob: BlobParts, _ origin: Reference, isRetry: Bool) async throws -> Bool {
+        let (layout, stored): (BlobLayout, Descriptor) = (blob.description.layout, blob.description.stored)
+        let planned: Range<UInt64> = layout.storedRange(of: chunk..<chunk + 1)
+        func read(_ range: Range<UInt64>) async throws -> [UInt8] {
+            try await kinds.parts.registry.blob(stored, range: range, of: origin, bypassingCaches: isRetry)
+        }
+        guard case .archive(let compression) = blob.description.form else {
+            let bytes: [UInt8] = try await read(planned)
+            return await work.run { (try? Self.verify(bytes, layout.index[chunk], isFrame: layout.hasFrames)) != nil }
+        }
+        var rest: Range<UInt64> = isRetry ? 0..<stored.size : planned
+        let data: LayerData = try await layers.data(of: blob.key.blob)
+        let places: KnownLayers.Places? = rest.lowerBound == 0 ? nil : await layers.places(of: stored.digest)
+        let reader: LayerReader? = await work.run {
+            try? LayerSource.reader(
+                chunk..<chunk + 1, layout, compression, data, at: places.map { ($0, $0.table.place(of: chunk)) },
+                isChecked: true)
+        }
+        guard let reader else { return false }
+        while !reader.isComplete, !rest.isEmpty {
+            let end: UInt64 = min(rest.upperBound, rest.lowerBound + Self.requestSize)
+            reader.decoder.add(try await read(rest.lowerBound..<end))
+            rest = end..<rest.upperBound
+            do { _ = try await work.run { try reader.pass { _ in .continue } } } catch {
+                if (error as? ZstandardError)?.code == .busy { throw error }
+                return false
+            }
+        }
+        return reader.isComplete
+    }
+
+    private static func verify(_ stored: [UInt8], _ entry: ChunkIndex.Entry, isFrame: Bool) throws {
+        var raw: [UInt8] = isFrame ? [UInt8](repeating: 0, count: entry.size) : stored
+        if isFrame {
+            try stored.withUnsafeBytes { frame in
+                try raw.withUnsafeMutableBytes { try FrameDecompressor().decompress(frame, into: $0) }
+            }
+        }
+        try raw.withUnsafeBytes { _ = try VerifiedChunk(checking: $0, against: entry) }
+    }
+}
