@@ -104,6 +104,9 @@ def claimed_digest(bed: Testbed) -> None:
     stored.write_bytes(bytes(len(files[WEIGHTS])))
     for node in bed.nodes[:2]:
         expect_refusal(node, "digest|match|sha256", artifact)
+    record = b"chunkd file 1\0" + bytes.fromhex(sha256(files[WEIGHTS])) + len(files[WEIGHTS]).to_bytes(8, "little")
+    archive = bed.push_blob(gzip.compress(tar({WEIGHTS: b"x"})), "application/vnd.cncf.model.weight.v1.tar+gzip", WEIGHTS)
+    expect_refusal(bed.node, "kind that its manifest declares", bed.push_modelpack([archive], [f"sha256:{sha256(record)}"]))
     expect_files(gated, files)
     stored.write_bytes(files[WEIGHTS])
     expect_files(bed.node.mount(artifact), files)

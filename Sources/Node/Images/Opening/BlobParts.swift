@@ -54,6 +54,10 @@ struct BlobParts: Sendable {
         _ layer: OrdinaryImage.Layer, _ known: ImageManifest.LayerIndex, _ places: LayerPlaces?,
         of manifest: ImageManifest
     ) throws(AgentError) {
+        // Otherwise a model's file could be named as a tar layer, which needs no key.
+        guard known.index.file == layer.file else {
+            throw AgentError(.image, "layer \(layer.archive) is not of the kind that its manifest declares")
+        }
         key = BlobKey(blob: layer.archive, index: known.digest)
         indexBytes = known.bytes
         if layer.isFile {
