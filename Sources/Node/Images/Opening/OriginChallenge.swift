@@ -38,7 +38,7 @@ package final class OriginChallenge: Sendable {
     /// Throws unless the requested repository of a pulled image serves its data to the current requester.
     package func check(_ manifest: ImageManifest) async throws {
         let origin: Reference = manifest.requested
-        let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: false)
+        let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: true)
         // The files of models have their own proof: FileAccess.
         _ = try await blobs.filter { !$0.isFile }.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
             let claim: Claim = Claim(repository: origin.name, blob: blob.key)
@@ -55,7 +55,7 @@ package final class OriginChallenge: Sendable {
         let layout: BlobLayout = blob.description.layout
         guard layout.index.count > 0 else { return }
         // The choice is fixed, so that retries cannot find a chunk that the tenant happens to know.
-        let chunk: Int = layout.isStream ? 0 : layout.index.count / 2
+        let chunk: Int = layout.index.count / 2
         for isRetry in [false, true] {
             if try await serves(chunk, of: blob, origin, isRetry: isRetry) { return }
         }
