@@ -47,6 +47,17 @@ import Testing
         #expect(await !restarted.isAnonymous(try Reference("\(name)@\(StandInRegistry.digest)")))
     }
 
+    @Test func anOpenManifestDoesNotMakeProtectedFilesPublic() async throws {
+        let registry = try StandInRegistry(accepting: "pod", "manifests")
+        defer { registry.stop() }
+        let (client, reference) = (client(registry), try Reference(registry.host + "/a:1?include=*.bin"))
+        let file = FileList.File(path: "a.bin", size: 4, digest: SHA256.hash(Array("good".utf8)))
+        try registry.directory.write("manifest", try FileList(files: [file]).canonicalManifest())
+        let request = RequestCredentials(username: "u", password: "pod", isExclusive: true)
+        let model = try await client.model("\(reference)", as: request)
+        #expect(await !client.isAnonymous(reference.byDigest(model.descriptor.digest)))
+    }
+
     @Test(arguments: ["none", "pod"]) func aSelectionIsAsPublicAsItsArtifact(password: String) async throws {
         let registry = try StandInRegistry(accepting: password)
         defer { registry.stop() }

@@ -22,7 +22,7 @@ final class StandInRegistry: Sendable {
     var host: String { server.host }
     var requests: [String] { server.log.split(separator: "\n").filter { $0.hasPrefix("REQUEST") }.map(String.init) }
 
-    /// `passwords` are those of the user `u`; `none` allows anonymous requests.
+    /// `passwords` are those of the user `u`; `none` allows anonymous requests, and `manifests` only for those.
     init(accepting passwords: String..., tls: TestPKI? = nil) throws {
         directory = try TemporaryDirectory()
         try directory.write("manifest", Self.manifest)
@@ -61,7 +61,7 @@ final class StandInRegistry: Sendable {
                 if self.path.startswith("/token"):
                     if password != "none" and password not in accepted: return self.send(401)
                     return self.send(200, {}, json.dumps({"token": password}).encode())
-                if password not in accepted:
+                if password not in accepted and not ("manifests" in accepted and "/manifests/" in self.path):
                     if password != "none" and status != "401": return self.send(int(status))
                     challenge = 'Basic realm="test"' if realm == "-" else 'Bearer realm="%s"' % realm
                     return self.send(401, {"WWW-Authenticate": challenge})

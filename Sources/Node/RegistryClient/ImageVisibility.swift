@@ -60,7 +60,8 @@ extension RegistryClient {
     ///
     /// Credentials in the node's configuration make an image private, since all nodes have them. Those from pulls and
     /// plugins differ between nodes and over time, so there the registry's answer to an anonymous request decides.
-    package func isAnonymous(_ reference: Reference) async -> Bool {
+    /// - Parameter model: the manifest, if it is a model's. A registry may show it and still protect the files.
+    package func isAnonymous(_ reference: Reference, model: Manifest? = nil) async -> Bool {
         let configuration: RegistryConfiguration = configuration
         if reference.isHub { return await configuration.visibility?.verdict(on: reference) == .anonymous }
         guard await hasNoConfiguredCredentials(reference) else {
@@ -73,11 +74,11 @@ extension RegistryClient {
         {
             return true
         }
-        return await isServedAnonymously(reference)
+        return await isServedAnonymously(reference, file: model?.layers.max { $0.size < $1.size })
     }
 
-    /// The recorded verdict, or else the answer to a HEAD request without any credentials.
-    package func isServedAnonymously(_ reference: Reference) async -> Bool {
+    /// The recorded verdict, or else the answer to a HEAD request, and to a read of `file`, without any credentials.
+    package func isServedAnonymously(_ reference: Reference, file: Descriptor? = nil) async -> Bool {
         let visibility: ImageVisibility? = configuration.visibility
         if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
         // A generated manifest cannot be requested by its digest.
@@ -85,7 +86,10 @@ extension RegistryClient {
         let anonymous: RegistryClient = RegistryClient(self, showing: .given(nil, registry: reference.registry))
         do {
             // A container waits for the answer, so the request is not retried.
-            _ = try await Self.$retriesEnd.withValue(.now) { try await anonymous.resolve(reference) }
+            try await Self.$retriesEnd.withValue(.now) {
+                _ = try await anonymous.resolve(reference)
+                if let file { try await anonymous.proveAccess(to: file, of: reference) }
+            }
         } catch {
             let code: RegistryError.Code? = (error as? RegistryError)?.code
             await visibility?.note(code == .unauthorized || code == .notFound ? .restricted : .untested, on: reference)

@@ -82,7 +82,7 @@ extension RegistryClient {
         let selected: FetchedManifest = try FetchedManifest(list)
         if let visibility {
             // The registry cannot be asked about a digest that it does not have.
-            let isPublic: Bool = await isAnonymous(reference.byDigest(named.descriptor.digest))
+            let isPublic: Bool = await isAnonymous(reference.byDigest(named.descriptor.digest), model: manifest)
             await visibility.note(
                 isPublic ? .anonymous : .restricted, on: reference.byDigest(selected.descriptor.digest))
         }

@@ -21,7 +21,7 @@ struct ImagePeers: Sendable {
         // Visibility is recorded per image, and origins from the catalogue have no digest.
         let reference: Reference = (origin ?? manifest.reference).byDigest(manifest.digest)
         return await policy.sharing(of: reference.name, manifest: manifest.bytes) {
-            await parts.registry.isAnonymous(reference)
+            await parts.registry.isAnonymous(reference, model: manifest.isModel ? manifest.document : nil)
         }
     }
 }

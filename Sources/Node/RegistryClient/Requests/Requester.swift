@@ -73,12 +73,10 @@ extension RegistryClient {
         await configuration.requestCredentials?.store(credential, for: image)
     }
 
-    /// Reads one byte of a blob from its origin, past this node's caches, on behalf of the current requester.
+    /// Reads the first bytes of a blob. This is a proof only on an exclusive or anonymous client, which has no caches.
     package func proveAccess(to blob: Descriptor, of reference: Reference) async throws(RegistryError) {
         guard blob.size > 0 else { return }
-        // An exclusive client has no caches from other requests, and may depend on a mirror.
-        let isShared: Bool = try exclusiveClient(for: reference) == nil
-        _ = try await self.blob(blob, range: 0..<1, of: reference, bypassingCaches: isShared)
+        _ = try await self.blob(blob, range: 0..<min(blob.size, 16), of: reference, bypassingCaches: false)
     }
 
     /// Whether `keepRecords` should be called now.
