@@ -34,6 +34,10 @@ def oras(bed: Testbed) -> None:
     selected = bed.node.control("mount", "--include", "*.safetensors", reference, bed.node.mount_point())
     for node in bed.nodes[:2]:
         expect_files(node.mount(selected["pinnedReference"]), {WEIGHTS: files[WEIGHTS]})
+    fstab = bed.scratch / "fstab"
+    persistent = bed.node.mount(selected["pinnedReference"], "--persist", LIBMOUNT_FSTAB=str(fstab))
+    assert pushed["digest"] in fstab.read_text(), fstab.read_text()
+    bed.node.control("umount", persistent, LIBMOUNT_FSTAB=str(fstab))
     bed.node.control("image", "extract", reference, bed.scratch / "out")
     expect_files(bed.scratch / "out", files)
 

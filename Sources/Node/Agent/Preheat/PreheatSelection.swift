@@ -12,10 +12,7 @@ struct PreheatSelection: Equatable {
         var isSelected: Bool?
 
         /// Whether the reference may resolve to another image later. A digest or a full commit hash cannot.
-        var canMove: Bool {
-            let revision: String = image.tag ?? ""
-            return image.digest == nil && !(image.isHub && revision.count == 40 && revision.allSatisfy(\.isHexDigit))
-        }
+        var canMove: Bool { image.digest == nil && !(image.isHub && HubRevision.isGitID(image.tag ?? "")) }
     }
 
     /// One per reference, in the order of the list.

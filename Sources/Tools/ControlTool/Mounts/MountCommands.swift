@@ -131,14 +131,9 @@ struct MountCommand: AsyncParsableCommand {
     /// At the next start, the same image is mounted if a digest was given, else the image that the tag names then.
     /// A model from the Hub always keeps its commit: resolving a branch may take a token, and none is available at boot.
     private func persist(_ reply: MountReply, at target: String) async throws {
-        var named: Reference = try Reference(reference)
-        if named.isHub, let commit = reply.commit {
-            let files: FileSelection = named.selection
-            named = try named.at(.tag(commit))
-                .selecting(include: files.include, exclude: files.exclude, layout: files.layout)
-        }
+        let named: Reference = try Reference(reference)
         let followsTag: Bool = digest == nil && named.digest == nil && !named.isHub
-        let image: String = followsTag ? reference : "\(named.pinned(to: reply.manifestDigest))"
+        let image: String = followsTag ? reference : reply.pinnedReference ?? "\(named.pinned(to: reply.manifestDigest))"
         // A model that has to be downloaded again can take longer than systemd's default of 90 s.
         let timeout: [String] = reply.pinnedReference == nil ? [] : ["x-systemd.mount-timeout=infinity"]
         try await PersistentMounts.add(image, at: target, options: persistentOptions() + timeout)
