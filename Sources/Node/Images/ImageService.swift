@@ -63,6 +63,7 @@ package struct ImageService: Sendable {
     package let table: ImageTable = ImageTable()
     package let locks: ImageLocks = ImageLocks()
     package let preheat: PreheatHolds = PreheatHolds()
+    private let sweeper: MetadataSweeper = MetadataSweeper()
     package let recorder: ImageRecorder
     package let resolver: ImageResolver
     package let queries: ImageQueries
@@ -138,6 +139,7 @@ package struct ImageService: Sendable {
             await space.rationSpace()
         }
         await recorder.tellLayerSources()
+        await sweeper.sweepIfDue(parts, table, locks)
         await stranded.report()
         await sync.retryUnserved()
     }

@@ -110,6 +110,25 @@ package struct ContentStore: Sendable {
         remove(.manifest, manifest)
     }
 
+    /// Removes the files of manifests that were last fetched before `time`, in Unix seconds, and never became an image.
+    func removeAbandoned(before time: Double, images: Set<Digest>) {
+        let names: [String] = ((try? Directory.names(directory)) ?? []).filter { $0.hasSuffix(".manifest") }
+        let all: [Digest] = names.compactMap { Digest(hex: $0.prefix(64)) }
+        let abandoned: Set<Digest> = Set(all).subtracting(images).filter { manifest in
+            var status: stat = stat()
+            return access(path(.image, manifest), F_OK) != 0 && stat(path(.manifest, manifest), &status) == 0
+                && Double(status.st_mtim.tv_sec) < time
+        }
+        guard !abandoned.isEmpty else { return }
+        let others: [Digest] = all.filter { !abandoned.contains($0) }
+        func indexes(_ manifest: Digest) -> [Digest] { image(manifest)?.blobs.map(\.index.digest) ?? [] }
+        for index in Set(abandoned.flatMap(indexes)).subtracting(others.flatMap(indexes)) { remove(.index, index) }
+        for manifest in abandoned {
+            removeTables(of: manifest, others: others)
+            removeDocuments(of: manifest, others: others)
+        }
+    }
+
     package func remove(_ kind: Kind, _ digest: Digest) { unlink(path(kind, digest)) }
 
     // MARK: - Image indexes
