@@ -43,8 +43,7 @@ final class ImageMounts: Sendable {
         try store.trust.refuseFalseLayers(among: image.layers)
         if try MountTable(store.directory).isMounted(image.digest) { return }
         let open = image.blobs.map(blobs.open)
-        // A model that was downloaded just now can be read directly only after a sync.
-        if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { for blob in open { syncer.sync(blob) } }
+        if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(settle) }
         try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
             do throws(SystemError) {
                 // The files are marked first. When the kernel opens a device, it decides whether reads of it will ever
@@ -61,6 +60,14 @@ final class ImageMounts: Sendable {
             }
         }
         log.log(.info, "mounted", ["image": "\(image.digest)", "path": image.mountPath])
+    }
+
+    /// A model that was downloaded just now can be read directly only after its sync and its proof. That of a file reads
+    /// no data, so it need not wait for `LayerProofs`.
+    private func settle(_ open: OpenBlob) {
+        syncer.sync(open)
+        guard open.blob.file != nil, open.blob.isVouched, open.blob.isComplete else { return }
+        if (try? store.layers.prove(open.blob)) == true, open.blob.isGraduated { syncer.graduate(open) }
     }
 
     /// Throws unless reads of absent data through an image's mount come to this process.
