@@ -88,7 +88,7 @@ final class LayerGate: Sendable {
         case .endLayer(let layer):
             let digest = models.withLock { $0.removeValue(forKey: layer)?.content.digest } ?? layer
             guard let bytes = drafts.withLock({ $0.removeValue(forKey: layer) }), SHA256.hash(bytes) == digest else {
-                return EIO
+                return digest == layer ? EIO : EBADMSG
             }
             complete.withLock { _ = $0.insert(layer) }
         default: return ENOENT

@@ -142,7 +142,9 @@ final class ModelTests {
 
     @Test func wrongBytesLeaveNothing() throws {
         let content = file("", [1, 2, 3]).content
-        for wrong: [UInt8] in [[], [1, 2], [1, 2, 4], [1, 2, 3, 0]] { #expect(try write(wrong, as: content) == EIO) }
+        for wrong: [UInt8] in [[], [1, 2], [1, 2, 4], [1, 2, 3, 0]] {
+            #expect(try write(wrong, as: content) == EBADMSG)
+        }
         for size in [0, Limits.maxFileSize + 1, .max] {
             #expect(try write([1], as: FileContent(digest: content.digest, size: size)) == EINVAL)
         }
@@ -151,7 +153,7 @@ final class ModelTests {
         #expect(try offer(try ChunkIndex(chunks: [(3, content.digest)]), as: content) == EINVAL)
         #expect(try stored("blobs") + stored("layers") == [])
         // Having the file does not make other bytes a proof of access.
-        #expect(try [write([1, 2, 3]), write([1, 2, 4], as: content, again: true)] == [0, EIO])
+        #expect(try [write([1, 2, 3]), write([1, 2, 4], as: content, again: true)] == [0, EBADMSG])
     }
 
     @Test func noImageGetsAFileByItsDigest() throws {

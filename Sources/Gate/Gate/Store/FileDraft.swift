@@ -44,7 +44,8 @@ final class FileDraft: Draft, @unchecked Sendable {
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
         let (offset, end): (UInt64, UInt64) = (hasher.size, hasher.size + UInt64(bytes.count))
         guard end <= content.size else {
-            throw StoreError(.digestMismatch, "file \(content.digest) has more than \(content.size) bytes", errno: EIO)
+            throw StoreError(
+                .digestMismatch, "file \(content.digest) has more than \(content.size) bytes", errno: EBADMSG)
         }
         try DiskFloor.check(data, path, for: bytes.count)
         let due: Range<UInt64>? = end - writtenBack >= Self.writebackSize ? writtenBack..<end : nil
@@ -67,7 +68,7 @@ final class FileDraft: Draft, @unchecked Sendable {
     func finish() throws(StoreError) -> ChunkIndex {
         let index: ChunkIndex
         do throws(FileMismatch) { index = try hasher.index(of: content) } catch {
-            throw StoreError(.digestMismatch, error.description, errno: EIO)
+            throw StoreError(.digestMismatch, error.description, errno: EBADMSG)
         }
         do throws(SystemError) {
             let padding: Int = Int(Blob.backingSize(content.size) - content.size)

@@ -188,7 +188,7 @@ final class FilePuller: Sendable {
             throw error
         }
         do throws(AgentError) { try await layers.gate.endLayer(layer) } catch {
-            guard error.errno == EIO else { throw error }
+            guard error.errno == EBADMSG else { throw error }
             return error
         }
         download.noteVerified()
