@@ -68,6 +68,7 @@ final class StandInRegistry: Sendable {
                 if "/manifests/" in self.path:
                     kind = {"Content-Type": "application/vnd.oci.image.manifest.v1+json"}
                     return self.send(200, kind, open(sys.argv[2] + "/manifest", "rb").read())
+                if self.headers["Range"] == "bytes=0-0": return self.send(206, {"Content-Range": "bytes 0-0/4"}, b"g")
                 self.send(206, {"Content-Range": "bytes 0-3/4"}, b"good")
         class Server(http.server.ThreadingHTTPServer):
             daemon_threads = True

@@ -73,10 +73,10 @@ extension RegistryClient {
         await configuration.requestCredentials?.store(credential, for: image)
     }
 
-    /// Reads the first bytes of a blob. This is a proof only on an exclusive or anonymous client, which has no caches.
+    /// Reads the first byte of a blob. This is a proof only on an exclusive or anonymous client, which has no caches.
     package func proveAccess(to blob: Descriptor, of reference: Reference) async throws(RegistryError) {
         guard blob.size > 0 else { return }
-        _ = try await self.blob(blob, range: 0..<min(blob.size, 16), of: reference, bypassingCaches: false)
+        _ = try await self.blob(blob, range: 0..<1, of: reference, bypassingCaches: false)
     }
 
     /// Whether `keepRecords` should be called now.
