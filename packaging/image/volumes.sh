@@ -23,6 +23,8 @@ install_driver() {
     options="--state-dir $STATE_DIR --control-socket $CONTROL_SOCKET --progress-seconds $CSI_PROGRESS_SECONDS --log-format json"
     if [ "$CSI" = true ] && [ "$LEAVING" = false ]; then
         kubelet_dir=${KUBELET_DIR:-$(kubelet_flag root-dir)}
+        # A kubelet that is restarting shows no flags.
+        [ -n "$kubelet_dir" ] || is_active kubelet.service || kubelet_dir=$(installed_kubelet_dir)
         kubelet_dir=${kubelet_dir:-/var/lib/kubelet}
     else
         remove_unused_driver
