@@ -246,3 +246,24 @@ def direct_io(bed: Testbed) -> None:
     expect_equal(len(copies), 2)
     rig.until(TIMEOUT, "only one copy is cached", lambda: usage.cached_bytes(copies) <= 1.25 * size)
     expect_at_most(bed.origin_bytes(file=WEIGHTS), size)
+
+
+@scenario
+def disk_image(bed: Testbed) -> None:
+    """with chunkd's rule, udev does not take a model's file for a disk of the host"""
+    def probe(*rules: Path) -> list[str]:
+        # udevadm writes links and a database even for a test.
+        script = """mount -t tmpfs none /run; mkdir -p /run/udev/rules.d /run/dev; cp -a /dev/$0 /dev/null /run/dev; mount --bind /run/dev /dev
+                    for rule; do cp "$rule" /run/udev/rules.d; done; udevadm test /sys/block/$0"""
+        outputs = [rig.run("unshare", "--mount", "sh", "-ec", script, device, *rules, timeout=TIMEOUT) for device in devices]
+        return re.findall(r"^ID_FS_TYPE=(.*)", "".join(outputs), re.MULTILINE)
+
+    disk = bed.scratch / "disk"
+    rig.run("mkfs.ext4", "-q", disk, "20M")
+    bed.publish({WEIGHTS: disk.read_bytes()})
+    digest = bed.node.control("mount", bed.reference, bed.node.mount_point())["manifestDigest"].removeprefix("sha256:")
+    (blob,) = bed.node.blobs(20 * MIB)
+    loops = json.loads(rig.run("losetup", "--list", "--json"))["loopdevices"]
+    devices = [Path(loop["name"]).name for loop in loops if re.search(f"{blob.parent.name}|{digest}", loop["back-file"] or "")]
+    assert "ext4" in probe(), loops
+    expect_equal(probe(Path(rig.TOP, "packaging/systemd/59-chunkd.rules")), [])
