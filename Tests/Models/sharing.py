@@ -61,3 +61,18 @@ def small_files(bed: Testbed) -> None:
     bed.hub.log.clear()
     expect_files(bed.nodes[1].mount(bed.reference), files)
     expect_equal(bed.requests(kind="resolve"), [])
+
+
+@scenario
+def peer_traffic(bed: Testbed) -> None:
+    """chunkctl peers counts the files of a model that has no index"""
+    def traffic() -> list[int]:
+        return [sum(peer[field] for peer in node.control("peers")["peers"])
+                for node, field in ((bed.node, "sentBytes"), (bed.nodes[1], "receivedBytes"))]
+
+    files, before = bed.model(5), traffic()
+    bed.publish(files)
+    for node in bed.nodes[:2]:
+        node.mount(bed.reference)
+    for old, new in zip(before, traffic(), strict=True):
+        assert new - old >= len(files[WEIGHTS]), (old, new)

@@ -43,7 +43,7 @@ package struct ClusterMetrics: Sendable {
                 MetricLabel("call", values: PeerCall.Kind.allCases.map(\.rawValue)),
                 MetricLabel("outcome", values: PeerServed.Outcome.allCases.map(\.rawValue)),
             ])
-        servedBytes = registry.counter("chunkd_peer_sent_bytes_total", "Chunk bytes served to peers.")
+        servedBytes = registry.counter("chunkd_peer_sent_bytes_total", "Image bytes served to peers.")
         ignoredTraces = registry.counter(
             "chunkd_trace_contexts_ignored_total", "Peer requests with a malformed trace context.")
         complaints = registry.counter(

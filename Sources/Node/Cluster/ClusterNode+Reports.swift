@@ -39,9 +39,9 @@ extension ClusterNode {
         summary.commit = member.record.commit.isEmpty ? nil : member.record.commit
         summary.roundTripSeconds = member.roundTrip.map { $0 / .seconds(1) }
         summary.sentBytes = responder.given.withLock { $0[name] } ?? 0
+        summary.receivedBytes = client.receivedBytes[name, default: 0] + wholes.client.receivedBytes[name, default: 0]
         summary.identity = "spiffe://\(parts.settings.trustDomain)/chunkd/node/\(name)"
         if let status = state.selector.status(of: name, now: time) {
-            summary.receivedBytes = status.bytesServed
             summary.requests = status.requests
             summary.failures = status.failed
             summary.throughputBytesPerSecond = status.throughput

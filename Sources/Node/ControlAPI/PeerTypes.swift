@@ -13,7 +13,7 @@ package struct PeerSummary: Codable, Equatable, Sendable {
     package var commit: String?
     /// Duration of a small request; nil before the first.
     package var roundTripSeconds: Double?
-    /// Chunk bytes that we received from it and sent to it, since chunkd started.
+    /// Image bytes that we received from it and sent to it, since chunkd started.
     package var receivedBytes: UInt64 = 0
     package var sentBytes: UInt64 = 0
     package var requests: UInt64 = 0

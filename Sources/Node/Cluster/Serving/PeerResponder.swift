@@ -92,7 +92,9 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     func noteServed(_ served: PeerServed) {
         view.clusterMetrics.served[served.kind.rawValue, served.outcome.rawValue].increment()
         record(served)
-        guard served.kind == .chunks, [.sent, .lost, .unreadable].contains(served.outcome) else { return }
+        guard [.chunks, .part].contains(served.kind), [.sent, .lost, .unreadable].contains(served.outcome) else {
+            return
+        }
         view.clusterMetrics.servedBytes.increment(by: served.bytes)
         given.withLock { $0[served.peer, default: 0] += served.bytes }
     }

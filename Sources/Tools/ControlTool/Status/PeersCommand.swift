@@ -12,7 +12,7 @@ struct PeersCommand: AsyncParsableCommand {
               chunkctl peers --watch
               chunkctl peers -o json | jq -r '.peers[] | select(.state == "alive") | .name'
 
-            RECEIVED and SENT are chunk bytes since chunkd started. HOLDS counts blobs: complete/partial/registered.
+            RECEIVED and SENT are image bytes since chunkd started. HOLDS counts blobs: complete/partial/registered.
             The metadata of each image counts as one partial blob.
             SCORE is 1 for a peer that performs as expected or better, 0 for one that is not used. -o json adds the
             expected certificate identity, throughput, requests and failures.
