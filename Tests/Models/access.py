@@ -85,12 +85,15 @@ def moved_branch(bed: Testbed) -> None:
     files = bed.model(1)
     commit = bed.publish(files)
     old = bed.node.control("prefetch", bed.reference)
+    bed.node.control("pin", bed.reference)
     bed.publish(files | {"README.md": b"new"})
     new = bed.node.control("prefetch", bed.reference)
     expect_equal({image["manifestDigest"]: image["references"] for image in bed.node.images()}, {
         old["manifestDigest"]: [old["pinnedReference"]], new["manifestDigest"]: [f"{bed.reference}@main", new["pinnedReference"]]})
     expect_equal(bed.node.control("verify", f"{bed.reference}@{commit}")["badChunks"], 0)
     expect_equal(bed.node.attempt("image", "cat", old["manifestDigest"], "README.md").stdout, files["README.md"])
+    assert f"still pinned: chunkctl unpin {old['manifestDigest'][7:19]}" in bed.node.attempt("unpin", bed.reference).stderr.decode()
+    bed.node.control("unpin", old["manifestDigest"])
 
 
 @scenario

@@ -1,6 +1,7 @@
 import ArgumentParser
 import ChunkModel
 import ControlAPI
+import OCISpec
 
 struct PinCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
@@ -49,7 +50,20 @@ private func setPinned(_ pinned: Bool, _ reference: String, _ common: CommonOpti
     let reply: PinReply = try await ModelRequests.explaining(reference, client, isLocal: true) {
         try await client.pin(PinRequest(reference: reference, pinned: pinned))
     }
+    if !pinned { await noteRemainingPins(after: reply, client) }
     try Console.show(reply, as: common.output) {
         "\(reply.pinned ? "pinned" : "unpinned") \(reply.reference) (\(reply.manifestDigest.short))"
+    }
+}
+
+/// A pin stays with its image when the tag or branch moves on, and an image may then have no name.
+private func noteRemainingPins(after reply: PinReply, _ client: ControlClient) async {
+    guard let named: Reference = try? Reference(reply.reference), named.digest == nil else { return }
+    for image in (try? await client.images().images) ?? []
+    where image.pinned && image.manifestDigest != reply.manifestDigest {
+        let names: [Reference] = image.references.compactMap { try? Reference($0) }
+        guard names.allSatisfy({ $0.name == named.name && $0.digest != nil }) else { continue }
+        let subject: String = names.isEmpty ? "an image without a name" : "another version of \(named.name)"
+        Console.note("chunkctl: \(subject) is still pinned: chunkctl unpin \(image.manifestDigest.short)")
     }
 }
