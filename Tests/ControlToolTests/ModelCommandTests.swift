@@ -73,14 +73,15 @@ import Testing
 
         let run = try await mount(from: "https://hub.example")
         #expect(run.status == 0 && run.errors.contains("downloading 25%, 256 MiB of 1 GiB"), "\(run.errors)")
-        #expect(run.output.hasSuffix("commit:     \(ScriptedAgent.commit)\nreference:  \(Self.pinned)\n"))
+        let pinned = "\(Self.pinned)?include=a%20b%2C*"
+        #expect(run.output.hasSuffix("commit:     \(ScriptedAgent.commit)\nreference:  \(pinned)\n"))
         #expect(agent.hub?.token == "s3cret")
         #expect(try !String(contentsOfFile: table, encoding: .utf8).contains("s3cret"))
 
         try Mount.unmount(gate.target)
         let said = try gate.mountByTable(table)
         #expect(said.replacing("downloading 25%, 256 MiB of 1 GiB\n", with: "") == "hello", "\(said)")
-        #expect(agent.asked.last == "mount \(Self.pinned)?include=a%20b%2C*")
+        #expect(agent.asked.last == "mount \(pinned)")
         #expect(agent.hub?.endpoint == "https://hub.example")
         await agent.end()
     }

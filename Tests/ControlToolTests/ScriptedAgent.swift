@@ -94,7 +94,9 @@ final class ScriptedAgent: ControlService {
             rawBytes: 1 << 30, blobs: 1, chunks: 2000, residentChunks: 500, alreadyMounted: false, seconds: 0.1)
         if request.reference.hasPrefix("hf://") {
             progress(.init(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 1 << 28, totalBytes: 1 << 30))
-            (reply.commit, reply.pinnedReference) = (Self.commit, "hf://org/model@\(Self.commit)@\(Self.digest)")
+            let selection = request.reference.drop { $0 != "?" }
+            reply.commit = Self.commit
+            reply.pinnedReference = "hf://org/model@\(Self.commit)@\(Self.digest)\(selection)"
         }
         return reply
     }
