@@ -175,7 +175,9 @@ def claimed_layer(bed: Testbed) -> None:
             assert "does not match" in reply.get("error", {}).get("message", ""), (arguments, reply)
         stored.write_bytes(content)
         for node in bed.nodes[:2]:
-            expect_files(Path(post(node, "volumes", {"reference": reference})["result"]["mountPath"]), files)
+            granted = post(node, "volumes", {"reference": reference})["result"]
+            expect_files(Path(granted["mountPath"]), files)
+            post(node, "umounts", {"manifestDigest": granted["manifestDigest"]})
 
 
 @scenario
