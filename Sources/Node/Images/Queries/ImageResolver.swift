@@ -55,12 +55,20 @@ package struct ImageResolver {
         }
     }
 
-    /// The image that the origin last returned for a reference. A commit of the Hub is found by its pinned reference.
+    /// The image that the origin last returned for a reference. For the Hub, a commit or a digest alone finds the
+    /// pinned reference that has it.
     package func lastKnownImage(_ reference: Reference) async -> Digest? {
         if let known = await recorder.knownManifest(of: reference.canonical) { return known }
-        guard reference.isHub, reference.digest == nil, HubRevision.isGitID(reference.tag ?? "") else { return nil }
-        let records: [CatalogueImage] = await recorder.images()
-        return records.first { $0.references.contains(reference.pinned(to: $0.manifest).canonical) }?.manifest
+        guard reference.isHub, reference.tag.map({ HubRevision.isGitID($0) }) ?? (reference.digest != nil) else {
+            return nil
+        }
+        let confirmed: [Reference] = await recorder.images().flatMap(\.references).compactMap { try? Reference($0) }
+        return confirmed.first { pinned in
+            guard pinned.digest != nil, pinned.name == reference.name, pinned.selection == reference.selection else {
+                return false
+            }
+            return pinned.tag == (reference.tag ?? pinned.tag) && pinned.digest == (reference.digest ?? pinned.digest)
+        }?.digest
     }
 
     private nonisolated func fetchPromptly(_ reference: Reference) async throws -> ImageManifest {

@@ -133,7 +133,8 @@ struct MountCommand: AsyncParsableCommand {
     private func persist(_ reply: MountReply, at target: String) async throws {
         let named: Reference = try Reference(reference)
         let followsTag: Bool = digest == nil && named.digest == nil && !named.isHub
-        let image: String = followsTag ? reference : reply.pinnedReference ?? "\(named.pinned(to: reply.manifestDigest))"
+        let image: String =
+            followsTag ? reference : reply.pinnedReference ?? "\(named.pinned(to: reply.manifestDigest))"
         // A model that has to be downloaded again can take longer than systemd's default of 90 s.
         let timeout: [String] = reply.pinnedReference == nil ? [] : ["x-systemd.mount-timeout=infinity"]
         try await PersistentMounts.add(image, at: target, options: persistentOptions() + timeout)
