@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 SWIFT ?= swift
-RELEASE = $(COMPILE) -c release --static-swift-stdlib $(RELEASE_FLAGS) $$(scripts/precompile-headers $(SWIFT))
+RELEASE = $(COMPILE) -c release --static-swift-stdlib $(RELEASE_FLAGS) $$(scripts/precompile-headers -O2 $(SWIFT))
 # Only as much debug information as backtraces and profilers need. For a debugger: make release RELEASE_FLAGS=
 RELEASE_FLAGS ?= -Xswiftc -gline-tables-only -Xcxx -gline-tables-only
 # A shorter debug build: one compiler process per module, no index of the system's modules, a faster linker, and only as much
@@ -59,7 +59,8 @@ test test-engines test-kubernetes bench bench-latency bench-cluster bench-contai
 	bench-models mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
-	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS))
+	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
+		$$(scripts/precompile-headers -O0 $(SWIFT))
 
 release: deps-build ## build optimised programs with a statically linked Swift runtime
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
