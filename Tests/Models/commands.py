@@ -253,7 +253,8 @@ def disk_image(bed: Testbed) -> None:
     """with chunkd's rule, udev does not take a model's file for a disk of the host"""
     def probe(*rules: Path) -> list[str]:
         # udevadm writes links and a database even for a test.
-        script = """mount -t tmpfs none /run; mkdir -p /run/udev/rules.d /run/dev; cp -a /dev/$0 /dev/null /run/dev; mount --bind /run/dev /dev
+        script = """mount -t tmpfs none /run; mkdir -p /run/udev/rules.d /run/dev
+                    cp -a /dev/$0 /dev/null /run/dev; mount --bind /run/dev /dev
                     for rule; do cp "$rule" /run/udev/rules.d; done; udevadm test /sys/block/$0"""
         outputs = [rig.run("unshare", "--mount", "sh", "-ec", script, device, *rules, timeout=TIMEOUT) for device in devices]
         return re.findall(r"^ID_FS_TYPE=(.*)", "".join(outputs), re.MULTILINE)

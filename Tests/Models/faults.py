@@ -1,5 +1,7 @@
 """Wrong bytes and crashes."""
 
+import time
+
 import rig
 from hub_cluster import TIMEOUT
 from support import MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree, scenario
@@ -29,6 +31,8 @@ def restarts(bed: Testbed) -> None:
     bed.script("scenarios/kill", bed.node.number)
     expect_files(target, files)
     bed.restart(bed.node)
+    # Stored files are announced on a timer, and a first attempt that finds no tracker is repeated within 2 s.
+    time.sleep(3)
     bed.hub.log.clear()
     expect_files(bed.nodes[1].mount(bed.reference), files)
     expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
