@@ -267,7 +267,6 @@ extension PeerSelector {
         /// Bytes per second.
         package let throughput: Double
         package let bytesInFlight: Int
-        package let bytesServed: UInt64
         package let requests: UInt64
         package let failed: UInt64
         /// From 1 for a good peer to 0 for one that is not asked.
@@ -287,7 +286,7 @@ extension PeerSelector {
         let score = min(1, guess / max(1e-9, record.expectedTime(bytes: Int(Rendezvous.segmentBytes))))
         return Status(
             peer: peer, roundTrip: .seconds(record.firstByte.mean), throughput: record.throughput,
-            bytesInFlight: record.inFlight, bytesServed: record.bytesServed, requests: record.requests,
+            bytesInFlight: record.inFlight, requests: record.requests,
             failed: record.failed, score: record.isUsable(now) ? score : 0,
             backOff: now < record.backOffUntil ? record.backOffUntil - now : nil,
             quarantineReason: quarantine?.reason, quarantine: quarantine.map { $0.until - now })
