@@ -91,6 +91,28 @@ import Testing
         #expect(rig.estimate.latency > .milliseconds(38) && rig.estimate.bandwidth < 100e6)
     }
 
+    @Test func jitterDoesNotMakeANearSourceDistant() {
+        var rig = Rig()
+        for latency in [7, 6, 14, 6, 5, 9, 6, 14, 16, 12, 22, 18, 15, 14, 13, 19, 6, 14, 15, 17, 16, 15, 18] {
+            rig.measure(latency: latency, rate: 125e6)
+            #expect(!rig.estimate.isFar)
+        }
+    }
+
+    @Test func aNearbyCacheThatMissesIsDistant() {
+        var rig = Rig()
+        for latency in [5, 7, 65, 60, 80, 62] { rig.measure(latency: latency, rate: 125e6) }
+        #expect(rig.estimate.isFar && rig.estimate.latency == .milliseconds(60))
+    }
+
+    @Test(arguments: [(12, 25e6, false), (19, 25e6, false), (10, 125e6, true), (50, 25e6, true)])
+    func aShapersBurstDoesNotMakeASlowNearLinkDistant(latency: Int, rate: Double, isFar: Bool) {
+        var rig = Rig()
+        // 256 KiB arrive at once, within the first sample of 10 ms.
+        rig.measure(latency: latency, rate: rate + Double(256 << 10) / 0.01)
+        #expect(rig.estimate.isFar == isFar)
+    }
+
     @Test func shortRequestsDoNotLowerTheBandwidth() {
         var rig = Rig()
         rig.measure(latency: 50, rate: 125e6)

@@ -44,5 +44,8 @@ package struct LinkEstimate: Equatable, Sendable {
     /// is compressed by half, so that the link stays full when half of them have arrived.
     package var bulkChunks: Int { min(4096, max(96, 2 * windowBytes / (256 << 10))) }
     /// Whether a blocked reader waits for the round trip rather than for its bytes, and so leaves the link idle.
-    package var isFar: Bool { latency >= .milliseconds(10) && bandwidthDelayBytes >= 512 << 10 }
+    /// A short round trip needs a margin, because a traffic shaper's burst can double the measured bandwidth.
+    package var isFar: Bool {
+        latency >= .milliseconds(10) && bandwidthDelayBytes >= (latency < .milliseconds(25) ? 1 << 20 : 512 << 10)
+    }
 }

@@ -8,8 +8,13 @@ struct LinkMeter {
     private static let decay: Duration = .seconds(1)
     /// The unit of time for recovery after throttling.
     private static let recovery: Duration = .milliseconds(1500)
+    /// The latency rises after this many slower responses in a row. Fewer are a busy server's jitter.
+    private static let slowerResponses: Int = 16
+    /// It rises sooner after responses that jitter does not explain, such as the misses of a nearby cache.
+    private static let distantResponses: (count: Int, time: Duration) = (4, .milliseconds(30))
 
     private var latency: Duration?
+    private var slower: [Duration] = []
     private var bandwidth: Double = LinkEstimate.assumedBandwidth
     private(set) var lastSample: Duration = .zero
     private var throttled: (at: Duration, requests: Int)?
@@ -25,10 +30,15 @@ struct LinkMeter {
     /// Only a request that was alone raises the latency. Others may have queued behind this node's own data, and
     /// answering that with more requests would lengthen the queue.
     mutating func noteFirstByte(after time: Duration, wasAlone: Bool) {
-        // The latency rises by a factor, so it must stay above zero.
-        let time: Duration = max(time, .microseconds(100))
-        guard let known = latency, time > known else { return latency = time }
-        if wasAlone { latency = known + (min(time, known * 2) - known) / 4 }
+        guard let known = latency, time > known else { return (latency, slower) = (max(time, .zero), []) }
+        guard wasAlone else { return }
+        slower.append(time)
+        let distant: [Duration] = slower.suffix(Self.distantResponses.count).filter { $0 >= Self.distantResponses.time }
+        if distant.count == Self.distantResponses.count {
+            (latency, slower) = (distant.min(), [])
+        } else if slower.count == Self.slowerResponses {
+            (latency, slower) = (slower.min(), [])
+        }
     }
 
     /// Takes the sum of the open requests' average rates. Averages do not jump when a paused request drains its socket.
