@@ -72,6 +72,18 @@ private struct Outage {
         #expect(outage.requests.count < 220, "about one request in three seconds")
     }
 
+    @Test func anotherImagesRepositoryIsOnlyAFallbackEvenIfItWasUsedLast() throws {
+        var outage: Outage = Outage()
+        let (other, own) = (Origin(registry: 0, repository: 1), Origin(registry: 0, repository: 2))
+        outage.now = .seconds(1)
+        _ = try outage.run { _, _ in .bytes }
+        outage.scheduler.register(
+            Outage.key.blob, Blobs.layout(chunks: 4), from: [BlobOrigin(own), BlobOrigin(other, isProven: false)])
+        outage.requests = []
+        let isResident: Bool = try outage.run { source, _ in source.origin == own ? .failure(.permanent) : .bytes }
+        #expect(isResident && outage.requests.map(\.source.origin) == [own, other])
+    }
+
     @Test func theWaitEndsAtTheOutageDeadline() throws {
         var outage: Outage = Outage()
         let isResident: Bool = try outage.run { _, _ in down }

@@ -41,7 +41,7 @@ package struct BlobOrigin: Equatable, Sendable {
 /// Names that no registry has ever confirmed come last. So a name from a stranger costs a reader nothing while another
 /// repository answers. The confirmed ones begin with those that have not failed since they last gave something. Among
 /// equals, stores come first, and repositories that give only the whole blob last. Then the order is: repositories of
-/// mounted images, the one that gave something last, the newest.
+/// mounted images, those that have the image itself, the one that gave something last, the newest.
 struct OriginBook {
     private struct Record {
         var worked: Duration?
@@ -96,7 +96,7 @@ struct OriginBook {
         return (
             entry.isProven || record?.worked != nil ? 0 : 1, record?.failed ?? .seconds(-1),
             entry.isStore ? 0 : entry.isStream ? 2 : 1,
-            entry.isMounted ? 0 : 1, .zero - (record?.worked ?? .zero), position
+            (entry.isMounted ? 0 : 2) + (entry.isProven ? 0 : 1), .zero - (record?.worked ?? .zero), position
         )
     }
 }
