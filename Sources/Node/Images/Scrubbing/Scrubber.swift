@@ -72,7 +72,10 @@ package actor Scrubber {
 
     /// Sends at most one request to hash chunks. Returns how long to wait before the next step.
     private func step() async -> Duration {
-        guard let connection = parts.gate.current?.number else { return Self.idlePause }
+        guard let connection = parts.gate.current?.number else {
+            // A new node's first pass should find it empty, and not hash its first image during the download.
+            return progress.begun == nil ? .milliseconds(100) : Self.idlePause
+        }
         if progress.place == nil {
             guard isDue else { return min(Self.idlePause, settings.interval) }
             progress = Progress(begun: WallClock.seconds, place: ScrubPlace(), ended: progress.ended)
