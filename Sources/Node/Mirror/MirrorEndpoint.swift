@@ -4,6 +4,7 @@ import Concurrency
 import ControlAPI
 import HTTPServing
 import HTTPTransfer
+import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
@@ -11,12 +12,12 @@ import Settings
 import Synchronization
 import Telemetry
 
-/// The mirror with all its parts. It has its own transfers, disk threads and event loop, so that a reader of a mounted
+/// The mirror with all its parts. It has its own transfers, disk threads and event loops, so that a reader of a mounted
 /// image never waits for it.
 package final class MirrorEndpoint: Sendable {
     /// Number of threads that read, hash and sync blobs. There are several, so that a large blob does not hold up the
     /// others.
-    private static let diskThreads = 3
+    private static let diskThreads: Int = max(3, Processors.usable)
     /// Limit of requests per operation. It is low, since containerd goes on at the registry by itself.
     private static let attempts = 2
 
