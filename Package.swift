@@ -90,6 +90,7 @@ let package = Package(
             name: "CTLS", path: path("CTLS"), linkerSettings: [.linkedLibrary("ssl"), .linkedLibrary("crypto")]),
         .systemLibrary(
             name: "COpenSSL", path: path("COpenSSL"), pkgConfig: "libcrypto", providers: [.apt(["libssl-dev"])]),
+        .target(name: "CHashLanes", path: path("CHashLanes"), cSettings: [.unsafeFlags(["-O2"])]),
         .target(name: "CNoLocales", path: path("CNoLocales")),
         .target(name: "CCommit", path: path("CCommit")),
         .target(name: "CWebPage", path: path("CWebPage")),
@@ -110,7 +111,7 @@ let package = Package(
         // System: one external interface each.
         ours("LinuxSystem", ["CLinux"]),
         ours("Concurrency", ["LinuxSystem", deque]),
-        ours("Integrity", ["COpenSSL", "ChunkModel"]),
+        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkModel"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
         ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),

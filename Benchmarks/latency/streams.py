@@ -40,13 +40,14 @@ def check_content(bench: Bench, path: Path) -> None:
     rig.run("cmp", path, bench.storage.data_file(bench.storage.layer("raw", ".blob.")))
 
 
-def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str = "raw", settle_seconds: int = 0) -> Run:
+def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str = "raw", settle_seconds: int = 0,
+              hashing: str = "auto") -> Run:
     """A new node mounts the image, which is not timed, and reads it. CPU time counts until the data is durable.
 
     chunkgate drops its copy of the data from the page cache some time after the read, for which this waits up to `settle_seconds`.
     """
     image = bench.large_file(compression)
-    with rig.Node([registry.host], [DEFAULT_SETTINGS]) as node:
+    with rig.Node([registry.host], [DEFAULT_SETTINGS, f"gate.hashing: {hashing}"]) as node:
         # Before the mount, which starts the countdown to hydration.
         usage.prepare(image.blobs, MEMORY)
         usage.back_large_pages(MEMORY)
@@ -67,7 +68,7 @@ def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str
         cpu = usage.per_gibibyte(threads.stop() | {"reader": reader["cpu"]}, LARGE_FILE)
         if compression == "raw":
             check_content(bench, file)
-        return show(f"chunkd, {way}, {compression}", {
+        return show(f"chunkd, {way}, {compression}, {hashing} hashing", {
             "mb_per_s": speed(reader["seconds"]), **registry.traffic(start, end), "misses": node.stat()["reads"]["misses"],
             "page_cache_at_once": cached, "page_cache": settled, "peak_mib": bench.peak_mib("large file", node.agent.pid),
             "cpu_s_per_gib": round(sum(cpu.values()), 3), "threads_s_per_gib": cpu})
@@ -159,17 +160,19 @@ def distant(bench: Bench, ways: list[str]) -> None:
 def near(bench: Bench) -> None:
     """A cold sequential read from an unlimited registry: its speed, CPU time and page cache."""
     bench.large_file("raw")
-    ours, theirs = [], []
+    ours, theirs, unbatched = [], [], []
     with ShapedRegistry(bench.storage, UNLIMITED) as registry:
         for _ in bench.rounds(5):
             theirs.append(baseline(bench, registry, 8, "read"))
             ours.append(cold_read(bench, registry, "read", settle_seconds=10))
-    for our, their in zip(ours, theirs, strict=True):
+            # The baseline's time for SHA-256 can only be subtracted from a run that hashes in the same way.
+            unbatched.append(cold_read(bench, registry, "read", settle_seconds=10, hashing="single"))
+    for our, their in zip(unbatched, theirs, strict=True):
         for run in (our, their):
             run["without_hash"] = run["cpu_s_per_gib"] - their["stages_s_per_gib"]["hash"]
     report = bench.report
     report.add_ratio("cold sequential read without latency: MB/s ÷ the baseline through EROFS", "≥ 0.85", "mb_per_s", "MB/s", ours, theirs)
-    report.add_ratio("CPU per GiB apart from SHA-256 ÷ the baseline's", "≤ 1.5", "without_hash", "s/GiB", ours, theirs)
+    report.add_ratio("CPU per GiB apart from SHA-256 ÷ the baseline's", "≤ 1.5", "without_hash", "s/GiB", unbatched, theirs)
     report.add("page cache within 10 s after a cold read ÷ bytes read", median(ours, "page_cache"), "≤ 1.2",
                f"{median(ours, 'page_cache_at_once'):.2f} when the read ends")
 

@@ -51,6 +51,42 @@ import Testing
         #expect(barrier.arrivals(5) == [0, 3, 4, 1, 2])
     }
 
+    @Test func itemsThatWaitAreBatchedByCountAndSize() throws {
+        let (pool, barrier) = (WorkerPool("test", threads: 1...1, capacity: 4, bufferSize: 100), Barrier())
+        try pool.start()
+        let batches = JobBatches<Int>(in: pool, isUrgent: false, maxCount: 3)
+        func add(_ digit: Int, bytes: Int) -> Bool {
+            batches.add(digit, bytes: bytes) { digits, _ in barrier.arrive(digits.reduce(0) { $0 * 10 + $1 }) }
+        }
+        #expect(add(1, bytes: 1) && barrier.arrivals(1) == [1], "an item does not wait for others")
+        let taken = zip(2..., [1, 1, 1, 60, 40, 101, 1, 100]).map { add($0, bytes: $1) }
+        #expect(taken == [true, true, true, true, true, true, true, false])
+        barrier.open()
+        #expect(barrier.arrivals(5) == [1, 234, 56, 7, 8])
+    }
+
+    @Test func itemsAreNotBatchedWhileThreadsAreLeft() throws {
+        let (pool, barrier) = (WorkerPool("test", threads: 1...4, capacity: 4), Barrier())
+        let batches = JobBatches<Int>(in: pool, isUrgent: false, maxCount: 4)
+        try pool.start()
+        let taken = (0..<4).map { batches.add($0, bytes: 0) { items, _ in barrier.arrive(items.count) } }
+        #expect(!taken.contains(false) && barrier.arrivals(4) == [1, 1, 1, 1])
+        barrier.open()
+    }
+
+    @Test func anIdleThreadReleasesItsBuffer() throws {
+        let (pool, barrier) = (WorkerPool("test", threads: 1...1, capacity: 1, bufferSize: 4096), Barrier())
+        try pool.start()
+        pool.add { buffer in
+            buffer[0] = 1
+            barrier.arrive(Int(bitPattern: buffer.baseAddress))
+        }
+        let byte = try #require(barrier.arrivals(1).flatMap { UnsafePointer<UInt8>(bitPattern: $0[0]) })
+        #expect(byte.pointee == 1)
+        barrier.open()
+        #expect(Wait.until(.seconds(60)) { byte.pointee == 0 })
+    }
+
     @Test func aKeyKeepsItsOrderAndHoldsUpNoOther() throws {
         let (queues, barrier) = (SerialQueues<String>("test", threads: 4, capacity: 4), Barrier())
         try queues.start()

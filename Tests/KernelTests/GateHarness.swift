@@ -154,7 +154,7 @@ final class GateClient: Sendable {
     static let slotSize = 1 << 20
     static let slotCount = 8
     private let socket: PacketSocket
-    private let arena: File
+    let arena: File
     private let inbox = Monitor<[(event: GateProtocol.Event, number: UInt32)]>([])
     private let files = Monitor<[File]>([])
     private let closed = Monitor(false)

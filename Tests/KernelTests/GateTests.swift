@@ -59,6 +59,30 @@ struct GateTests {
         try requireNoSelfEvents(client)
     }
 
+    @Test(arguments: ["batched", "single"]) func eachOfManyChunksAtOnceGetsItsOwnVerdict(hashing: String) throws {
+        let gate = try RunningGate(scratch, arguments: ["--hashing", hashing])
+        let client = try gate.connect()
+        let info = try client.open(image)
+        let blob = try #require(info.blobs.first).handle
+        let places = (0..<UInt32(GateClient.slotCount)).map {
+            GateProtocol.ChunkAddress(blob: blob, chunk: $0)
+        }
+        // Every third chunk is its neighbor's. The requests follow each other closely, so that they queue.
+        let chunks = places.indices.map { image.chunk($0 % 3 == 1 ? $0 + 1 : $0) }
+        for (slot, bytes) in chunks.enumerated() {
+            try client.arena.writeAll(bytes, at: UInt64(slot) * UInt64(GateClient.slotSize))
+        }
+        for (at, bytes) in zip(places, chunks) {
+            try client.send(.fill(at: at, slot: at.chunk, length: UInt32(bytes.count), repair: false))
+        }
+        for at in places {
+            #expect(try client.filled(at, slot: at.chunk) == (at.chunk % 3 == 1 ? .mismatch : .resident))
+        }
+        let readers = try Readers(1, path: info.path + "/big", offset: 0, length: big.count)
+        try client.serve(image) { readers.finished == 1 }
+        #expect(try readers.wait() == [.bytes(big)])
+    }
+
     @Test func aFailedChunkIsAnErrorAndALaterReadRecovers() throws {
         let gate = try RunningGate(scratch)
         let client = try gate.connect()

@@ -42,7 +42,7 @@ struct ImportTests {
     func gateStaysSmall() throws {
         let permitted: Set<String> = [
             "chunkgate", "Gate", "PreContent", "ChunkModel", "ImageFormat", "Integrity", "LinuxSystem", "Zstandard",
-            "CLinux", "COpenSSL", "CZstd",
+            "CHashLanes", "CLinux", "COpenSSL", "CZstd",
         ]
         let linked = try Imports.targets.get().filter { permitted.contains($0.name) }
         #expect(linked.count == permitted.count)

@@ -117,6 +117,11 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
             ])
     }
 
+    @Test func theHashingModeIsPassedToChunkgate() throws {
+        let loader = SettingsLoader(environment: ["CHUNKD_HASHING": "single"], defaultFile: "/nonexistent/config.yaml")
+        #expect(try loader.load().gateArguments.suffix(2) == ["--hashing", "single"])
+    }
+
     @Test func proxiesComeFromTheUsualVariablesUnlessConfigured() throws {
         let environment = ["HTTPS_PROXY": "http://a:1", "https_proxy": "http://b:2", "NO_PROXY": ".example"]
         let plain = SettingsLoader(environment: environment, defaultFile: "/nonexistent/config.yaml")

@@ -219,6 +219,8 @@
 #   agentUser: chunkd
 #   # How reads are intercepted: `fanotify` events (Linux 6.14), `fuse` files, or FUSE files on `loop` devices. `tree`: FUSE without EROFS.
 #   engine: auto
+#   # `batched` verifies up to eight chunks at once if the CPU has AVX2 or AVX-512. `single` uses only OpenSSL. `auto`: `batched` on x86 CPUs without SHA instructions.
+#   hashing: auto
 #   # Number of fanotify groups that chunkgate opens.
 #   shards: 4
 #   # How long a read may wait for its data before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage.

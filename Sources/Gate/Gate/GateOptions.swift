@@ -32,6 +32,7 @@ struct GateOptions: Equatable, Sendable {
     var indexers = "/etc/chunkd/indexers.pem"
     /// `text` or `json`. If nil, it depends on whether standard error is a terminal.
     var logFormat: LogFormat?
+    var hashing: HashingMode = .auto
 
     /// The format of log lines.
     enum LogFormat: String, Sendable { case text, json }
@@ -99,6 +100,9 @@ struct GateOptions: Equatable, Sendable {
         Option(flag: "--indexers", help: "PATH CAs of trusted indexers (default /etc/chunkd/indexers.pem)") {
             $0.indexers = $1
             return $1.isEmpty || $1.hasPrefix("/")
+        },
+        Option(flag: "--hashing", help: "MODE auto, batched (AVX2 or AVX-512) or single (OpenSSL) (default auto)") {
+            assign(&$0.hashing, HashingMode(rawValue: $1.lowercased()))
         },
         Option(flag: "--log-format", help: "FORMAT text or json (default: text on a terminal)") {
             assign(&$0.logFormat, LogFormat(rawValue: $1.lowercased()).map(Optional.some))

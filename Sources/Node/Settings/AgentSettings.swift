@@ -157,6 +157,7 @@ package struct AgentSettings: Equatable, Sendable {
         /// The user of chunkd, which may connect to the gate.
         package var agentUser = ""
         package var engine = EngineName.auto
+        package var hashing: HashingMode = .auto
         package var shards = 0
         package var deadline = Duration.zero
         package var isDeadlineAutomatic: Bool = false
@@ -325,6 +326,7 @@ package struct AgentSettings: Equatable, Sendable {
                 ? [] : ["--snapshotter-socket", snapshotter.socket])
             // A chunkgate of an earlier release does not know the option.
             + (gate.engine == .auto ? [] : ["--engine", gate.engine.rawValue])
+            + (gate.hashing == .auto ? [] : ["--hashing", gate.hashing.rawValue])
     }
 
     /// The options that give chunksnap these settings: `chunkctl snapshot-options`. Nil when containerd is not served.

@@ -278,6 +278,11 @@ package enum SettingsTable {
             "How reads are intercepted: `fanotify` events (Linux 6.14), `fuse` files, or FUSE files on `loop` devices. `tree`: FUSE without EROFS."
         )
         .inEnvironment(as: "engine"),
+        .choice(
+            "gate.hashing", \.gate.hashing, .auto,
+            "`batched` verifies up to eight chunks at once if the CPU has AVX2 or AVX-512. `single` uses only OpenSSL. `auto`: `batched` on x86 CPUs without SHA instructions."
+        )
+        .inEnvironment(as: "hashing"),
         .number("gate.shards", \.gate.shards, 4, 1...32, "Number of fanotify groups that chunkgate opens.")
             .inEnvironment(as: "shards"),
         .automaticDuration(

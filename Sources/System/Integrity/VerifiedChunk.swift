@@ -12,13 +12,35 @@ package struct VerifiedChunk: ~Copyable {
 
     /// Hashes `bytes` and compares size and digest with the index entry.
     package init(checking bytes: UnsafeRawBufferPointer, against entry: ChunkIndex.Entry) throws(ChunkMismatch) {
+        try self.init(bytes, entry, hashed: nil)
+    }
+
+    fileprivate init(_ bytes: UnsafeRawBufferPointer, _ entry: ChunkIndex.Entry, hashed: Digest?) throws(ChunkMismatch)
+    {
         guard bytes.count == entry.size else {
             throw .size(expected: entry.size, found: bytes.count)
         }
-        let found = entry.hash(bytes)
+        let found: Digest = hashed ?? entry.hash(bytes)
         guard found == entry.digest else { throw .digest(expected: entry.digest, found: found) }
         self.bytes = bytes
         digest = found
+    }
+}
+
+/// Chunks that were hashed together. It borrows their bytes on the same terms as `VerifiedChunk`.
+package struct HashedBatch: ~Copyable {
+    private let chunks: [BatchHasher.Chunk]
+    private var digests: [Digest?]
+
+    package init(_ chunks: [BatchHasher.Chunk], with hasher: BatchHasher) {
+        (self.chunks, digests) = (chunks, chunks.map { _ in nil })
+        let sized: [Int] = chunks.indices.filter { chunks[$0].bytes.count == chunks[$0].entry.size }
+        for (number, digest) in zip(sized, hasher.hash(sized.map { chunks[$0] })) { digests[number] = digest }
+    }
+
+    /// Compares size and digest of one chunk with its index entry.
+    package func verified(_ number: Int) throws(ChunkMismatch) -> VerifiedChunk {
+        try VerifiedChunk(chunks[number].bytes, chunks[number].entry, hashed: digests[number])
     }
 }
 

@@ -162,8 +162,8 @@ struct AgentServer: Sendable {
         let outbox = gate.outbox
         switch request {
         case .fill(let at, let slot, let length, let repair):
-            return gate.fills.add(.fill(session, at, slot: slot, length: length, repair: repair))
-        case .copy(let to, let from): return gate.fills.add(.copy(session, to: to, from: from))
+            return gate.fills.add(.init(session: session, at: at, slot: slot, length: Int(length), repair: repair))
+        case .copy(let to, let from): return gate.fills.addCopy(session, to: to, from: from)
         case .fail(let at, let errno): gate.blobs[at]?.shard.failed(at, errno: Int32(truncatingIfNeeded: errno))
         case .residency(let handle):
             if let open = blob(handle, for: number) { outbox.sendResidency(of: open, to: number) }

@@ -5,30 +5,33 @@ import Synchronization
 
 /// Threads that verify and write chunks: hash, compare with the index, write, mark resident, answer.
 final class FillPool: Sendable {
-    /// A chunk to make resident.
-    enum Job: Sendable {
-        /// Bytes in a slot of the session's arena.
-        case fill(Session, GateProtocol.ChunkAddress, slot: UInt32, length: UInt32, repair: Bool)
-        /// Bytes of a resident chunk of another blob.
-        case copy(Session, to: GateProtocol.ChunkAddress, from: GateProtocol.ChunkAddress)
+    /// A chunk whose bytes are in a slot of the session's arena.
+    struct Fill: Sendable {
+        let session: Session
+        let at: GateProtocol.ChunkAddress
+        let slot: UInt32
+        let length: Int
+        let repair: Bool
 
-        var target: GateProtocol.ChunkAddress {
-            switch self {
-            case .fill(_, let at, _, _, _), .copy(_, let at, _): at
-            }
+        fileprivate func answer(_ verdict: Verdict) {
+            session.reply(.filled(at: at, slot: slot, status: verdict.status, errno: UInt32(verdict.errno)))
         }
     }
 
+    fileprivate typealias Verdict = (status: GateProtocol.FillStatus, errno: Int32)
+
     /// Limit of waiting jobs. No arena has so many slots.
     static let maxJobs = 4096
-    /// Limit of threads: 64 × 1 MiB of buffers with the default chunk sizes. They hash 100 Gbit/s even without SHA
-    /// instructions.
-    private static let maxThreads: Int = 64
+    /// The bytes of one batch: eight chunks of the default maximum size.
+    private static let batchBytes: Int = 8 << 20
+    /// Limit of all threads' buffers. It allows 64 threads, or 32 that hash batches.
+    private static let maxBufferBytes: Int = 256 << 20
     /// The bytes are checked in the buffers of these threads, which chunkd cannot reach. There are at least two, so
     /// that one write that waits for the disk does not stop all others.
-    private let pool: WorkerPool = WorkerPool(
-        "fill", threads: 2...max(2, min(Processors.usable, maxThreads)), capacity: maxJobs,
-        bufferSize: Limits.maxChunkSize)
+    private let pool: WorkerPool
+    private let hasher: BatchHasher
+    /// Separate, so that a blocked reader's chunk is not batched with read-ahead.
+    private let batches: (awaited: JobBatches<Fill>, others: JobBatches<Fill>)
     private let blobs: BlobTable
     private let counters: GateCounters
     private let syncer: Syncer
@@ -36,7 +39,20 @@ final class FillPool: Sendable {
     /// Time of the last log line that says that the disk is full.
     private let saidFull = Mutex<Monotonic?>(nil)
 
-    init(blobs: BlobTable, counters: GateCounters, syncer: Syncer, log: GateLog) {
+    init(blobs: BlobTable, counters: GateCounters, syncer: Syncer, hashing: HashingMode, log: GateLog) {
+        hasher =
+            switch hashing {
+            case .auto: .fastest
+            case .batched: .vectorized.first ?? .single
+            case .single: .single
+            }
+        let size: Int = hasher.width > 1 ? Self.batchBytes : Limits.maxChunkSize
+        let threads: Int = max(2, min(Processors.usable, Self.maxBufferBytes / size))
+        pool = WorkerPool("fill", threads: 2...threads, capacity: Self.maxJobs, bufferSize: size)
+        batches = (
+            JobBatches(in: pool, isUrgent: true, maxCount: hasher.width),
+            JobBatches(in: pool, isUrgent: false, maxCount: hasher.width)
+        )
         self.blobs = blobs
         self.counters = counters
         self.syncer = syncer
@@ -47,52 +63,79 @@ final class FillPool: Sendable {
 
     /// Queues a job; false when the queue is full, because a client sent more jobs than it has slots. A chunk that a
     /// reader waits for precedes those that were fetched ahead.
-    func add(_ job: Job) -> Bool {
-        let isAwaited: Bool = blobs[job.target]?.shard.isAwaited(job.target) ?? false
-        return pool.add(isUrgent: isAwaited) { [self] buffer in run(job, buffer) }
+    func add(_ fill: Fill) -> Bool {
+        (isAwaited(fill.at) ? batches.awaited : batches.others).add(fill, bytes: fill.length) { [self] in run($0, $1) }
     }
 
-    private func run(_ job: Job, _ buffer: UnsafeMutableRawBufferPointer) {
-        switch job {
-        case .fill(let session, let at, let slot, let length, let repair):
-            let (status, errno) = fill(session, at, slot, Int(length), repair: repair, buffer)
-            session.reply(.filled(at: at, slot: slot, status: status, errno: UInt32(errno)))
-        case .copy(let session, let to, let from):
+    /// Queues the copy of a resident chunk of another blob, in the same way.
+    func addCopy(_ session: Session, to: GateProtocol.ChunkAddress, from: GateProtocol.ChunkAddress) -> Bool {
+        pool.add(isUrgent: isAwaited(to)) { [self] buffer in
             let (status, errno) = copy(to, from, buffer)
             session.reply(.filled(at: to, slot: GateProtocol.noSlot, status: status, errno: UInt32(errno)))
         }
     }
 
-    private func fill(
-        _ session: Session, _ at: GateProtocol.ChunkAddress, _ slot: UInt32, _ length: Int, repair: Bool,
-        _ buffer: UnsafeMutableRawBufferPointer
-    ) -> (GateProtocol.FillStatus, Int32) {
-        guard let open = blobs[at], let slotRange = session.slot(slot, length: length) else { return (.unknown, 0) }
-        if open.blob.resident.contains(Int(at.chunk)) && !repair {
-            open.shard.resolved(at, of: open)
-            return (.resident, 0)
-        }
-        let room = UnsafeMutableRawBufferPointer(rebasing: buffer[..<length])
-        do throws(SystemError) {
-            guard try session.arena.readAll(into: room, at: slotRange) == length else { return (.unknown, 0) }
-        } catch { return (.unknown, error.errno) }
-        do throws(StoreError) {
-            let entry = try open.blob.entry(Int(at.chunk))
-            let chunk: VerifiedChunk
-            do throws(ChunkMismatch) {
-                chunk = try VerifiedChunk(checking: UnsafeRawBufferPointer(room), against: entry)
-            } catch {
-                counters.add(.fillMismatches)
-                log.log(
-                    .warning, "chunk rejected",
-                    ["blob": "\(open.blob.key.blob)", "chunk": "\(at.chunk)", "error": "\(error)"])
-                return (.mismatch, 0)
+    private func isAwaited(_ at: GateProtocol.ChunkAddress) -> Bool { blobs[at]?.shard.isAwaited(at) ?? false }
+
+    private func run(_ fills: [Fill], _ buffer: UnsafeMutableRawBufferPointer) {
+        var loaded: [(fill: Fill, open: OpenBlob, chunk: BatchHasher.Chunk)] = []
+        var free: Slice<UnsafeMutableRawBufferPointer> = buffer[...]
+        for fill in fills {
+            switch load(fill, into: UnsafeMutableRawBufferPointer(rebasing: free.prefix(fill.length))) {
+            case .settled(let verdict): fill.answer(verdict)
+            case .copied(let open, let chunk):
+                loaded.append((fill, open, chunk))
+                free = free.dropFirst(fill.length)
             }
-            try open.blob.write(chunk, at: Int(at.chunk))
-        } catch { return writeFailed(open, at, error) }
+        }
+        let batch: HashedBatch = HashedBatch(loaded.map(\.chunk), with: hasher)
+        // Readers continue as each chunk is written. chunkd is told of all together, which wakes it less often.
+        let verdicts: [Verdict] = loaded.enumerated().map { write($1.fill, to: $1.open, batch, $0) }
+        for (item, verdict) in zip(loaded, verdicts) { item.fill.answer(verdict) }
+    }
+
+    private enum Loaded {
+        case settled(Verdict)
+        case copied(OpenBlob, BatchHasher.Chunk)
+    }
+
+    private func load(_ fill: Fill, into room: UnsafeMutableRawBufferPointer) -> Loaded {
+        guard let open = blobs[fill.at], let offset = fill.session.slot(fill.slot, length: fill.length) else {
+            return .settled((.unknown, 0))
+        }
+        if resolveIfResident(fill, open) { return .settled((.resident, 0)) }
+        do throws(SystemError) {
+            let count: Int = try fill.session.arena.readAll(into: room, at: offset)
+            guard count == fill.length else { return .settled((.unknown, 0)) }
+        } catch { return .settled((.unknown, error.errno)) }
+        do throws(StoreError) {
+            return .copied(open, (UnsafeRawBufferPointer(room), try open.blob.entry(Int(fill.at.chunk))))
+        } catch { return .settled(writeFailed(open, fill.at, error)) }
+    }
+
+    private func resolveIfResident(_ fill: Fill, _ open: OpenBlob) -> Bool {
+        guard open.blob.resident.contains(Int(fill.at.chunk)), !fill.repair else { return false }
+        open.shard.resolved(fill.at, of: open)
+        return true
+    }
+
+    private func write(_ fill: Fill, to open: OpenBlob, _ batch: borrowing HashedBatch, _ number: Int) -> Verdict {
+        let chunk: VerifiedChunk
+        do throws(ChunkMismatch) { chunk = try batch.verified(number) } catch {
+            counters.add(.fillMismatches)
+            log.log(
+                .warning, "chunk rejected",
+                ["blob": "\(open.blob.key.blob)", "chunk": "\(fill.at.chunk)", "error": "\(error)"])
+            return (.mismatch, 0)
+        }
+        // The batch may have the same chunk from two sources.
+        if resolveIfResident(fill, open) { return (.resident, 0) }
+        do throws(StoreError) { try open.blob.write(chunk, at: Int(fill.at.chunk)) } catch {
+            return writeFailed(open, fill.at, error)
+        }
         counters.add(.fills)
-        counters.add(.fillBytes, UInt64(length))
-        finish(open, at)
+        counters.add(.fillBytes, UInt64(fill.length))
+        finish(open, fill.at)
         return (.resident, 0)
     }
 
@@ -142,102 +185,6 @@ final class FillPool: Sendable {
             if let last, Monotonic.now.milliseconds(since: last) < 10_000 { return false }
             last = .now
             return true
-        }
-    }
-}
-
-/// Makes chunks durable in batches, on a thread that no reader waits for, and lets complete blobs graduate.
-final class Syncer: Sendable {
-    private struct State {
-        var dirtySince: Monotonic?
-        var urgent = false
-    }
-
-    /// Time from the first write to the sync. A power cut costs at most the chunks of this time, which are fetched
-    /// again.
-    private static let delayMilliseconds = 2000
-    /// Called with a complete blob whose layer is not proven.
-    let onVouched = Mutex<@Sendable (OpenBlob) -> Void>({ _ in })
-    private let state = Monitor(State())
-    private let blobs: BlobTable
-    private let counters: GateCounters
-    private let outbox: Outbox
-    private let log: GateLog
-
-    init(blobs: BlobTable, counters: GateCounters, outbox: Outbox, log: GateLog) {
-        self.blobs = blobs
-        self.counters = counters
-        self.outbox = outbox
-        self.log = log
-    }
-
-    func start() throws(SystemError) {
-        try Thread.start("sync") { [self] in
-            while true {
-                waitForWork()
-                syncAll()
-            }
-        }
-    }
-
-    /// Notes that a chunk was written. `complete`: it was the last one of its blob.
-    func wrote(complete: Bool) {
-        let first = state.withLock { state in
-            defer { if state.dirtySince == nil { state.dirtySince = .now } }
-            return state.dirtySince == nil
-        }
-        // Waking the thread costs a system call, so it is woken only for the first chunk and for a complete blob.
-        if first || complete { state.update { if complete { $0.urgent = true } } }
-    }
-
-    /// Syncs the chunks that were written without the usual delay.
-    func hurry() { state.update { if $0.dirtySince != nil { $0.urgent = true } } }
-
-    private func waitForWork() {
-        var due: Monotonic?
-        while true {
-            let ready: Bool? = state.wait(until: due) { state in
-                guard let since = state.dirtySince else { return nil }
-                let end = since.adding(milliseconds: Self.delayMilliseconds)
-                if due == nil && !state.urgent {
-                    due = end
-                    return false
-                }
-                guard state.urgent || Monotonic.now >= end else { return nil }
-                state = State()
-                return true
-            }
-            if ready == true { return }
-        }
-    }
-
-    /// Syncs now every blob that has something to sync. A sync that another thread has begun is over when this returns.
-    func syncAll() { for open in blobs.all { sync(open) } }
-
-    /// Syncs one blob now, if it has something to sync.
-    func sync(_ open: OpenBlob) {
-        do throws(StoreError) {
-            if try open.blob.sync() == .graduated { graduate(open) }
-        } catch {
-            counters.add(.syncErrors)
-            // chunkd takes all chunks that it brought for resident, so it must hear which ones are gone.
-            outbox.sendResidency(of: open)
-            log.log(
-                .error, "sync failed: chunks written since the last successful sync are discarded",
-                ["blob": "\(open.blob.key.blob)", "error": "\(error)"])
-        }
-    }
-
-    /// Takes the mark off a complete blob.
-    func graduate(_ open: OpenBlob) {
-        if open.blob.isVouched { return onVouched.withLock { $0 }(open) }
-        if open.copied.deferGraduation() { return }
-        do throws(SystemError) {
-            try open.mark.removeIfComplete()
-            counters.add(.graduations)
-            log.log(.info, "blob complete, mark removed", ["blob": "\(open.blob.key.blob)"])
-        } catch {
-            log.log(.warning, "mark not removed", ["blob": "\(open.blob.key.blob)", "error": "\(error)"])
         }
     }
 }

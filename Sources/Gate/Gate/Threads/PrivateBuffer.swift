@@ -14,5 +14,8 @@ final class PrivateBuffer: @unchecked Sendable {
         bytes = UnsafeMutableRawBufferPointer(start: base, count: size)
     }
 
+    /// The contents become zeros.
+    func releasePages() { if !bytes.isEmpty { madvise(bytes.baseAddress, bytes.count, MADV_DONTNEED) } }
+
     deinit { if !bytes.isEmpty { munmap(bytes.baseAddress, bytes.count) } }
 }

@@ -1,7 +1,7 @@
 import LinuxSystem
 
 /// Runs jobs in the order of their arrival on a number of threads that follows the load. Threads beyond the permanent
-/// ones start when jobs would have to wait, and end with their buffers after a second without work.
+/// ones start when jobs would have to wait, and end after a second without work. Buffers lose their pages then too.
 final class WorkerPool: Sendable {
     /// A job gets the private buffer of its thread, `bufferSize` bytes.
     typealias Job = @Sendable (UnsafeMutableRawBufferPointer) -> Void
@@ -45,7 +45,7 @@ final class WorkerPool: Sendable {
     private let name: String
     private let threads: ClosedRange<Int>
     private let capacity: Int
-    private let bufferSize: Int
+    let bufferSize: Int
     private let state: Monitor<State> = Monitor(State())
 
     /// - Parameters:
@@ -64,6 +64,9 @@ final class WorkerPool: Sendable {
 
     /// The number of threads.
     var threadCount: Int { state.withLock { $0.threads } }
+
+    /// Whether another job would have to wait for one to end.
+    var isSaturated: Bool { state.withLock { $0.waiting + $0.running >= threads.upperBound } }
 
     /// Queues a job; false when there is no room. An urgent job precedes all others that wait.
     @discardableResult
@@ -90,7 +93,7 @@ final class WorkerPool: Sendable {
         let buffer: PrivateBuffer = try PrivateBuffer(size: bufferSize)
         let isPermanent: Bool = number < threads.lowerBound
         try Thread.start("\(name)-\(number)") { [self] in
-            while let job = next(isPermanent: isPermanent) {
+            while let job = next(isPermanent: isPermanent, buffer) {
                 job(buffer.bytes)
                 state.withLock { $0.running -= 1 }
             }
@@ -98,9 +101,13 @@ final class WorkerPool: Sendable {
     }
 
     /// Waits for a job; nil when the calling thread must end.
-    private func next(isPermanent: Bool) -> Job? {
-        let end: Monotonic? = isPermanent ? nil : Monotonic.now.adding(milliseconds: Self.idleMilliseconds)
+    private func next(isPermanent: Bool, _ buffer: PrivateBuffer) -> Job? {
+        let end: Monotonic = Monotonic.now.adding(milliseconds: Self.idleMilliseconds)
         if let job: Job = state.wait(until: end, { $0.take() }) { return job }
+        if isPermanent {
+            buffer.releasePages()
+            return state.wait(until: nil) { $0.take() }
+        }
         // `add` counts on this thread until it has left, so the last look and the leaving are one step.
         return state.withLock { state in
             if let job: Job = state.take() { return job }

@@ -52,7 +52,7 @@ final class GateCore: Sendable {
         trimmer = CacheTrimmer(keepsMarks: engine.needsMarks)
         blobs = BlobTable(engine: engine, images: store.images, counters: counters, trimmer: trimmer)
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
-        fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, log: log)
+        fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, hashing: options.hashing, log: log)
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         layers = LayerAdmin(

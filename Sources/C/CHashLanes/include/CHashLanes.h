@@ -1,0 +1,17 @@
+// SHA-256 of several messages at once, one in each lane of a vector register.
+#pragma once
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+enum { HASH_LANES = 8 };
+
+// Advances each lane by `blocks` blocks of 64 bytes. Word `w` of the state of lane `n` is `states[8 * n + w]`.
+typedef void (*hash_lanes_kernel)(uint32_t *_Nonnull states, const void *_Nonnull const *_Nonnull data, size_t blocks);
+
+// Each returns NULL if the CPU lacks the instructions.
+hash_lanes_kernel _Nullable hash_lanes_avx512(void);
+hash_lanes_kernel _Nullable hash_lanes_avx2(void);
+
+// Whether this is an x86 CPU with SHA instructions.
+bool hash_lanes_cpu_has_sha(void);

@@ -1,0 +1,76 @@
+import CHashLanes
+import ChunkModel
+
+/// Hashes several chunks at once in the lanes of vector registers. Without SHA instructions that is three to five times
+/// as fast as one after the other. libcrypto has no public interface for it, and finishes each chunk.
+package struct BatchHasher: Sendable {
+    package typealias Chunk = (bytes: UnsafeRawBufferPointer, entry: ChunkIndex.Entry)
+
+    /// Uses only libcrypto.
+    package static let single: BatchHasher = BatchHasher(kernel: nil)
+    /// The vector implementations that this CPU can run, the fastest first.
+    package static let vectorized: [BatchHasher] = [hash_lanes_avx512(), hash_lanes_avx2()].compactMap { $0 }
+        .map { BatchHasher(kernel: $0) }
+    package static let fastest: BatchHasher = hash_lanes_cpu_has_sha() ? single : vectorized.first ?? single
+
+    /// Idle lanes cost as much as busy ones, so fewer chunks are left to libcrypto.
+    private static let fewestLanes: Int = 3
+    private static let blockSize: Int = 64
+
+    private let kernel: hash_lanes_kernel?
+
+    /// The number of chunks that are hashed at once.
+    package var width: Int { kernel == nil ? 1 : Int(HASH_LANES) }
+
+    /// The same as `ChunkIndex.Entry.hash` for each chunk.
+    package func hash(_ chunks: [Chunk]) -> [Digest] {
+        guard let kernel, chunks.count >= Self.fewestLanes else { return chunks.map { $0.entry.hash($0.bytes) } }
+        var lanes: [Lane] = chunks.map(Lane.init)
+        while true {
+            let busy: [Int] = Array(lanes.indices.filter { lanes[$0].blocks > 0 }.prefix(width))
+            guard busy.count >= Self.fewestLanes, let blocks: Int = busy.map({ lanes[$0].blocks }).min() else { break }
+            // Idle lanes repeat the first one.
+            let all: [Lane] = (busy + repeatElement(busy[0], count: width - busy.count)).map { lanes[$0] }
+            var states: [UInt32] = all.flatMap(\.state)
+            kernel(&states, all.compactMap(\.rest.baseAddress), blocks)
+            for (place, number) in busy.enumerated() {
+                lanes[number].advance(by: blocks, to: Array(states[8 * place..<8 * place + 8]))
+            }
+        }
+        return lanes.map { $0.finish() }
+    }
+
+    /// A partly hashed chunk.
+    private struct Lane {
+        private(set) var state: [UInt32]
+        private(set) var rest: UnsafeRawBufferPointer
+        /// The bytes of the message that `state` covers.
+        private var offset: UInt64
+        private let endsMessage: Bool
+
+        init(_ chunk: Chunk) {
+            let link: ChunkIndex.Link? = chunk.entry.link
+            (rest, endsMessage) = (chunk.bytes, link?.isLast ?? true)
+            offset = link?.previous == nil ? 0 : chunk.entry.range.lowerBound
+            let raw: [UInt8] = ResumableSHA256(from: link?.previous, at: offset).state.rawBytes
+            state = (0..<8).map { word in raw[4 * word..<4 * word + 4].reduce(0) { $0 << 8 | UInt32($1) } }
+        }
+
+        var blocks: Int { rest.count / blockSize }
+
+        mutating func advance(by blocks: Int, to state: [UInt32]) {
+            self.state = state
+            rest = UnsafeRawBufferPointer(rebasing: rest.dropFirst(blocks * blockSize))
+            offset += UInt64(blocks * blockSize)
+        }
+
+        func finish() -> Digest {
+            guard let reached: Digest = state.map(\.bigEndian).withUnsafeBytes({ Digest(rawBytes: $0) }) else {
+                preconditionFailure("a state has 32 bytes")
+            }
+            var hasher: ResumableSHA256 = ResumableSHA256(from: reached, at: offset)
+            hasher.update(rest)
+            return endsMessage ? hasher.digest : hasher.state
+        }
+    }
+}
