@@ -58,6 +58,9 @@ struct BlobBook {
         var isRefused = false
         /// Misses that came before the description.
         var waiting: [Int] = []
+        /// Misses before the first lookup of sources; nil after it. Their read-ahead waits for it, since what suits a
+        /// distant registry is waste when peers deliver.
+        var earlyMisses: [Int]? = []
         /// Chunks that an access trace names, as bits like those of `residency`. They start no read-ahead: the trace
         /// names the next chunks itself, and knows where files end.
         var traced: [UInt8] = []
@@ -185,7 +188,7 @@ struct BlobBook {
 
         fileprivate mutating func forgetHandle() {
             (handle, residency, traced, detector, around) = (nil, [], [], nil, nil)
-            learned = ([], 0)
+            (learned, earlyMisses) = (([], 0), [])
         }
 
         mutating func setResident(_ chunk: Int) {

@@ -109,7 +109,7 @@ package final class FetchEngine {
         case .gateUp(let connection): gate = connection
         case .gateDown: noteGateDown()
         case .gate(let number, let event): if number == gate?.number { noteGate(event) }
-        case .located(let answers): perform(.located(locator.sources(for: answers, book, scheduler)))
+        case .located(let answers): noteLocated(answers)
         case .rangeEnded(let id, let delivered, let end): noteRangeEnded(id, delivered, end)
         case .undecodable(let key, let plan): noteUndecodable(key, plan)
         case .roomMade(let made):
@@ -198,7 +198,14 @@ package final class FetchEngine {
         }
         misses.noteMiss(key, of: book[id], now: now)
         perform(.miss(key))
-        readAhead(id, chunk, isMiss: true)
+        if book[id].earlyMisses?.append(chunk) == nil { readAhead(id, chunk, isMiss: true) }
+    }
+
+    private func noteLocated(_ answers: [(key: ChunkKey, places: [ChunkPlace])]) {
+        perform(.located(locator.sources(for: answers, book, scheduler)))
+        for (key, _) in answers {
+            for chunk in book[key.blob].earlyMisses.take() ?? [] { readAhead(key.blob, chunk, isMiss: true) }
+        }
     }
 
     /// Asks for the chunks that the reader of this one will want next.
