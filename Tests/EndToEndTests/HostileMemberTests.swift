@@ -49,6 +49,8 @@ extension EndToEnd {
             try cluster.scenario("hostile-member", "3")
             let isBelieved = try Wait.until(.seconds(30)) { try cluster.peer(3, of: 1)?.completeBlobs == 2 }
             #expect(isBelieved, "node 1 does not hear what node 3 says it has")
+            // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.
+            try cluster.exec(1, "prefetch", image)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(30))
             try pull(cluster, 1)
 
