@@ -27,6 +27,9 @@ extension EndToEnd {
             #expect(stat.integrity.mismatches >= 1)
             #expect(!stat.integrity.quarantined.isEmpty, "nothing was quarantined")
             #expect(!stat.errors.isEmpty)
+            let prefetch = try node.control(["prefetch", reference])
+            let digest = try #require(stat.integrity.quarantined.first).name
+            #expect(prefetch.status == 1 && prefetch.errors.contains("corrupt data for blob \(digest)"))
 
             try Files.flipBit(blob, at: size / 2)
             let recovered = Wait.until(.seconds(90)) { Files.areEqual(tree + "/file", mount + "/file") }

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import Catalogue
 import ChunkModel
 import Cluster
 import Concurrency
@@ -95,6 +96,12 @@ struct Prefetcher {
             return ControlError(
                 .noSpace, "\(name) does not fit on the disk of \(stateDirectory): \(missing)",
                 hint: "free up space there, or run chunkctl gc, then run it again: fetched chunks are kept")
+        }
+        if let corrupt: BlobKey = await pipeline.snapshot().quarantined.first(where: manifest.keys.contains) {
+            return ControlError(
+                .unreachable,
+                "could not fetch all of \(name): its registry sent corrupt data for blob \(corrupt.blob) (\(missing))",
+                hint: "check the registry's storage and every cache in front of it; fetched chunks are kept")
         }
         // An event that repeats soon keeps the time of its first occurrence.
         let began = WallClock.seconds - start.secondsElapsed - Double(EventLog.sameForMilliseconds) / 1000
