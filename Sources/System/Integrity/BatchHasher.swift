@@ -27,8 +27,11 @@ package struct BatchHasher: Sendable {
         guard let kernel, chunks.count >= Self.fewestLanes else { return chunks.map { $0.entry.hash($0.bytes) } }
         var lanes: [Lane] = chunks.map(Lane.init)
         while true {
-            let busy: [Int] = Array(lanes.indices.filter { lanes[$0].blocks > 0 }.prefix(width))
-            guard busy.count >= Self.fewestLanes, let blocks: Int = busy.map({ lanes[$0].blocks }).min() else { break }
+            // The longest go first, in turns of 64 KiB, so that all end at about the same time.
+            let left: [Int] = lanes.map(\.blocks)
+            let busy: [Int] = Array(left.indices.filter { left[$0] > 0 }.sorted { left[$0] > left[$1] }.prefix(width))
+            guard busy.count >= Self.fewestLanes, let shortest: Int = busy.last else { break }
+            let blocks: Int = min(left[shortest], (64 << 10) / Self.blockSize)
             // Idle lanes repeat the first one.
             let all: [Lane] = (busy + repeatElement(busy[0], count: width - busy.count)).map { lanes[$0] }
             var states: [UInt32] = all.flatMap(\.state)

@@ -49,15 +49,19 @@ final class FillPool: Sendable {
         let size: Int = hasher.width > 1 ? Self.batchBytes : Limits.maxChunkSize
         let threads: Int = max(2, min(Processors.usable, Self.maxBufferBytes / size))
         pool = WorkerPool("fill", threads: 2...threads, capacity: Self.maxJobs, bufferSize: size)
+        // More chunks than lanes keep the lanes busy although sizes differ.
         batches = (
             JobBatches(in: pool, isUrgent: true, maxCount: hasher.width),
-            JobBatches(in: pool, isUrgent: false, maxCount: hasher.width)
+            JobBatches(in: pool, isUrgent: false, maxCount: hasher.width > 1 ? 2 * hasher.width : 1)
         )
         self.blobs = blobs
         self.counters = counters
         self.syncer = syncer
         self.log = log
     }
+
+    /// The mode in effect on this CPU.
+    var hashing: HashingMode { hasher.width > 1 ? .batched : .single }
 
     func start() throws(SystemError) { try pool.start() }
 

@@ -57,7 +57,8 @@ enum Worker {
         // Mounts of device files are only revived by now.
         if fresh && !isRecovered { try keeper.drop(KeptName.recovering) }
         SnapshotterServer.begin(core, agent: agent, kept: containerd, keeper: keeper)
-        log.log(.info, "ready", ["socket": directories.socketPath, "engine": engine.name])
+        let hashing: String = core.fills.hashing.rawValue
+        log.log(.info, "ready", ["socket": directories.socketPath, "engine": engine.name, "hashing": hashing])
         // This process holds the lock on the state directory too, since it may outlive the keeper.
         return try withExtendedLifetime(lock) { try waitForEnd(core, signals, keeper) }
     }
