@@ -29,7 +29,8 @@ struct LiveImages {
     /// Whether a mount, or a container's overlay, names the image.
     private static func isInMountTable(_ digest: Digest) -> Bool {
         guard let entries = try? MountEntry.all() else { return true }
-        return entries.contains { $0.source.contains(digest.hex) || $0.superOptions.contains(digest.hex) }
+        // String.contains would link Swift's regex engine, which takes more than 1 MiB of locked memory.
+        return entries.contains { strstr($0.source, digest.hex) != nil || strstr($0.superOptions, digest.hex) != nil }
     }
 
     /// Images on disk that the kernel has in memory.
