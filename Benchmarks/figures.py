@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import mmap
 import os
 import statistics
 import subprocess
@@ -15,6 +16,8 @@ MANY_ROUNDS = 7
 # Of engines that take turns, each for a fraction of a second.
 SHORT_TURNS = 35
 MEBIBYTE = 1 << 20
+# mmap(2); Python's mmap module lacks it.
+MAP_LOCKED: int = 0x2000
 ENGINES = {engine: [f"gate: {{engine: {engine}}}"] for engine in ("fanotify", "fuse", "loop", "tree")}
 
 
@@ -37,6 +40,15 @@ def reader(*arguments, cpu=None):
 def gate_file(node, name):
     """A file of the node's only image."""
     return run("find", f"{node.state}/gate/images", f"{node.state}/gate/blobs", "-maxdepth", 2, "-name", name).split()[0]
+
+
+def locked_in_memory(backing: str, file: str) -> mmap.mmap:
+    """Keeps the part of a backing file that holds `file`, its image's first, in the page cache until the result is closed.
+
+    chunkgate drops the pages that a mount has copied. The reader drops the mount's copy, so it would measure the disk.
+    """
+    with open(backing, "rb") as source:
+        return mmap.mmap(source.fileno(), os.path.getsize(file), mmap.MAP_SHARED | MAP_LOCKED, mmap.PROT_READ)
 
 
 @contextlib.contextmanager
@@ -132,7 +144,7 @@ class Bench:
         server are pinned, once to one processor (where every instruction of the server counts) and once to two.
         """
         # Without reading ahead, or chunkd would fetch the file that is never read, and the mark would go.
-        with Node([self.registry.host], ["readAhead: {windowMax: 0}"]) as node:
+        with Node([self.registry.host], ["readAhead: {windowMax: 0}"]) as node, contextlib.ExitStack() as ending:
             mount = node.mount(self.reference("resident"))
             reader("sequential", mount + "/data")
             image = node.stat()["images"][0]
@@ -141,6 +153,9 @@ class Bench:
             os.makedirs(copies + "/mnt")
             run("cp", "--sparse=always", gate_file(node, "bootstrap.erofs"), copies + "/boot")
             run("cp", "--sparse=always", gate_file(node, "data"), copies + "/data")
+            for backing in (gate_file(node, "data"), copies + "/data"):
+                ending.enter_context(locked_in_memory(backing, mount + "/data"))
+            os.sync()
             floor = Process([os.path.join(BIN, "floor_gate"), copies + "/boot", copies + "/data", copies + "/mnt"],
                             copies + "/log")
             until(10, "the floor mounts", lambda: mounts_beneath(copies + "/mnt"))
@@ -151,9 +166,6 @@ class Bench:
                         run("taskset", "-a", "-p", "-c", server_cpu, pid)
                     ours, floors = [], []
                     before = node.stat()["reads"]
-                    # The backing files are cached alike: one read of each through its mount warms them.
-                    for target in (mount, copies + "/mnt"):
-                        reader("sequential", target + "/data")
                     for number in range(2 * ROUNDS + 1):
                         ours.append(reader("random", mount + "/data", 20000, number, cpu=0))
                         floors.append(reader("random", copies + "/mnt/data", 20000, number, cpu=0))
@@ -188,14 +200,16 @@ class Bench:
                 reader("sequential", files[engine])
                 until(60, "the blob graduates", lambda node=node: node.stat()["graduatedBlobs"] == 1)
             settle()
-            for file in files.values():
-                reader("sequential", file)
-            for kind in ("cached", "from disk"):
+            with contextlib.ExitStack() as locks:
+                for engine, file in files.items():
+                    locks.enter_context(locked_in_memory(gate_file(nodes[engine], "data"), file))
                 for _ in range(SHORT_TURNS):
                     for engine, file in files.items():
-                        if kind == "from disk":
-                            settle()
-                        speeds[kind][engine].append(reader("sequential", file)["mb_per_s"])
+                        speeds["cached"][engine].append(reader("sequential", file)["mb_per_s"])
+            for _ in range(SHORT_TURNS):
+                for engine, file in files.items():
+                    settle()
+                    speeds["from disk"][engine].append(reader("sequential", file)["mb_per_s"])
             seconds = {engine: timed_shell(f"find {nodes[engine].mount(self.reference('many-files'))} -type f -size +0 | wc -l")
                        for engine in ("fanotify", "tree")}
         self.resident_engines()
@@ -218,6 +232,7 @@ class Bench:
                 node = ending.enter_context(Node([self.registry.host], ["readAhead: {windowMax: 0}", *ENGINES[engine]]))
                 files[engine] = node.mount(self.reference("resident")) + "/data"
                 reader("sequential", files[engine])
+                ending.enter_context(locked_in_memory(gate_file(node, "data"), files[engine]))
             files["bare loop"] = ending.enter_context(on_loop_devices(node)) + "/data"
             os.sync()
             for number in range(SHORT_TURNS):
