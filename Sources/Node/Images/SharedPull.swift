@@ -8,7 +8,7 @@ import RegistryClient
 import Synchronization
 
 /// An image whose layers are pulled whole, on this node and on its peers: docs/internals/formats/lazy.md, "Full pulls among peers". Each piece comes here once, for this node and for all peers that ask for it. Thread-safe.
-final class SharedPull: Sendable {
+final class SharedPull: PieceRelay {
     struct Dependencies: Sendable {
         let cluster: ClusterNode
         let fetcher: LayerFetcher
@@ -29,8 +29,6 @@ final class SharedPull: Sendable {
         /// Its state once its layer is in doubt.
         var doubted: Piece { peer.map { .doubtful($0) } ?? .missing }
     }
-
-    private typealias Flight = SingleFlight<Int, Void>.Flight
 
     private struct State {
         var pieces: [Piece]
@@ -68,8 +66,7 @@ final class SharedPull: Sendable {
     let origin: Reference
     private let parts: Dependencies
     private let state: Mutex<State>
-    /// The pieces that are being fetched, by number.
-    private let flights: SingleFlight<Int, Void> = SingleFlight()
+    let flights: SingleFlight<Int, Void> = SingleFlight()
 
     init(_ image: WholeImage, _ pieces: LayerPieces, in file: File, of origin: Reference, _ parts: Dependencies) {
         (self.image, self.pieces, self.file, self.origin, self.parts) = (image, pieces, file, origin, parts)
@@ -178,30 +175,22 @@ final class SharedPull: Sendable {
 
     // MARK: - For peers
 
-    func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-        let end = ContinuousClock.now + wait
-        var hasTried = false
-        while true {
-            let running: [Int: Flight] = flights.running
-            let (isHere, isWanted, isDownloading) = state.withLock { state in
-                if state.isHere(number) { state.lastUse = .now }
-                let isWanted = state.wanted.contains(pieces.all[number].layer)
-                return (state.isHere(number), isWanted, state.downloading.contains(number))
-            }
-            if isHere { return .here(file, from: pieces.all[number].offset) { _ in } }
-            if isBroken { return .absent }
-            var flight: Flight? = running[number]
-            if flight == nil, mayFetch, isWanted, !hasTried {
-                if running.count >= Self.maxComing { return .coming }
-                hasTried = true
-                flight = fetch(number, from: origin).flight
-            }
-            // A node that may not have this one fetch could be the very node that this one waits for.
-            guard let flight, mayFetch || isDownloading else { return .absent }
-            guard .now < end, !Task.isCancelled else { return .coming }
-            // After a failure the piece is still missing.
-            try? await flight.wait(atMost: end - .now)
+    func immediateAnswer(for number: Int) -> WholeAnswer? {
+        state.withLock { state in
+            guard state.isHere(number) else { return state.isBroken ? .absent : nil }
+            state.lastUse = .now
+            return .here(file, from: pieces.all[number].offset) { _ in }
         }
+    }
+
+    func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.downloading.contains(number) } }
+
+    func mayRelay(_ number: Int, hasFailed: Bool) -> Bool {
+        state.withLock { $0.wanted.contains(pieces.all[number].layer) }
+    }
+
+    func relay(_ number: Int) -> Flight? {
+        flights.running.count < Self.maxComing ? fetch(number, from: origin).flight : nil
     }
 
     // MARK: - Fetching

@@ -13,7 +13,7 @@ import Synchronization
 ///
 /// A piece stays in memory until the gate has appended it to its draft, from which peers are served afterwards. Only
 /// pieces that peers request before this node needs them go to a scratch file.
-final class FilePieces: FileSupplier {
+final class FilePieces: FileSupplier, PieceRelay {
     /// What all downloads of one pull have in common.
     struct Source: Sendable {
         let origin: Reference
@@ -65,15 +65,13 @@ final class FilePieces: FileSupplier {
         var isActive: Bool { phase == .queued || phase == .running }
     }
 
-    private typealias Flight = SingleFlight<Int, Void>.Flight
-
     private static let maxSpareBuffers: Int = 2
 
     let file: SharedFile
     let source: Source
     let route: Route
     private let state: Mutex<State> = Mutex(State())
-    private let flights: SingleFlight<Int, Void> = SingleFlight()
+    let flights: SingleFlight<Int, Void> = SingleFlight()
 
     /// The caller is its first user.
     init(_ file: SharedFile, from source: Source, route: Route = .peers) {
@@ -180,26 +178,14 @@ final class FilePieces: FileSupplier {
         return bits
     }
 
-    func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-        let end: ContinuousClock.Instant = .now + wait
-        var hasWaited: Bool = false
-        while true {
-            var flight: Flight? = flights.running[number]
-            let (mayRelay, isAtOrigin): (Bool, Bool) = state.withLock {
-                ($0.isActive && !$0.isScratchFull, $0.atOrigin.contains(number))
-            }
-            if let place = lend(number) { return .here(place.file, from: place.offset ?? 0) { _ in } }
-            if flight == nil, mayFetch, mayRelay, !hasWaited {
-                flight = relay(number)
-                if flight == nil { return .coming }
-            }
-            // A node that may not have this one fetch could be the very node that this one waits for.
-            guard let flight, mayFetch || isAtOrigin else { return .absent }
-            guard .now < end, !Task.isCancelled else { return .coming }
-            // After a failure the piece is still missing.
-            try? await flight.wait(atMost: end - .now)
-            hasWaited = true
-        }
+    func immediateAnswer(for number: Int) -> WholeAnswer? {
+        lend(number).map { place in .here(place.file, from: place.offset ?? 0) { _ in } }
+    }
+
+    func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin.contains(number) } }
+
+    func mayRelay(_ number: Int, hasFailed: Bool) -> Bool {
+        !hasFailed && state.withLock { $0.isActive && !$0.isScratchFull }
     }
 
     private func lend(_ number: Int) -> Place? {
@@ -212,8 +198,7 @@ final class FilePieces: FileSupplier {
         }
     }
 
-    /// Nil when too many pieces are being fetched for peers.
-    private func relay(_ number: Int) -> Flight? {
+    func relay(_ number: Int) -> Flight? {
         guard source.relays.resize(0, to: 1) == 1 else { return nil }
         let (flight, isNew): (Flight, Bool) = flights.begin(number) { [self] in
             defer { _ = source.relays.resize(1, to: 0) }
