@@ -35,12 +35,6 @@ package struct LayerPuller: Sendable {
     private struct TooLong: Error {}
     private struct WrongStart: Error {}
 
-    private struct Piece: Sendable {
-        let bytes: [UInt8]
-        let begun: ContinuousClock.Instant
-        let ended: ContinuousClock.Instant
-    }
-
     let fetcher: LayerFetcher
     let gate: GateClient
     /// Threads that decompress.
@@ -173,47 +167,29 @@ package struct LayerPuller: Sendable {
     ) async throws -> LayerPlaces.Notes? {
         let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing))
         let size = layer.descriptor.size
-        var fetches: [Task<Piece, any Error>] = []
+        let range: @Sendable (Int) -> Range<UInt64> = { number in
+            let start: UInt64 = UInt64(number) * Self.rangeSize
+            return start..<min(size, start + Self.rangeSize)
+        }
+        var download: OrderedDownload<[UInt8]> = OrderedDownload(
+            count: size == 0 ? 0 : Int((size - 1) / Self.rangeSize) + 1, guaranteed: PieceWindow.bounds.lowerBound,
+            extra: extraRanges, admit: { try await priority.admit(UInt64(range($0).count), of: layer.archive) },
+            fetch: { try await fetch(layer, range($0), reference, shared, isPastCaches) })
+        defer { download.close() }
         var window: PieceWindow = PieceWindow()
-        var extra: Int = 0
-        defer { _ = extraRanges.resize(extra, to: 0) }
-        var asked: UInt64 = 0
         let files = try (0..<Self.files).map { _ in try File.memory(name: "layer") }
         var (turn, written) = (0, UInt64(0))
-        var isFirst: Bool = true
-        defer { for fetch in fetches { fetch.cancel() } }
-        while asked < size || !fetches.isEmpty {
-            let least: Int = PieceWindow.bounds.lowerBound
-            extra = extraRanges.resize(extra, to: max(least, asked < size ? window.pieces : 0, fetches.count) - least)
-            while asked < size, fetches.count < min(window.pieces, least + extra) {
-                let range = asked..<min(size, asked + Self.rangeSize)
-                fetches.append(
-                    Task {
-                        try await priority.admit(UInt64(range.count), of: layer.archive)
-                        let begun: ContinuousClock.Instant = .now
-                        let bytes: [UInt8] = try await fetch(layer, range, reference, shared, isPastCaches)
-                        return Piece(bytes: bytes, begun: begun, ended: .now)
-                    })
-                asked = range.upperBound
-            }
-            let needed: ContinuousClock.Instant = .now
-            let piece: Piece = try await withTaskCancellationHandler { [fetches] in
-                try await fetches[0].value
-            } onCancel: { [fetches] in
-                for fetch in fetches { fetch.cancel() }
-            }
-            fetches.removeFirst()
-            window.note(piece.ended - piece.begun, wasAwaited: piece.ended > needed)
-            let bytes: [UInt8] = piece.bytes
+        while let piece = try await download.next(window: window.pieces) {
+            window.note(piece.elapsed, wasAwaited: piece.wasAwaited)
+            let bytes: [UInt8] = piece.value
             progress(UInt64(bytes.count))
             // A mislabelled layer is decoded as what its bytes say, so a peer's garbage would pass for a plain archive.
-            if isFirst, layer.compression.corrected(by: bytes) != layer.compression,
+            if piece.number == 0, layer.compression.corrected(by: bytes) != layer.compression,
                 shared?.isFromPeers(layer.descriptor.digest) == true
             {
                 let start: [UInt8] = try await fetch(layer, 0..<min(size, 512), reference, nil, isPastCaches)
                 guard bytes.starts(with: start) else { throw WrongStart() }
             }
-            isFirst = false
             decoder.add(bytes)
             while true {
                 // This file was sent `files` turns ago.

@@ -31,22 +31,17 @@ package struct FileDownload: Sendable {
 
     private func index(bypassingCaches: Bool, _ sink: @escaping Sink) async throws -> ChunkIndex {
         let hasher: Monitor<ChainedHasher> = Monitor(ChainedHasher())
-        try await withThrowingTaskGroup(of: (UInt64, [UInt8]).self) { group in
-            var arrived: [UInt64: [UInt8]] = [:]
-            var requested: UInt64 = 0
-            for offset in stride(from: 0, to: file.size, by: Int(Self.rangeSize)) {
-                try Task.checkCancellation()
-                while requested < min(file.size, offset + UInt64(Self.maxRequests) * Self.rangeSize) {
-                    let range: Range<UInt64> = requested..<min(file.size, requested + Self.rangeSize)
-                    group.addTask { (range.lowerBound, try await source(range, bypassingCaches)) }
-                    requested = range.upperBound
-                }
-                while arrived[offset] == nil, let (start, bytes) = try await group.next() { arrived[start] = bytes }
-                let bytes: [UInt8] = arrived.removeValue(forKey: offset) ?? []
-                try await work.run {
-                    hasher.withLock { hasher in bytes.withUnsafeBytes { hasher.update($0) } }
-                    try sink(bytes, offset)
-                }
+        var download: OrderedDownload<[UInt8]> = OrderedDownload(
+            count: file.size == 0 ? 0 : Int((file.size - 1) / Self.rangeSize) + 1, guaranteed: Self.maxRequests
+        ) { number in
+            let start: UInt64 = UInt64(number) * Self.rangeSize
+            return try await source(start..<min(file.size, start + Self.rangeSize), bypassingCaches)
+        }
+        defer { download.close() }
+        while let piece = try await download.next(window: Self.maxRequests) {
+            try await work.run {
+                hasher.withLock { hasher in piece.value.withUnsafeBytes { hasher.update($0) } }
+                try sink(piece.value, UInt64(piece.number) * Self.rangeSize)
             }
         }
         return try hasher.withLock { $0 }.index(of: file)

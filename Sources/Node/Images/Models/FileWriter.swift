@@ -1,5 +1,6 @@
 import ChunkModel
 import Cluster
+import Concurrency
 import Fetching
 import LinuxSystem
 import RegistryClient
@@ -15,12 +16,6 @@ struct FileWriter: Sendable {
     private static let maxRetries: Int = 6
     private static let maxPause: Duration = .seconds(300)
 
-    private struct Piece: Sendable {
-        let buffer: File
-        let begun: ContinuousClock.Instant
-        let ended: ContinuousClock.Instant
-    }
-
     let gate: GateClient
     let priority: PullPriority
     /// Pieces beyond the smallest window, all files together.
@@ -29,47 +24,28 @@ struct FileWriter: Sendable {
     /// `progress` gets the number of bytes that the draft has.
     func write(_ download: FilePieces, progress: (UInt64) -> Void) async throws {
         let file: SharedFile = download.file
-        var fetches: [Task<Piece, any Error>] = []
-        var (window, extra): (Int, Int) = (Self.window.first, 0)
-        defer {
-            for fetch in fetches { fetch.cancel() }
-            _ = extraPieces.resize(extra, to: 0)
-        }
-        for number in 0..<file.pieceCount {
-            let wanted: Int = min(window, file.pieceCount - number)
-            extra = extraPieces.resize(extra, to: max(0, max(wanted, fetches.count) - Self.window.least))
-            while fetches.count < min(wanted, Self.window.least + extra) {
-                let next: Int = number + fetches.count
-                fetches.append(Task { try await fetch(next, of: download) })
-            }
-            let needed: ContinuousClock.Instant = .now
-            let first: Task<Piece, any Error> = fetches.removeFirst()
-            let piece: Piece = try await withTaskCancellationHandler {
-                try await first.value
-            } onCancel: {
-                first.cancel()
-            }
-            try Task.checkCancellation()
-            if piece.ended - piece.begun > Self.slowPiece {
+        var pieces: OrderedDownload<File> = OrderedDownload(
+            count: file.pieceCount, guaranteed: Self.window.least, extra: extraPieces,
+            admit: { try await priority.admit(UInt64(file.range(of: $0).count), of: file.layer) },
+            fetch: { try await fetch($0, of: download) })
+        defer { pieces.close() }
+        var window: Int = Self.window.first
+        while let piece = try await pieces.next(window: window) {
+            if piece.elapsed > Self.slowPiece {
                 window = max(Self.window.first, window - 1)
-            } else if piece.ended > needed {
+            } else if piece.wasAwaited {
                 window = min(Self.window.most, window * 2)
             }
-            try await gate.appendLayer(file.layer, piece.buffer, count: file.range(of: number).count)
-            download.noteAppended(piece.buffer)
-            progress(file.range(of: number).upperBound)
+            try await gate.appendLayer(file.layer, piece.value, count: file.range(of: piece.number).count)
+            download.noteAppended(piece.value)
+            progress(file.range(of: piece.number).upperBound)
         }
     }
 
-    private func fetch(_ number: Int, of download: FilePieces) async throws -> Piece {
-        try await priority.admit(UInt64(download.file.range(of: number).count), of: download.file.layer)
-        let begun: ContinuousClock.Instant = .now
+    private func fetch(_ number: Int, of download: FilePieces) async throws -> File {
         var retries: Int = 0
         while true {
-            do {
-                let buffer: File = try await download.buffer(with: number)
-                return Piece(buffer: buffer, begun: begun, ended: .now)
-            } catch let error as RegistryError {
+            do { return try await download.buffer(with: number) } catch let error as RegistryError {
                 // Nothing is lost if the first piece fails, so an outage is reported at once.
                 let isOutage: Bool = [.unreachable, .serverError, .circuitOpen].contains(error.code)
                 guard retries < Self.maxRetries, error.code == .rateLimited || isOutage && number > 0 else {
