@@ -10,6 +10,7 @@ struct OrderedDownloadTests {
     /// Waits until it is cancelled, and then reports its number.
     func hang(_ number: Int) async throws -> Int {
         defer { events.continuation.yield(number) }
+        // A download that never answers: this outlasts the time limit, so only cancellation ends it.
         try await Task.sleep(for: .seconds(600))
         return number
     }
