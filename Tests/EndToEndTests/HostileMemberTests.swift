@@ -47,8 +47,13 @@ extension EndToEnd {
 
             // Node 1 is in the zone of node 3, and would ask it before node 2 for parts as well.
             try cluster.scenario("hostile-member", "3")
-            let isBelieved = try Wait.until(.seconds(30)) { try cluster.peer(3, of: 1)?.completeBlobs == 2 }
-            #expect(isBelieved, "node 1 does not hear what node 3 says it has")
+            // It claims the chunkd image's blob, that image's metadata, and the ordinary image.
+            var claims = 0
+            let isBelieved = try Wait.until(.seconds(30)) {
+                claims = try cluster.peer(3, of: 1)?.completeBlobs ?? 0
+                return claims == 3
+            }
+            #expect(isBelieved, "node 1 knows \(claims) of node 3's claims")
             // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.
             try cluster.exec(1, "prefetch", image)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(30))
