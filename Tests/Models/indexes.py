@@ -61,6 +61,7 @@ def indexed_artifact(bed: Testbed) -> None:
     reference, trust = bed.push_modelpack(layers, diff_ids), ("--indexers", bed.directory / "pki/ca.crt")
     artifact = first.control("image", "index", reference, *signer(bed))["artifactDigest"]
     assert first.control("image", "inspect", reference, "--include", WEIGHTS, *trust)["lazyIndex"]["isTrusted"]
+    assert b"less than 1% of the data" in first.attempt("image", "inspect", reference).stdout
     for name, options in (("indexed", trust), ("downloaded", ())):
         first.control("image", "extract", reference, bed.scratch / name, *options)
         expect_files(bed.scratch / name, raw | zipped)

@@ -138,11 +138,10 @@ struct ImageInspectCommand: AsyncParsableCommand {
             case nil: "this machine has no \(indexers)"
             }
         let signers = index.signedBy.isEmpty ? "no indexer" : index.signedBy.joined(separator: ", ") + "; " + trust
+        let share: String =
+            index.size < image.storedSize / 100 ? "less than 1%" : Table.percent(index.size, of: image.storedSize)
         return data + [
-            (
-                "lazy index",
-                "\(Table.bytes(index.size)), \(Table.percent(index.size, of: image.storedSize)) of the data"
-            ),
+            ("lazy index", "\(Table.bytes(index.size)), \(share) of the data"),
             ("signed by", signers),
             (
                 "lazy data",
