@@ -1,5 +1,6 @@
-"""Wrong bytes and crashes."""
+"""Wrong bytes, outages and crashes."""
 
+import re
 import time
 
 import rig
@@ -19,6 +20,59 @@ def corrupt_origin(bed: Testbed) -> None:
         expect_error(bed.node, path, "image", "extract", bed.reference, bed.scratch / path)
         assert read_tree(bed.scratch / path).items() <= files.items()
     bed.hub.options.corrupt = []
+    expect_files(bed.node.mount(bed.reference), files)
+
+
+@scenario
+def outage_in_download(bed: Testbed) -> None:
+    """mount and prefetch name the error once while a download is retried, and finish after the outage"""
+    files, target, log = bed.model(9), bed.node.mount_point(), bed.directory / "background.log"
+    bed.publish(files)
+    bed.hub.options.outage_from = 8 * MIB
+    log.write_text("")
+
+    def warnings() -> int:
+        return len(re.findall("retrying the download: .*503", log.read_text()))
+    with bed.background(bed.node.command("mount", bed.reference, target)) as mount, \
+            bed.background(bed.node.command("prefetch", bed.reference)) as prefetch:
+        rig.until(TIMEOUT, "both commands show the error", lambda: warnings() >= 2)
+        bed.hub.options.outage_from = None
+        expect_equal((mount.wait(TIMEOUT), prefetch.wait(TIMEOUT), warnings()), (0, 0, 2))
+    expect_files(target, files)
+    assert "retrying a download" in (bed.node.directory / "agent.log").read_text()
+
+
+@scenario
+def outage_before_download(bed: Testbed) -> None:
+    """mount suggests --wait, which names the error and includes the wait in the reported time"""
+    files, target, log = bed.model(5), bed.node.mount_point(), bed.directory / "background.log"
+    bed.publish(files)
+    bed.hub.options.outage_from = 0
+    expect_refusal(bed.node, "add --wait", bed.reference)
+    log.write_text("")
+    with bed.background(bed.node.command("mount", "--wait", "90s", bed.reference, target)) as mount:
+        rig.until(TIMEOUT, "the command shows the error", lambda: re.search("retrying for up to 90s: .*503", log.read_text()))
+        # The least time that the command can report.
+        time.sleep(2)
+        bed.hub.options.outage_from = None
+        expect_equal(mount.wait(TIMEOUT), 0)
+    seconds = re.search(r"cached, ([\d.]+) s", log.read_text())
+    assert seconds and float(seconds[1]) >= 2, log.read_text()
+    expect_files(target, files)
+
+
+@scenario
+def interrupted_mount(bed: Testbed) -> None:
+    """an interrupted mount is not logged as an error, and the next one succeeds"""
+    files, log = bed.model(9), bed.node.directory / "agent.log"
+    bed.publish(files)
+    bed.hub.options.stall_after = MIB
+    offset = log.stat().st_size
+    with bed.background(bed.node.command("mount", bed.reference, bed.node.mount_point())):
+        bed.await_stall()
+    rig.until(TIMEOUT, "chunkd notices", lambda: re.search(b"mount (canceled|failed)", log.read_bytes()[offset:]))
+    bed.resume()
+    assert b"mount failed" not in log.read_bytes()[offset:]
     expect_files(bed.node.mount(bed.reference), files)
 
 

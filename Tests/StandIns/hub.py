@@ -56,6 +56,7 @@ class Options:
     resolve_limit: int = 1_000_000
     reject_api: int = 0  # this many further requests get a 429 that lasts one second
     reject_resolve: int = 0
+    outage_from: int | None = None  # the CDN answers 503 for ranges that start at this offset or later
     corrupt: Sequence[str] = ()  # paths of files whose middle byte is served inverted
     stall_after: int | None = None  # the CDN sends about this many further bytes, then waits until this is None again
     mask_sha256: bool = False  # hides a gated model's LFS digests from callers without access
@@ -287,10 +288,13 @@ class CDNHandler(Handler):
     def route(self) -> None:
         self.begin("cdn")
         sha256, expires = self.url.path.rpartition("/")[2], self.query.get("Expires", "0")
+        start, outage = re.match(r"bytes=(\d+)", self.headers.get("Range", "")), self.hub.options.outage_from
         if "Authorization" in self.headers:
             self.reply(400, "A signed URL takes no Authorization header")
         elif self.query.get("Signature") != self.hub.signature(sha256, expires) or int(expires) < time.time():
             self.reply(403, "Access denied")
+        elif start and outage is not None and int(start[1]) >= outage:
+            self.reply(503, "Service unavailable")
         else:
             # A CDN's ETag is not the file's SHA-256.
             self.send_file(self.query["file"], self.hub.objects[sha256], sha256[::-1])

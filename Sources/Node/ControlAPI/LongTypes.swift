@@ -8,6 +8,8 @@ package struct ProgressReport: Codable, Equatable, Sendable {
     package var totalChunks: UInt64
     package var doneBytes: UInt64
     package var totalBytes: UInt64
+    /// The error after which a model's download is being retried; absent otherwise.
+    package var retryReason: String?
 
     package init(phase: String, doneChunks: UInt64, totalChunks: UInt64, doneBytes: UInt64, totalBytes: UInt64) {
         self.phase = phase

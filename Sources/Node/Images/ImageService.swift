@@ -77,6 +77,7 @@ package struct ImageService: Sendable {
     package let sync: GateSync
     package let stranded: StrandedImages
     package let auditor: IndexAuditor
+    package let stalls: StalledDownloads
 
     package init(
         _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
@@ -101,9 +102,11 @@ package struct ImageService: Sendable {
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             exchange: exchange, offers: offers)
+        stalls = StalledDownloads(logger: parts.logger)
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: parts.content, disk: parts.disk),
-            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
+            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2,
+            stalls: stalls)
         auditor = IndexAuditor(parts, files)
         let models: ModelPuller = ModelPuller(
             parts: parts, table: table, recorder: recorder, images: images, files: files)

@@ -351,7 +351,7 @@ extension RegistryClient {
         let name = "\(origin)\(repository.map { "/" + $0 } ?? "")"
         throw CallFailure(
             error: RegistryError(
-                .circuitOpen, "\(name) keeps failing; next attempt in \(seconds) s. Last error: \(reason)"),
+                .circuitOpen, "\(name) keeps failing and is skipped for \(seconds) s. Last error: \(reason)"),
             origin: origin, isRetriable: false)
     }
 

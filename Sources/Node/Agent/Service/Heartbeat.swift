@@ -1,4 +1,5 @@
 import ControlAPI
+import Images
 import OCISpec
 import RegistryClient
 
@@ -7,13 +8,20 @@ struct Heartbeat: Sendable {
     /// Also the delay of the first report: a quick call has none.
     private static let interval: Duration = .seconds(1)
 
-    /// Nil unless the call depends on the Hub.
-    private let hub: RegistryClient?
+    private let reference: Reference?
+    private let images: ImageService
     private let progress: ControlCall.Progress
 
-    init(for reference: String, _ registry: RegistryClient, _ progress: @escaping ControlCall.Progress) {
-        hub = (try? Reference(reference))?.isHub == true ? registry : nil
-        self.progress = progress
+    init(for reference: String, _ images: ImageService, _ progress: @escaping ControlCall.Progress) {
+        (self.reference, self.images, self.progress) = (try? Reference(reference), images, progress)
+    }
+
+    /// Sends a report at once, with the reason for any delay.
+    func send(_ report: ProgressReport) {
+        var report: ProgressReport = report
+        report.retryReason = reference.flatMap { images.stalls.error(of: $0.name) }
+        if reference?.isHub == true, images.parts.registry.hubRateLimitWait != nil { report.phase = "rateLimit" }
+        progress(report)
     }
 
     /// Sends the `current` report for as long as `body` runs.
@@ -21,11 +29,7 @@ struct Heartbeat: Sendable {
         _ current: @escaping @Sendable () -> ProgressReport, during body: () async throws -> Value
     ) async rethrows -> Value {
         let ticks: Task<Void, Never> = Task {
-            while (try? await Task.sleep(for: Self.interval)) != nil {
-                var report: ProgressReport = current()
-                if hub?.hubRateLimitWait != nil { report.phase = "rateLimit" }
-                progress(report)
-            }
+            while (try? await Task.sleep(for: Self.interval)) != nil { send(current()) }
         }
         defer { ticks.cancel() }
         return try await body()

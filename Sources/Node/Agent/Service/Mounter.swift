@@ -93,7 +93,7 @@ final class Mounter: Sendable {
         resolve: () async throws -> Resolved, prepare: (ImageManifest) async throws -> ImageManifest
     ) async throws -> MountReply {
         let start: Monotonic = .now
-        let heartbeat: Heartbeat = Heartbeat(for: reference, images.parts.registry, progress)
+        let heartbeat: Heartbeat = Heartbeat(for: reference, images, progress)
         let (resolved, name) = try await heartbeat.sending({ ProgressReport("resolve") }, during: resolve)
         let digest: Digest = resolved.digest
         let wasMounted: Bool = await images.table.isMounted(digest)
@@ -155,7 +155,11 @@ final class Mounter: Sendable {
             }
             metrics.mountErrors[error.code.rawValue].increment()
             metrics.events.note(.mountFailed, reference, "\(error)")
-            logger.error("mount failed", metadata: ["reference": "\(reference)", "error": "\(error)"])
+            if Task.isCancelled {
+                logger.info("mount canceled", metadata: ["reference": "\(reference)"])
+            } else {
+                logger.error("mount failed", metadata: ["reference": "\(reference)", "error": "\(error)"])
+            }
             throw error
         }
     }

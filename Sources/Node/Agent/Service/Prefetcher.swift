@@ -25,14 +25,15 @@ struct Prefetcher {
         let reference: String = request.reference
         let latest: Monitor<ProgressReport> = Monitor(ProgressReport("resolve"))
         let current: @Sendable () -> ProgressReport = { latest.withLock { $0 } }
+        let heartbeat: Heartbeat = Heartbeat(for: reference, images, progress)
         do {
             return try await RegistryClient.$requester.withValue(Requester.administrator(request.hub, for: reference)) {
-                try await Heartbeat(for: reference, registry, progress).sending(current) {
+                try await heartbeat.sending(current) {
                     let (resolved, name) = try await images.resolver.resolve(reference)
                     latest.withLock { $0 = ProgressReport("open") }
                     return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
                         latest.withLock { $0 = report }
-                        progress(report)
+                        heartbeat.send(report)
                     }
                 }
             }

@@ -42,9 +42,13 @@ final class FilePuller: Sendable {
     private let written: Mutex<[Digest: UInt64]> = Mutex([:])
 
     /// - Parameter extraPieces: limit of pieces in memory, beyond two for each running file.
-    init(_ layers: LayerPuller, ledger: FileLedger, scratchDirectory: String, extraPieces: Int) {
+    init(
+        _ layers: LayerPuller, ledger: FileLedger, scratchDirectory: String, extraPieces: Int,
+        stalls: StalledDownloads = StalledDownloads()
+    ) {
         (self.layers, self.ledger, directory) = (layers, ledger, scratchDirectory)
-        writer = FileWriter(gate: layers.gate, priority: layers.priority, extraPieces: SharedAllowance(extraPieces))
+        writer = FileWriter(
+            gate: layers.gate, priority: layers.priority, extraPieces: SharedAllowance(extraPieces), stalls: stalls)
     }
 
     /// The bytes that these files have yet to take on disk.

@@ -3,6 +3,7 @@ import Cluster
 import Concurrency
 import Fetching
 import LinuxSystem
+import OCISpec
 import RegistryClient
 
 /// Fetches the pieces of a file in parallel, and appends them to the gate's draft in order.
@@ -20,6 +21,7 @@ struct FileWriter: Sendable {
     let priority: PullPriority
     /// Pieces beyond the smallest window, all files together.
     let extraPieces: SharedAllowance
+    var stalls: StalledDownloads = StalledDownloads()
 
     /// `progress` gets the number of bytes that the draft has.
     func write(_ download: FilePieces, progress: (UInt64) -> Void) async throws {
@@ -43,7 +45,9 @@ struct FileWriter: Sendable {
     }
 
     private func fetch(_ number: Int, of download: FilePieces) async throws -> File {
+        let repository: String = download.source.origin.name
         var retries: Int = 0
+        defer { if retries > 0 { stalls.end(repository) } }
         while true {
             do { return try await download.buffer(with: number) } catch let error as RegistryError {
                 // Nothing is lost if the first piece fails, so an outage is reported at once.
@@ -51,8 +55,10 @@ struct FileWriter: Sendable {
                 guard retries < Self.maxRetries, error.code == .rateLimited || isOutage && number > 0 else {
                     throw error
                 }
-                try await Task.sleep(for: min(Self.maxPause, max(error.retryAfter ?? .zero, .seconds(1 << retries))))
+                if retries == 0 { stalls.begin(repository, error: error.message) }
+                let pause: Duration = max(error.retryAfter ?? .zero, .seconds(1 << retries))
                 retries += 1
+                try await Task.sleep(for: min(Self.maxPause, pause))
             }
         }
     }

@@ -159,20 +159,32 @@ struct MountCommand: AsyncParsableCommand {
 
     /// Asks chunkd to mount the image. For up to `--wait`, repeats the request while its error may pass with time.
     private func ask(_ client: ControlClient) async throws -> MountReply {
-        let end = ContinuousClock.now + (wait.flatMap(Units.duration) ?? .zero)
+        let start: ContinuousClock.Instant = .now
+        var waited: Duration = .zero
+        var reported: Set<ControlError.Code> = []
+        let end = start + (wait.flatMap(Units.duration) ?? .zero)
         let request: MountRequest = MountRequest(reference: wanted, hub: try ModelRequests.hub(for: reference))
         let progress: ProgressLine = ProgressLine(common.output)
         defer { progress.end() }
         while true {
             do {
-                return try await ModelRequests.explaining(reference, client) {
+                var reply: MountReply = try await ModelRequests.explaining(reference, client) {
                     try await client.mount(request) { progress.show($0) }
                 }
-            } catch let error as ControlError {
+                reply.seconds += waited / .seconds(1)
+                return reply
+            } catch var error as ControlError {
                 let mayPass = [.agentAway, .gateAway, .unreachable, .deadline, .busy].contains(error.code)
-                guard mayPass, ContinuousClock.now < end else { throw error }
+                if wait == nil, error.code == .unreachable, error.hint.isEmpty {
+                    error.hint = "to retry during an outage, add --wait 60s"
+                }
+                guard mayPass, let wait, ContinuousClock.now < end else { throw error }
+                if reported.insert(error.code).inserted {
+                    progress.warn("retrying for up to \(wait): \(error.message)")
+                }
             }
             try await Task.sleep(for: .milliseconds(250))
+            waited = ContinuousClock.now - start
         }
     }
 

@@ -80,6 +80,7 @@ package final class ProgressLine: Sendable {
         var last: ContinuousClock.Instant?
         var drawn = false
         var meter = ProgressMeter()
+        var isRetrying: Bool = false
     }
 
     private let state = Mutex(State())
@@ -93,6 +94,8 @@ package final class ProgressLine: Sendable {
     /// `part` names the subject of the report when one command does several things.
     package func show(_ report: ProgressReport, of part: String? = nil) {
         guard enabled else { return }
+        let wasRetrying: Bool = state.withLock { exchange(&$0.isRetrying, with: report.retryReason != nil) }
+        if !wasRetrying, let reason = report.retryReason { warn("retrying the download: \(reason)") }
         let interval: Duration = terminal ? .milliseconds(100) : .seconds(5)
         let now = ContinuousClock.now
         state.withLock { state in
@@ -106,6 +109,13 @@ package final class ProgressLine: Sendable {
             // rest of a longer earlier line.
             Console.put("\r\(text.prefix(Console.columns(STDERR_FILENO) - 1))\u{1B}[K", to: STDERR_FILENO)
         }
+    }
+
+    /// Prints a line that stays above the progress line.
+    func warn(_ text: String) {
+        guard enabled else { return }
+        end()
+        Console.note(Table.plain("chunkctl: warning: \(text)"))
     }
 
     /// Clears the progress line.
