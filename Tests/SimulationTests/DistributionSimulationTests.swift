@@ -29,9 +29,23 @@ import Testing
     @Test func liarsCostTimeAndNothingElse() throws {
         var options = options(60)
         options.liars = 0.3
-        let report = DistributionSimulation.run(options)
+        var report = DistributionSimulation.run(options)
+        // With one seed in forty, all three trackers lie and no peer is ever asked. The next test covers that.
+        for _ in 0..<5 where report["lying trackers"] == 3 {
+            options.seed += 1
+            report = DistributionSimulation.run(options)
+        }
         #expect(report.isGood, "\(report.text)")
         #expect(try #require(report["wrong chunks refused"]) > 0, "no liar was believed: \(report.text)")
+    }
+
+    @Test func nodesFallBackToTheRegistryIfAllTrackersLie() throws {
+        var options = options(60)
+        (options.liars, options.seed) = (0.3, 2_887_563_022)
+        let report = DistributionSimulation.run(options)
+        try #require(report["lying trackers"] == 3, "\(report.text)")
+        #expect(report.isGood, "\(report.text)")
+        #expect(report["registry copies"] == 42, "one for each honest node: \(report.text)")
     }
 
     @Test(arguments: [1, 2, 3] as [UInt64])

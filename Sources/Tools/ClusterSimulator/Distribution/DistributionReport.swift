@@ -1,3 +1,6 @@
+import ChunkModel
+import Gossip
+
 /// The counters of a run.
 struct DistributionCounts {
     var registryBytes = 0
@@ -75,6 +78,9 @@ extension DistributionSimulation {
         report.add("readers' errors (EIO)", Double(counts.errors), "reads", target: 0)
         report.add("wrong chunks refused", Double(counts.refusedChunks), "chunks")
         report.add("honest nodes quarantined", Double(counts.innocents), "", target: 0)
+        if options.liars > 0, let trackers: [NodeName] = nodes.first?.index.trackers(of: wireID) {
+            report.add("lying trackers", Double(nodes.count { $0.lie != nil && trackers.contains($0.name) }), "")
+        }
         if options.crashes > 0 { report.add("nodes killed", Double(counts.crashed), "") }
         report.add("from peers", Double(counts.peerBytes) / image / Double(max(1, times.count)), "× the image a node")
         report.add("came twice", Double(counts.doubleBytes) / Double(max(1, counts.peerBytes)), "of the peers' bytes")
