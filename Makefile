@@ -4,7 +4,9 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 SWIFT ?= swift
-RELEASE = $(COMPILE) -c release --static-swift-stdlib $(RELEASE_FLAGS) $$(scripts/precompile-headers -O2 $(SWIFT))
+RELEASE = $(COMPILE) -c release --disable-local-rpath $(RELEASE_FLAGS) $(SMALL_INDEX) $$(scripts/precompile-headers -O2 $(SWIFT))
+# SwiftPM indexes test targets, and by default every module that they import.
+SMALL_INDEX := -Xswiftc -index-ignore-system-modules -Xswiftc -index-ignore-clang-modules
 # Only as much debug information as backtraces and profilers need. For a debugger: make release RELEASE_FLAGS=
 RELEASE_FLAGS ?= -Xswiftc -gline-tables-only -Xcxx -gline-tables-only
 # A shorter debug build: one compiler process per module, no index of the system's modules, a faster linker, and only as much
@@ -68,6 +70,11 @@ build: deps-build ## build everything in debug mode, including the tests
 release: deps-build ## build optimised programs with a statically linked Swift runtime
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
 		for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done; \
+		echo "$$sources" >.build/release/sources.sha256
+
+release-tests: deps-build ## build the optimized programs, and the tests from the same objects
+	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
+		$(RELEASE) --build-tests; \
 		echo "$$sources" >.build/release/sources.sha256
 
 test: build ## run all tests and a short fuzz run; the kernel tests need root and Linux 6.14

@@ -9,6 +9,11 @@ let strict: [SwiftSetting] = [
     .treatAllWarnings(as: .error),
 ]
 
+/// The tests link the same optimized objects as the programs that ship, so those keep their internal symbols.
+let testable: [SwiftSetting] = [.unsafeFlags(["-enable-testing"], .when(configuration: .release))]
+/// Optimizing the tests themselves would take longer than it saves.
+let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration: .release))]
+
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
 let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
 
@@ -24,18 +29,37 @@ func path(_ name: String) -> String {
 func ours(_ name: String, _ dependencies: [Target.Dependency] = [], exclude: [String] = []) -> Target {
     .target(
         name: name, dependencies: dependencies, path: path(name), exclude: exclude,
-        swiftSettings: strict + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : []))
+        swiftSettings: strict + testable
+            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : []))
 }
 func executable(
-    _ name: String, _ dependencies: [Target.Dependency], linkerSettings: [LinkerSetting]? = nil
+    _ name: String, _ dependencies: [Target.Dependency], linkerSettings: [LinkerSetting] = []
 ) -> Target {
     .executableTarget(
-        name: name, dependencies: dependencies, path: path(name), swiftSettings: strict, linkerSettings: linkerSettings)
+        name: name, dependencies: dependencies, path: path(name), swiftSettings: strict,
+        linkerSettings: staticRuntime + linkerSettings)
 }
 func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
-    .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict)
+    .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict + unoptimized)
+}
+/// Fixtures that several test targets share.
+func support(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
+    .target(
+        name: name, dependencies: dependencies, path: path(name), exclude: exclude, swiftSettings: strict + unoptimized,
+        linkerSettings: [.unsafeFlags(["-use-ld=lld"])])
 }
 
+/// The programs contain the Swift runtime. `--static-swift-stdlib` would apply to the tests too, and the testing library
+/// has no static build. A test target must not depend on a program, because it would inherit these flags.
+let staticRuntime: [LinkerSetting] = [.unsafeFlags(["-static-stdlib"], .when(configuration: .release))]
+let staticFoundation: [LinkerSetting] = [
+    .unsafeFlags(
+        [
+            "-lCoreFoundation", "-l_FoundationCShims", "-l_FoundationCollections", "-l_FoundationICU",
+            "-lswiftSynchronization",
+        ],
+        .when(configuration: .release))
+]
 let staticExecutable: [LinkerSetting] = [.unsafeFlags(["-static-executable"], .when(configuration: .release))]
 /// With a static runtime, Swift exports every public symbol for plugins. There are none, and the names take megabytes.
 let noExports: [LinkerSetting] = [.unsafeFlags(["-Xlinker", "--no-export-dynamic"], .when(configuration: .release))]
@@ -221,10 +245,12 @@ let package = Package(
         // Programs that a pod puts onto its node need nothing of the host: no loader, no library, so one file serves any
         // distribution.
         executable("chunkgate", ["Gate"], linkerSettings: staticExecutable),
-        executable("chunksnap", ["CNoLocales", "Snapshotter"], linkerSettings: staticExecutable),
-        executable("chunkd", ["Agent", "CNoLocales", "ControlTool"], linkerSettings: noExports),
+        executable("chunksnap", ["CNoLocales", "Snapshotter"], linkerSettings: staticExecutable + staticFoundation),
+        executable("chunkd", ["Agent", "CNoLocales", "ControlTool"], linkerSettings: noExports + staticFoundation),
         executable("chunkctl", []),
-        executable("chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser]),
+        executable(
+            "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
+            linkerSettings: staticFoundation),
 
         // Not a product: Benchmarks/peers/run builds and runs it.
         .executableTarget(
@@ -235,15 +261,17 @@ let package = Package(
             path: "Benchmarks/peers/peerbench", swiftSettings: strict),
 
         ours("TestSupport", ["CLinux", "LinuxSystem"]),
-        ours("PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
-        ours("ContainerTestSupport", ["Snapshotter", http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
+        support(
+            "PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
+        support(
+            "ContainerTestSupport", ["Snapshotter", http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
         tests(
             "AgentTests",
             [
                 "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
                 "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "Images", "Integrity", "LazyIndex", "LinuxSystem",
                 "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient", "Settings", "Telemetry",
-                "TestSupport", "Zstandard", "chunkd", logging, nioCore, nioPosix,
+                "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
@@ -256,15 +284,14 @@ let package = Package(
             "ControlToolTests",
             [
                 "ChunkModel", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
-                "RegistryClient", "Settings", "TestSupport", "chunkctl", "chunkd", logging, nioPosix,
+                "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
             ]),
         tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
         tests(
             "EndToEndTests",
             [
                 "ChunkModel", "ContainerTestSupport", "ControlAPI", "ImageFormat", "Integrity", "LinuxSystem",
-                "OCISpec", "PKI", "Snapshotter", "TestSupport", "chunkctl", "chunkd", "chunkgate", "chunksnap",
-                protobuf,
+                "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
         tests("ErofsFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
@@ -281,14 +308,13 @@ let package = Package(
             "IssuerTests",
             [
                 "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport",
-                "Telemetry", "TestSupport", "chunkd", http1, logging, nioPosix, nioSSL,
+                "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
             ]),
         tests(
             "KernelTests",
             [
                 "CLinux", "ChunkModel", "ContainerTestSupport", "Gate", "ImageFormat", "Integrity", "LinuxSystem",
-                "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", "chunkgate", "chunksnap",
-                protobuf,
+                "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
             ]),
         tests("LayerFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
@@ -321,7 +347,7 @@ let package = Package(
             "SnapshotterTests",
             [
                 "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity", "LinuxSystem", "OCISpec", "Snapshotter",
-                "TestSupport", "chunksnap", grdb, logging, nioCore, protobuf,
+                "TestSupport", grdb, logging, nioCore, protobuf,
             ]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),
         tests("TestSupportTests", ["LinuxSystem", "TestSupport"]),
