@@ -27,6 +27,17 @@ fail() {
     exit 1
 }
 
+# CHUNKD_CONTAINERD: an unpacked release of containerd, or a directory of its programs, to use instead of the machine's.
+use_containerd() {
+    local directory=$1 program
+    [ ! -d "$directory/bin" ] || directory=$directory/bin
+    for program in containerd containerd-shim-runc-v2 ctr; do
+        [ -x "$directory/$program" ] || fail "CHUNKD_CONTAINERD: $directory has no $program"
+    done
+    PATH=$(realpath "$directory"):$PATH
+}
+[ -z "${CHUNKD_CONTAINERD:-}" ] || use_containerd "$CHUNKD_CONTAINERD"
+
 # The programs read CHUNKD_ variables as settings, and these scripts have variables of their own.
 forget_settings() {
     # But not the engine, with which tests and the demo can be run as on older kernels.
@@ -49,7 +60,7 @@ until_true() {
 programs_directory() {
     local programs=${CHUNKD_PROGRAMS:-}
     if [ -z "$programs" ] && [ -r "$CLUSTER/programs" ]; then programs=$(<"$CLUSTER/programs"); fi
-    echo "${programs:-$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && swift build -c release --show-bin-path)}"
+    echo "${programs:-$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/.build/release}"
 }
 
 # build_programs PROGRAM…: sets PROGRAMS to where they are: CHUNKD_PROGRAMS, or this tree's own. A debug build makes only these.

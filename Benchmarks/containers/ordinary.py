@@ -10,7 +10,7 @@ import subprocess
 import time
 
 import rig
-from nodes import DIRECTORY, REGISTRY, SCRIPTS
+from rig.nodes import DIRECTORY, REGISTRY, SCRIPTS
 
 ROUNDS = 3
 LINK = "200mbit"

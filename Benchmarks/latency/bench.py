@@ -5,10 +5,10 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-import images
+from rig import images
 import rig
-from report import Report
-from shaped import MEBIBYTE
+from rig.report import Report
+from rig.shaped import MEBIBYTE
 
 LARGE_FILE = 512 * MEBIBYTE
 TRUST_DOMAIN = "demo.local"

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import streams
-import usage
+from rig import usage
 from bench import LARGE_FILE, Bench
-from report import Run, median, show
-from shaped import DISTANT, UNLIMITED, ShapedRegistry
+from rig.report import Run, median, show
+from rig.shaped import DISTANT, UNLIMITED, ShapedRegistry
 from testbed import Testbed
 
 # Two for each node, since both nodes share the machine's CPUs.

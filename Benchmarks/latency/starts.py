@@ -7,11 +7,11 @@ import time
 from pathlib import Path
 
 import rig
-import usage
+from rig import usage
 from bench import Bench, Image
-from parts import IMAGES, PODS, Containerd  # type: ignore[import-not-found]
-from report import Run, show
-from shaped import DISTANT_GIGABIT, UNLIMITED
+from rig.containers import IMAGES, PODS, Containerd
+from rig.report import Run, show
+from rig.shaped import DISTANT_GIGABIT, UNLIMITED
 from testbed import Testbed
 
 # Nodes 1 and 3 are in the same zone.

@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import rig
-import usage
+from rig import usage
 from bench import LARGE_FILE, Bench
 from figures import gate_file
-from report import Run, median, show
-from shaped import DISTANT, UNLIMITED, ShapedRegistry
+from rig.report import Run, median, show
+from rig.shaped import DISTANT, UNLIMITED, ShapedRegistry
 
 # The arguments of large_reader.c, by way of reading; `chunkctl prefetch` is the fourth way.
 READERS = {"read": ("read", 1), "mmap": ("mmap", 1), "threads": ("read", 16)}

@@ -8,8 +8,7 @@ from typing import Any
 
 import rig
 from bench import Bench, Image
-from shaped import Shape, ShapedRegistry
-from streams import DEFAULT_SETTINGS
+from rig.shaped import Shape, ShapedRegistry
 
 SCRIPTS = Path(rig.TOP, "cluster")
 
@@ -28,7 +27,7 @@ class Testbed:
 
     def __enter__(self) -> "Testbed":
         settings = Path(rig.WORK, "settings.yaml")
-        settings.write_text(f"snapshotter.enabled: true\n{DEFAULT_SETTINGS}\n")
+        settings.write_text("snapshotter.enabled: true\n")
         try:
             self.run(SCRIPTS / "up", self.count, CHUNKD_SETTINGS=str(settings), CHUNKD_CLUSTER_OWNER=str(os.getpid()))
             # The gates trust this file for indexes; the agents have their own copies of the cluster's CA.

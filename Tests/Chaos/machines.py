@@ -4,14 +4,11 @@ import os
 import re
 import shutil
 import struct
-import sys
 
 import rig
-
-sys.path.append(f"{rig.TOP}/Benchmarks/cluster")
-import nodes  # noqa: E402
-from disk import Disk  # noqa: E402
-from reading import has_gap, unmounted  # noqa: E402
+from rig import nodes
+from disk import Disk
+from reading import has_gap, unmounted
 
 DISK_MEBIBYTES = 256
 PROGRAMS = ("chunkgate", "chunkd", "chunkctl")

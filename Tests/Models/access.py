@@ -9,8 +9,8 @@ from pathlib import Path
 
 import rig
 from artifacts import tar
-from hub import Hub
-from hub_cluster import HOST, REGISTRY, TIMEOUT, Node
+from rig.stand_ins.hub import Hub
+from rig.hub_cluster import HOST, REGISTRY, TIMEOUT, Node
 from support import (
     OTHER_TOKEN, SAMPLES, SECRET, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
     sha256)

@@ -7,7 +7,7 @@ import shutil
 import tarfile
 
 import rig
-from hub_cluster import REGISTRY, TIMEOUT
+from rig.hub_cluster import REGISTRY, TIMEOUT
 from support import WEIGHTS, Files, Testbed, expect_equal, expect_files, expect_refusal, read_tree, scenario, sha256
 
 

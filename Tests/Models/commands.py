@@ -8,8 +8,8 @@ import signal
 from pathlib import Path
 
 import rig
-import usage
-from hub_cluster import ENDPOINT, TIMEOUT
+from rig import usage
+from rig.hub_cluster import ENDPOINT, TIMEOUT
 from support import (
     MIB, MINILM, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario)
 

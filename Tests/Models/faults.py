@@ -4,7 +4,7 @@ import re
 import time
 
 import rig
-from hub_cluster import TIMEOUT
+from rig.hub_cluster import TIMEOUT
 from support import MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree, scenario
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import rig
 from artifacts import tar
-from hub_cluster import REGISTRY, TIMEOUT
+from rig.hub_cluster import REGISTRY, TIMEOUT
 from support import (
     MIB, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario, sha256)
 

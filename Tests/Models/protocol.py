@@ -3,8 +3,8 @@
 from contextlib import closing
 
 import rig
-from hub import Hub
-from hub_cluster import HOST, TIMEOUT
+from rig.stand_ins.hub import Hub
+from rig.hub_cluster import HOST, TIMEOUT
 from support import (
     MIB, MINILM, OTHER_TOKEN, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario, sha256)
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import rig
-from hub import Options
-from hub_cluster import REGISTRY, TIMEOUT, Cluster, Node
+from rig.stand_ins.hub import Options
+from rig.hub_cluster import REGISTRY, TIMEOUT, Cluster, Node
 
 Files = dict[str, bytes]
 Json = dict[str, Any]

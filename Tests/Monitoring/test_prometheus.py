@@ -18,7 +18,7 @@ from local_cluster import (
     CLUSTER, ENVIRONMENT, PROGRAMS, REGISTRY, ROOT, TIMEOUT, WORK, chunkctl, eventually, mount, native_image, oci_image, run, running,
     set_preheat_list,
 )
-from stand_ins import JSONHandler, api_server_objects, serving
+from rig.stand_ins.monitoring import JSONHandler, api_server_objects, serving
 
 FILES = ROOT / "charts/chunkd/files"
 PROMETHEUS = "127.0.0.1:9090"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from browser import chromium
 from local_cluster import CLUSTER, PROGRAMS, TIMEOUT, WORK, chunkctl, eventually, mount, native_image, run, running, set_preheat_list
-from stand_ins import MARKUP, JSONHandler, agent_objects, serving
+from rig.stand_ins.monitoring import MARKUP, JSONHandler, agent_objects, serving
 
 
 class UI:
@@ -114,8 +114,8 @@ class PageTests(unittest.TestCase):
         page.wait_for("#reads", "No reader is waiting")
         page.wait_for("#waterfall", "Request to registry/")
         page.wait_for("#events", image)
-        page.wait_for("#preheat", "Complete on 3 of 3 nodes")
-        page.wait_for("#images tbody", "Complete on 3 of 3 nodes")
+        page.wait_for("#preheat", "Ready on 3 of 3 selected nodes")
+        page.wait_for("#images tbody", "Complete on 3 nodes")
         page.wait_for("#zones", "Zone a → Zone b")
         page.wait_for("#history", "Share from peers")
 

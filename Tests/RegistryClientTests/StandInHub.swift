@@ -6,7 +6,7 @@ import Testing
 
 @testable import RegistryClient
 
-/// Tests/StandIns/hub.py with the repository `o/m`, and the state directory of a node that uses it.
+/// Tests/Rig/stand_ins/hub.py with the repository `o/m`, and the state directory of a node that uses it.
 final class StandInHub: Sendable {
     struct Request: Decodable {
         let kind: String
@@ -28,7 +28,7 @@ final class StandInHub: Sendable {
         let tests = "/" + #filePath.split(separator: "/").dropLast(2).joined(separator: "/")
         server = try PythonServer.start(
             "import os, sys; os.execvp('python3', ['python3', sys.argv[2], '--port', sys.argv[1]])",
-            arguments: [tests + "/StandIns/hub.py"])
+            arguments: [tests + "/Rig/stand_ins/hub.py"])
         try await commit(Self.files, as: "main")
         try await restrict(access)
     }

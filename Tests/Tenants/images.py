@@ -10,7 +10,7 @@ import tarfile
 from contextlib import closing
 
 import rig
-from hub_cluster import REGISTRY, TIMEOUT
+from rig.hub_cluster import REGISTRY, TIMEOUT
 
 OCI = "application/vnd.oci.image."
 LIES = []

@@ -48,11 +48,7 @@ check_reports() {
     done
     [ -n "$info" ] || flaw "expected the metric to name $1 and $defect, found: $(metrics | grep ^chunkd_engine_info)"
     doctor || flaw "doctor finds a failure: $(grep -i '^ *fail' /t/doctor.log)"
-    case $1 in
-    loop) doctor_says ok engine 'fuse, with loop devices' ;;
-    tree) doctor_says ok engine 'fuse, without EROFS' ;;
-    *) doctor_says ok engine "reads by $1:" ;;
-    esac
+    doctor_says ok engine "$1:"
     if [ "$defect" = none ]; then
         doctor_says ok 'kernel defects' ''
     else

@@ -1,7 +1,7 @@
 import Glibc
 import Synchronization
 
-/// A stand-in with the documented behaviour of a hosted registry or a cache: Tests/StandIns/hosted_registry.py.
+/// A stand-in with the documented behaviour of a hosted registry or a cache: Tests/Rig/stand_ins/hosted_registry.py.
 package final class HostedRegistry: Sendable {
     package enum Profile: String, CaseIterable, Sendable {
         /// No authentication, no redirects and no limits.
@@ -42,7 +42,7 @@ package final class HostedRegistry: Sendable {
         let file: String = try Self.write(overrides, in: directory)
         let tests: String = "/" + #filePath.split(separator: "/").dropLast(3).joined(separator: "/")
         server = try PythonServer.start(
-            TemporaryDirectory.text(of: tests + "/StandIns/hosted_registry.py"),
+            TemporaryDirectory.text(of: tests + "/Rig/stand_ins/hosted_registry.py"),
             arguments: [outerHost, profile.rawValue, file] + (tls.map { [$0.certificateFile, $0.keyFile] } ?? []))
     }
 

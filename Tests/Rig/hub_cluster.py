@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import rig
-from hub import Hub  # type: ignore[import-not-found]
+from rig.stand_ins.hub import Hub
 
 HOST = "10.77.0.2"
 HUB_PORT = 8080
@@ -123,7 +123,7 @@ class Cluster(contextlib.ExitStack):
 
     def __enter__(self) -> "Cluster":
         settings = Path(rig.WORK, "settings.yaml")
-        settings.write_text(f"hub.endpoint: {ENDPOINT}\nquota.minFree: 0\n{self.settings}\n")
+        settings.write_text(f"hub.endpoint: {ENDPOINT}\n{self.settings}\n")
         self.callback(self.take_down)
         try:
             self.script("up", len(self.nodes), CHUNKD_SETTINGS=str(settings), CHUNKD_CLUSTER_OWNER=str(os.getpid()))

@@ -35,6 +35,14 @@ class Response:
     path: str
 
 
+def program() -> str:
+    path = Path(rig.BIN, "shaped_registry")
+    if not path.exists():
+        path.parent.mkdir(exist_ok=True)
+        rig.run("cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", path, Path(__file__).with_name("shaped_registry.c"))
+    return str(path)
+
+
 class ShapedRegistry:
     """Serves what was pushed to a `rig.Registry`, on loopback or in the registry's namespace of `cluster/up`."""
 
@@ -46,7 +54,7 @@ class ShapedRegistry:
         self.log = Path(rig.WORK, f"shaped-{self.port}.log")
         self.log.write_text("")
         command = ["nsenter", "--net=/run/netns/chunkd-reg"] if in_cluster else []
-        command += [f"{rig.BIN}/shaped_registry", storage.directory, address, str(self.port),
+        command += [program(), storage.directory, address, str(self.port),
                     str(shape.latency_ms), str(shape.connection_rate), str(shape.link_rate)]
         self.process = rig.Process(command, self.log)
         rig.until(10, "the shaped registry listens", lambda: self.log.read_text().startswith("listening\n"))

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import rig
-from archive import Archive, make_merged_usr
+from rig.archive import Archive, make_merged_usr
 
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 BASE = "base-files bash coreutils dash findutils grep libc-bin sed tar"

@@ -8,19 +8,19 @@ import json
 import os
 import random
 import re
+import runpy
 import shutil
 import subprocess
-import sys
 import tarfile
 import time
+import types
 
 import grpc
 
 import rig
-import nodes
-from nodes import DIRECTORY, MEBIBYTE, REGISTRY, SCRIPTS
+from rig import nodes
+from rig.nodes import MEBIBYTE, REGISTRY, SCRIPTS
 
-MESSAGES = os.path.join(rig.WORK, "messages")
 # What a container of the images prints once it has read what it reads at its start.
 READY = "ready"
 PODS = "runtime.v1.RuntimeService"
@@ -30,13 +30,11 @@ SNAPSHOTS = "containerd.services.snapshots.v1.Snapshots"
 
 def load_messages():
     """Makes Python of the .proto files that the Swift code is made of too."""
-    os.makedirs(MESSAGES)
+    messages = os.path.join(rig.WORK, "messages")
+    os.makedirs(messages)
     for folder, name in (("Tests/Support/ContainerTestSupport", "cri"), ("Sources/Snapshotter/Snapshotter", "snapshots")):
-        rig.run("protoc", f"--proto_path={rig.TOP}/{folder}/Protos", f"--python_out={MESSAGES}", f"{name}.proto")
-    sys.path.insert(0, MESSAGES)
-    import cri_pb2
-    import snapshots_pb2
-    return cri_pb2, snapshots_pb2
+        rig.run("protoc", f"--proto_path={rig.TOP}/{folder}/Protos", f"--python_out={messages}", f"{name}.proto")
+    return [types.SimpleNamespace(**runpy.run_path(f"{messages}/{name}_pb2.py", run_name=f"{name}_pb2")) for name in ("cri", "snapshots")]
 
 
 class Disk:
@@ -86,7 +84,7 @@ class Containerd:
         if Containerd.cri is None:
             Containerd.cri, Containerd.snapshots = load_messages()
         self.node = node
-        self.directory = f"{DIRECTORY}/n{node}/containerd"
+        self.directory = f"{nodes.DIRECTORY}/n{node}/containerd"
         rig.run(f"{SCRIPTS}/containerd", "start", node, snapshotter, timeout=60)
         self.channel = grpc.insecure_channel(f"unix:{self.directory}/containerd.sock")
         self.pod_config = self.cri.PodSandboxConfig(
@@ -181,7 +179,7 @@ class Cluster(nodes.Cluster):
         settings = os.path.join(rig.WORK, "settings.yaml")
         with open(settings, "w") as file:
             file.write(f'snapshotter: {{enabled: true}}\nmirror: {{enabled: true, registries: "{REGISTRY}"}}\n')
-        environment = {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": DIRECTORY, "CHUNKD_SETTINGS": settings}
+        environment = {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": nodes.DIRECTORY, "CHUNKD_SETTINGS": settings}
         rig.run(f"{SCRIPTS}/{name}", *arguments, env=os.environ | environment, timeout=120)
 
     def clear(self, count):
@@ -204,7 +202,7 @@ class Cluster(nodes.Cluster):
     def sent(self, since, repository):
         """Bytes the registry says it has sent of a repository since an offset of its log: in all, and to containerd."""
         line = re.compile(r'^\S+ \S+ \S+ \[[^]]*\] "GET /v2/' + repository + r'/\S+ HTTP/1.1" 20[06] (\d+) "[^"]*" "([^"]*)"')
-        with open(f"{DIRECTORY}/registry.log", encoding="utf-8", errors="replace") as file:
+        with open(f"{nodes.DIRECTORY}/registry.log", encoding="utf-8", errors="replace") as file:
             file.seek(since)
             matches = [match for match in map(line.match, file) if match]
         containerd = sum(int(match[1]) for match in matches if match[2].startswith("containerd/"))
@@ -310,5 +308,5 @@ class Images:
             cluster.control(1, "image", "build", self.ordinary, image)
         shutil.rmtree(work)
         # The registry's disk is no part of a figure.
-        subprocess.run(f"cat {DIRECTORY}/registry/docker/registry/v2/blobs/sha256/*/*/data >/dev/null", shell=True,
+        subprocess.run(f"cat {nodes.DIRECTORY}/registry/docker/registry/v2/blobs/sha256/*/*/data >/dev/null", shell=True,
                        check=True)

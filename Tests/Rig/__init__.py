@@ -1,5 +1,6 @@
-"""The parts a figure is measured on: a registry and one node. All on 127.0.0.1, all ended by pid."""
+"""The rig of the tests and benchmarks (README.md). Here: a registry and one node, on 127.0.0.1, all ended by pid."""
 
+import contextlib
 import datetime
 import json
 import os
@@ -11,11 +12,19 @@ import subprocess
 import sys
 import time
 
-TOP = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
-WORK = os.path.join(TOP, "Benchmarks", ".work")
+TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__))))
+# Short enough for socket paths, and accessible to the daemons' users.
+CLUSTER = os.environ.get("CHUNKD_CLUSTER_DIR") or f"/var/tmp/chunkd-{os.getpid()}"
+WORK = CLUSTER + "-work"
 BIN = os.path.join(WORK, "bin")
 PROGRAMS = os.environ.get("CHUNKD_PROGRAMS") or os.path.join(TOP, ".build", "release")
 SEED = int(os.environ.get("CHUNKD_TEST_SEED") or random.SystemRandom().randrange(1 << 32))
+# The opt-out for tests that count bytes.
+with open(f"{TOP}/cluster/on-demand.yaml") as file:
+    ON_DEMAND = file.read()
+
+if os.environ.get("CHUNKD_CONTAINERD"):
+    os.environ["PATH"] = subprocess.check_output(["bash", "-ec", '. "$0"; printf %s "$PATH"', f"{TOP}/cluster/lib.sh"], text=True)
 
 # The programs read CHUNKD_ variables as settings; a bench has settings of its own.
 # The engine of chunkgate is a parameter of the whole run.
@@ -51,6 +60,20 @@ def until(seconds, what, condition):
             return
         time.sleep(0.02)
     raise Failed(f"{what}: not within {seconds} seconds")
+
+
+@contextlib.contextmanager
+def workspace():
+    """Creates WORK. At the end, stops every `Process`, and unmounts and removes what is there."""
+    os.makedirs(BIN)
+    os.chmod(WORK, 0o755)
+    try:
+        yield WORK
+    finally:
+        Process.stop_all()
+        for point in mounts_beneath(WORK):
+            subprocess.run(["umount", "-l", point], check=False)
+        shutil.rmtree(WORK, ignore_errors=True)
 
 
 def free_port():
@@ -230,7 +253,7 @@ class Node:
     count = 0
     programs = PROGRAMS
 
-    def __init__(self, hosts, settings=(), disk=None, hydrates=False, access=""):
+    def __init__(self, hosts, settings=(), disk=None, access=""):
         """`disk`: bytes of a file system of its own for the cache; the machine's own without. `access`: more settings for each host."""
         Node.count += 1
         self.directory = os.path.join(WORK, f"node-{Node.count}")
@@ -246,8 +269,7 @@ class Node:
             run("mount", "-o", "loop", self.directory + "/disk", self.state)
         self.config = self.directory + "/config.yaml"
         lines = [f"stateDir: {self.state}", f"runDir: {self.sockets}",
-                 f"metrics: {{address: \"127.0.0.1:{free_port()}\"}}", f"hydrate: {{enabled: {json.dumps(hydrates)}}}",
-                 *settings, "registries:"]
+                 f"metrics: {{address: \"127.0.0.1:{free_port()}\"}}", *settings, "registries:"]
         for host in hosts:
             lines.append(f"  \"{host}\": {{plainHTTP: true{access and ', ' + access}}}")
         with open(self.config, "w") as file:

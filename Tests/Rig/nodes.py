@@ -12,8 +12,7 @@ import time
 import rig
 
 SCRIPTS = os.path.join(rig.TOP, "cluster")
-# Of its own, so that a cluster of somebody else's is never taken down; cluster/up refuses while there is one.
-DIRECTORY = "/var/tmp/chunkd-bench-cluster"
+DIRECTORY = rig.CLUSTER
 REGISTRY = "10.77.0.2:5000"
 # The same images; cluster/scenarios/slow-registry says how quick it is.
 SLOW_REGISTRY = "10.77.0.2:5001"
@@ -56,15 +55,18 @@ class Reader(threading.Thread):
 
 
 class Cluster:
-    def __init__(self, count, is_private=False):
-        """`is_private`: the registry has TLS and a password, which nodes know."""
+    def __init__(self, count, is_private=False, settings=""):
+        """`is_private`: the registry has TLS and a password, which nodes know. `settings`: YAML for every node."""
         self.nodes = list(range(1, count + 1))
         self.sources = os.path.join(rig.WORK, "sources")
         self.images = {}
         os.makedirs(self.sources, exist_ok=True)
         self.address_of = {f"10.77.0.{10 + node}": node for node in self.nodes}
+        further = os.path.join(rig.WORK, "cluster-settings.yaml")
+        with open(further, "w") as file:
+            file.write(settings + "\n")
         try:
-            self.script("up", count, **({"CHUNKD_REGISTRY_TLS": "1"} if is_private else {}))
+            self.script("up", count, CHUNKD_SETTINGS=further, **({"CHUNKD_REGISTRY_TLS": "1"} if is_private else {}))
         except rig.Failed:
             # It has taken down itself what it had begun.
             raise
@@ -104,6 +106,10 @@ class Cluster:
         """Limits the registry's link and each node's, both ways; `off` lifts it."""
         links = [f"limit_link chunkd-reg {registry}"] + [f"limit_link chunkd-n{n} {between}" for n in self.nodes]
         self.library("; ".join(links))
+
+    def throttle(self, rate):
+        """Limits the registry's link, as "8mbit"; "off" lifts it."""
+        self.script("scenarios/rate", "registry", rate)
 
     def flood(self, kind, node):
         """What a flood of ten seconds does to a node (cluster/scenarios/flood)."""
