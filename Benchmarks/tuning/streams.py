@@ -1,4 +1,4 @@
-"""Figures of one node that reads a large file, beside floor_cold.c."""
+"""One node reads a large file, beside floor_cold.c."""
 
 import contextlib
 import ctypes
@@ -10,11 +10,11 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+import report
 import rig
-from rig import usage
 from bench import LARGE_FILE, Bench
-from figures import gate_file
-from rig.report import Run, median, show
+from report import Run, median, show
+from rig import usage
 from rig.shaped import DISTANT, UNLIMITED, ShapedRegistry
 
 # The arguments of large_reader.c, by way of reading; `chunkctl prefetch` is the fourth way.
@@ -22,9 +22,14 @@ READERS = {"read": ("read", 1), "mmap": ("mmap", 1), "threads": ("read", 16)}
 WAYS = [*READERS, "prefetch"]
 # Two copies in the page cache, and the daemons' buffers.
 MEMORY = 3 * LARGE_FILE
-# Overrides the harness, which turns hydration off.
-DEFAULT_SETTINGS = "hydrate.enabled: true"
 MS_RDONLY = 1
+
+
+@functools.cache
+def program(name: str) -> str:
+    path = f"{rig.BIN}/{name}"
+    rig.run("cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", path, Path(__file__).with_name(f"{name}.c"), "-lcrypto")
+    return path
 
 
 def speed(seconds: float) -> float:
@@ -32,7 +37,7 @@ def speed(seconds: float) -> float:
 
 
 def read_file(way: str, path: Path) -> Run:
-    return dict(json.loads(rig.run(f"{rig.BIN}/large_reader", *READERS[way], path)))
+    return dict(json.loads(rig.run(program("large_reader"), *READERS[way], path)))
 
 
 def check_content(bench: Bench, path: Path) -> None:
@@ -47,7 +52,8 @@ def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str
     chunkgate drops its copy of the data from the page cache some time after the read, for which this waits up to `settle_seconds`.
     """
     image = bench.large_file(compression)
-    with rig.Node([registry.host], [DEFAULT_SETTINGS, f"gate.hashing: {hashing}"]) as node:
+    program("large_reader")
+    with rig.Node([registry.host], [f"gate.hashing: {hashing}"]) as node:
         # Before the mount, which starts the countdown to hydration.
         usage.prepare(image.blobs, MEMORY)
         usage.back_large_pages(MEMORY)
@@ -70,7 +76,7 @@ def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str
             check_content(bench, file)
         return show(f"chunkd, {way}, {compression}, {hashing} hashing", {
             "mb_per_s": speed(reader["seconds"]), **registry.traffic(start, end), "misses": node.stat()["reads"]["misses"],
-            "page_cache_at_once": cached, "page_cache": settled, "peak_mib": bench.peak_mib("large file", node.agent.pid),
+            "page_cache_at_once": cached, "page_cache": settled, "peak_mib": rig.memory(node.agent.pid)["VmHWM"] >> 10,
             "cpu_s_per_gib": round(sum(cpu.values()), 3), "threads_s_per_gib": cpu})
 
 
@@ -96,7 +102,7 @@ def bootstrap(bench: Bench) -> str:
     """A copy of the EROFS metadata that chunkgate mounts for the raw image."""
     with rig.Node([bench.storage.host]) as node:
         node.mount(bench.large_file("raw").reference(bench.storage.host))
-        return str(shutil.copy(gate_file(node, "bootstrap.erofs"), rig.WORK))
+        return str(shutil.copy(next(Path(node.state, "gate/images").glob("*/bootstrap.erofs")), rig.WORK))
 
 
 @contextlib.contextmanager
@@ -128,7 +134,7 @@ def baseline(bench: Bench, registry: ShapedRegistry, connections: int, last_stag
         files = {"receive": [], "write": [device], "read": [device, file]}[last_stage]
         usage.prepare([bench.storage.data_file(blob)], MEMORY if files else 1)
         usage.back_large_pages(MEMORY if files else 1)
-        result = json.loads(rig.run(f"{rig.BIN}/floor_cold", connections, registry.port, f"/v2/raw/blobs/{blob['digest']}",
+        result = json.loads(rig.run(program("floor_cold"), connections, registry.port, f"/v2/raw/blobs/{blob['digest']}",
                                     LARGE_FILE, *files))
         cached = usage.cached_bytes(files)
         if files:
@@ -139,30 +145,29 @@ def baseline(bench: Bench, registry: ShapedRegistry, connections: int, last_stag
         "cpu_s_per_gib": round(sum(cpu.values()), 3), "stages_s_per_gib": cpu})
 
 
-def distant(bench: Bench, ways: list[str]) -> None:
+def distant(bench: Bench, rounds: int) -> None:
     """Each way of reading, from a distant registry. A prefetch reads nothing back, so neither does its baseline."""
     bench.large_file("raw")
-    last_stages = {way: "write" if way == "prefetch" else "read" for way in ways}
-    ours: dict[str, list[Run]] = {way: [] for way in ways}
-    theirs: dict[str, list[Run]] = {stage: [] for stage in [*last_stages.values(), "receive"]}
+    last_stages = {way: "write" if way == "prefetch" else "read" for way in WAYS}
+    ours: dict[str, list[Run]] = {way: [] for way in WAYS}
+    theirs: dict[str, list[Run]] = {stage: [] for stage in last_stages.values()}
     with ShapedRegistry(bench.storage, DISTANT) as registry:
-        for _ in bench.rounds(3):
+        for _ in range(rounds):
             for stage, runs in theirs.items():
                 runs.append(baseline(bench, registry, 32, stage))
             for way, runs in ours.items():
                 runs.append(cold_read(bench, registry, way))
     for way, runs in ours.items():
-        bench.report.add_ratio(f"512 MiB at 50 ms and 90 MB/s per connection, by {way}: MB/s ÷ the baseline with 32 connections",
-                               "≥ 0.8", "mb_per_s", "MB/s", runs, theirs[last_stages[way]],
-                               receiving_only_mb_per_s=median(theirs["receive"], "mb_per_s"))
+        report.ratio(f"512 MiB at 50 ms and 90 MB/s per connection, by {way}: MB/s ÷ the baseline with 32 connections",
+                     "≥ 0.8", "mb_per_s", "MB/s", runs, theirs[last_stages[way]])
 
 
-def near(bench: Bench) -> None:
+def near(bench: Bench, rounds: int) -> None:
     """A cold sequential read from an unlimited registry: its speed, CPU time and page cache."""
     bench.large_file("raw")
     ours, theirs, unbatched = [], [], []
     with ShapedRegistry(bench.storage, UNLIMITED) as registry:
-        for _ in bench.rounds(5):
+        for _ in range(rounds):
             theirs.append(baseline(bench, registry, 8, "read"))
             ours.append(cold_read(bench, registry, "read", settle_seconds=10))
             # The baseline's time for SHA-256 can only be subtracted from a run that hashes in the same way.
@@ -170,16 +175,7 @@ def near(bench: Bench) -> None:
     for our, their in zip(unbatched, theirs, strict=True):
         for run in (our, their):
             run["without_hash"] = run["cpu_s_per_gib"] - their["stages_s_per_gib"]["hash"]
-    report = bench.report
-    report.add_ratio("cold sequential read without latency: MB/s ÷ the baseline through EROFS", "≥ 0.85", "mb_per_s", "MB/s", ours, theirs)
-    report.add_ratio("CPU per GiB apart from SHA-256 ÷ the baseline's", "≤ 1.5", "without_hash", "s/GiB", unbatched, theirs)
-    report.add("page cache within 10 s after a cold read ÷ bytes read", median(ours, "page_cache"), "≤ 1.2",
-               f"{median(ours, 'page_cache_at_once'):.2f} when the read ends")
-
-
-def idle(bench: Bench) -> None:
-    runs = []
-    for _ in bench.rounds(3):
-        with rig.Node([bench.storage.host], [DEFAULT_SETTINGS]) as node:
-            runs.append(rig.memory(node.agent.pid))
-    bench.report.add("memory of chunkd, idle", median(runs, "VmRSS") / 1024, "≤ 48 MiB", kilobytes=runs)
+    report.ratio("cold sequential read without latency: MB/s ÷ the baseline through EROFS", "≥ 0.85", "mb_per_s", "MB/s", ours, theirs)
+    report.ratio("CPU per GiB apart from SHA-256 ÷ the baseline's", "≤ 1.5", "without_hash", "s/GiB", unbatched, theirs)
+    report.result("page cache within 10 s after a cold read ÷ bytes read", median(ours, "page_cache"), "≤ 1.2",
+                  f"{median(ours, 'page_cache_at_once'):.2f} when the read ends")

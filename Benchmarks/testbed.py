@@ -1,35 +1,42 @@
-"""New nodes from `cluster/up`, with default settings, beside a shaped registry."""
+"""New nodes from `cluster/up`, in two zones and with default settings, beside a shaped registry."""
 
+import contextlib
 import json
 import os
 import shutil
+import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
 import rig
-from bench import Bench, Image
+from bench import Bench
+from rig import nodes
 from rig.shaped import Shape, ShapedRegistry
 
 SCRIPTS = Path(rig.TOP, "cluster")
 
 
-def cluster_directory() -> Path:
-    return Path(rig.WORK, "disk/cluster")
+def evict(paths: Iterable[Path | str]) -> None:
+    """Drops the clean pages of these files from the page cache."""
+    for path in paths:
+        with contextlib.suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 class Testbed:
     """Every round gets its own, so that no node remembers an image, its access order or the registry's speed."""
 
-    def __init__(self, bench: Bench, count: int, shape: Shape, engine: str | None = None) -> None:
-        self.bench, self.count, self.shape = bench, count, shape
+    def __init__(self, bench: Bench, count: int, shape: Shape, engine: str | None = None, settings: str = "") -> None:
+        self.bench, self.count, self.shape, self.settings = bench, count, shape, settings
         self.variables = {"CHUNKD_ENGINE": engine} if engine else {}
-        self.directory = cluster_directory()
+        self.directory = Path(nodes.DIRECTORY)
 
     def __enter__(self) -> "Testbed":
         settings = Path(rig.WORK, "settings.yaml")
-        settings.write_text("snapshotter.enabled: true\n")
+        settings.write_text(f"snapshotter.enabled: true\n{self.settings}\n")
         try:
-            self.run(SCRIPTS / "up", self.count, CHUNKD_SETTINGS=str(settings), CHUNKD_CLUSTER_OWNER=str(os.getpid()))
+            self.run(SCRIPTS / "up", self.count, CHUNKD_SETTINGS=str(settings), CHUNKD_ZONES="a b", CHUNKD_CLUSTER_OWNER=str(os.getpid()))
             # The gates trust this file for indexes; the agents have their own copies of the cluster's CA.
             shutil.copyfile(f"{self.bench.pki}/ca.crt", self.directory / "pki/ca.crt")
             self.registry = ShapedRegistry(self.bench.storage, self.shape, in_cluster=True)
@@ -54,27 +61,35 @@ class Testbed:
         environment = os.environ | self.variables | variables | {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": str(self.directory)}
         return str(rig.run(*command, env=environment))
 
-    def control(self, node: int, *arguments: object) -> Any:
-        config = self.directory / f"n{node}/config.yaml"
-        return json.loads(rig.run(f"{rig.PROGRAMS}/chunkctl", *arguments, "-o", "json", "--config", config))
+    def node_directory(self, node: int) -> Path:
+        return self.directory / f"n{node}"
 
-    def agent(self, node: int) -> int:
-        return int((self.directory / f"n{node}/agent.pid").read_text())
+    def control(self, node: int, *arguments: object) -> Any:
+        # Without the caller's tokens and endpoint for the Hub, which chunkctl would pass on.
+        environment = {"PATH": os.environ["PATH"], "HOME": str(self.node_directory(node))}
+        config = self.node_directory(node) / "config.yaml"
+        return json.loads(rig.run(f"{rig.PROGRAMS}/chunkctl", *arguments, "-o", "json", "--config", config, env=environment))
+
+    def pid(self, node: int, name: str) -> int:
+        return int((self.node_directory(node) / f"{name}.pid").read_text())
 
     def daemons(self, node: int) -> list[int]:
         """chunkd, chunksnap and both processes of chunkgate."""
-        gate, snapshotter = ((self.directory / f"n{node}/{name}.pid").read_text().strip() for name in ("gate", "snapshotter"))
-        workers = Path(f"/proc/{gate}/task/{gate}/children").read_text().split()
-        return [self.agent(node), *map(int, [snapshotter, gate, *workers])]
+        agent, snapshotter, gate = (self.pid(node, name) for name in ("agent", "snapshotter", "gate"))
+        return [agent, snapshotter, gate, *map(int, Path(f"/proc/{gate}/task/{gate}/children").read_text().split())]
 
     def limit_link(self, node: int, rate: str) -> None:
         self.run("bash", "-ec", '. "$0"; limit_link "chunkd-n$1" "$2"', SCRIPTS / "lib.sh", node, rate)
 
-    def mount(self, node: int, image: Image) -> Path:
-        target = self.directory / f"n{node}/mnt"
+    def mount(self, node: int, reference: str) -> Path:
+        target = self.node_directory(node) / "mnt"
         target.mkdir(exist_ok=True)
-        self.control(node, "mount", image.reference(self.registry.host), target)
+        self.control(node, "mount", reference, target)
         return target
+
+    def received_bytes(self, node: int) -> int:
+        """All that has arrived at the node's network interface, including protocol overhead."""
+        return int(json.loads(rig.run("ip", "-n", f"chunkd-n{node}", "-s", "-j", "link", "show", "eth0"))[0]["stats64"]["rx"]["bytes"])
 
     def bytes_by_source(self, node: int) -> dict[str, int]:
         """What a node has downloaded, by kind of source."""
@@ -86,6 +101,13 @@ class Testbed:
 
     def wait_until_complete(self, node: int) -> None:
         def is_complete() -> bool:
+            # Each question takes CPU time from the nodes.
+            time.sleep(0.3)
             blobs = [blob for image in self.control(node, "images")["images"] for blob in image["blobs"]]
             return bool(blobs) and all(blob["graduated"] for blob in blobs)
         rig.until(300, f"node {node} has the whole image", is_complete)
+
+    def drop_page_cache(self, node: int) -> None:
+        """Of all that the node stores, but not of the file systems that it has mounted."""
+        os.sync()
+        evict(rig.run("find", self.node_directory(node), "-xdev", "-type", "f", "-print0").split("\0")[:-1])

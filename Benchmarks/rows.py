@@ -1,0 +1,111 @@
+"""The published results, and how each is taken from the samples in Benchmarks/results."""
+
+import functools
+import json
+import statistics
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+RESULTS = Path(__file__).resolve().parent / "results"
+IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
+
+
+@functools.cache
+def load(path: Path) -> dict[str, Any]:
+    """Empty if the benchmark has not been run."""
+    return dict(json.loads(path.read_text(encoding="utf-8"))) if path.exists() else {}
+
+
+def section(name: str) -> dict[str, Any]:
+    return load(RESULTS / f"{name}.json")
+
+
+@dataclass(frozen=True)
+class Unit:
+    name: str
+    scale: float
+    digits: int
+
+    def number(self, value: float) -> str:
+        return f"{value / self.scale:,.{self.digits}f}"
+
+    def text(self, value: float) -> str:
+        return f"{self.number(value)} {self.name}"
+
+
+SECONDS, MICROSECONDS, MIB = Unit("s", 1, 2), Unit("µs", 1, 1), Unit("MiB", 1 << 20, 0)
+COPIES, PERCENT, RATE = Unit("copies", 1, 2), Unit("%", 1, 2), Unit("B/s", 1, 0)
+
+
+@dataclass(frozen=True)
+class Row:
+    title: str
+    section: str
+    sample: str
+    key: str = "seconds"
+    unit: Unit = SECONDS
+    # A bound for chunkd's worst sample.
+    target: float | None = None
+
+    def runs(self, side: str = "chunkd") -> list[dict[str, Any]]:
+        """`side` is `chunkd` or `baseline`."""
+        samples = section(self.section).get("samples", {}).get(self.sample, [])
+        return [sample[side] for sample in samples if self.key in (sample[side] or {})]
+
+    def values(self, side: str = "chunkd") -> list[float]:
+        return [run[self.key] for run in self.runs(side)]
+
+    def median(self, side: str = "chunkd") -> float:
+        return statistics.median(self.values(side))
+
+
+def of_images(title: str, sample: str) -> list[Row]:
+    return [Row(f"{title}: {image}", name, sample) for name, image in IMAGES.items()]
+
+
+def copies(title: str, sample: str) -> Row:
+    return Row(title, "eight-nodes", sample, "copies", COPIES, target=1.1)
+
+
+FIRST = of_images("First start, indexed", "first")
+UNINDEXED = of_images("First start, no index", "unindexed")
+LATER = of_images("A peer has run it", "later")
+SLOW_LINKS = Row("The same at 200 Mbit/s: Python", "slow-links", "later")
+WARM = Row("Already on the node: Python", "python", "warm")
+LOOP = Row("First start, indexed: Python", "loop", "first")
+EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
+               copies("No index, registry at 50 ms", "unindexed")]
+MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later")]
+READS = [
+    Row("Complete image: read every file from disk", "reads", "complete"),
+    Row("Complete image: stat and open one file, cached", "reads", "open", "microseconds", MICROSECONDS),
+    Row("Incomplete image: random 4 KiB read from disk", "reads", "incomplete", "microseconds", MICROSECONDS),
+]
+EIGHT_SERVICES = Row("Page cache, eight services on one base", "costs", "services", "all_bytes", MIB)
+FROM_A_PEER = Row("Traffic for the image from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
+COSTS = [
+    Row("Page cache, one service", "costs", "services", "one_bytes", MIB),
+    EIGHT_SERVICES,
+    FROM_A_PEER,
+    Row("Disk space for the image", "costs", "image", "disk_bytes", MIB),
+    Row("Rebuilt layer: disk space", "costs", "rebuilt", "disk_bytes", MIB),
+    Row("Rebuilt layer: traffic", "costs", "rebuilt", "received_bytes", MIB),
+]
+DAEMONS = [
+    Row("Memory, idle", "idle", "idle", "rss_bytes", MIB),
+    Row("CPU, idle, of one core", "idle", "idle", "cpu_percent", PERCENT),
+    Row("Peak memory for a first start and hydration: Python", "python", "first", "peak_bytes", MIB),
+    Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
+]
+
+# By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
+TABLES = {
+    "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, WARM]),
+    "engines": ("`loop`", "`fanotify`", [LOOP]),
+    "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
+    "models": ("chunkd", "`hf download`", MODELS),
+    "reads": ("chunkd", "overlayfs", READS),
+    "costs": ("chunkd", "overlayfs", COSTS),
+    "daemons": ("chunkd", "containerd", DAEMONS),
+}

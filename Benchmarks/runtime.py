@@ -1,0 +1,80 @@
+"""Containers on one node of a testbed, pulled and started through the CRI as the kubelet does."""
+
+import datetime
+import time
+from pathlib import Path
+
+import rig
+from bench import Image
+from rig import usage
+from rig.containers import IMAGES, PODS, Containerd
+from report import Run
+from testbed import Testbed
+
+SLEEP = ["bash", "-c", "echo ready; exec sleep infinity"]
+
+
+class Runtime:
+    """containerd with a running pod sandbox. The testbed stops it."""
+
+    def __init__(self, testbed: Testbed, node: int, snapshotter: str) -> None:
+        self.testbed, self.node, self.snapshotter = testbed, node, snapshotter
+        self.containerd = Containerd(node, snapshotter)
+        # The directory in which containerd keeps the last container's root file system and process ID.
+        self.bundle = Path()
+        hosts = Path(self.containerd.directory, "hosts", testbed.registry.host)
+        hosts.mkdir(exist_ok=True)
+        url = f"http://{testbed.registry.host}"
+        (hosts / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\ncapabilities = ["pull", "resolve"]\n')
+
+    def pull(self, image: Image) -> float:
+        """Returns the seconds that it took."""
+        start = time.monotonic()
+        self.containerd.call(IMAGES, "PullImage", image={"image": image.reference(self.testbed.registry.host)})
+        return time.monotonic() - start
+
+    def run(self, image: Image, command: list[str] | None = None) -> float:
+        """Runs a command, or else the image's own. Returns the seconds until it has printed `ready`."""
+        containerd, name = self.containerd, f"c{next(Containerd.names)}"
+        log, start = Path(containerd.directory, "logs", name), time.time()
+        config = {"metadata": {"name": name}, "image": {"image": image.reference(self.testbed.registry.host)}, "command": command,
+                  "log_path": name, "linux": {"security_context": {"namespace_options": {"network": containerd.cri.NODE}}}}
+        created = containerd.call(
+            PODS, "CreateContainer", pod_sandbox_id=containerd.pod, sandbox_config=containerd.pod_config, config=config)
+        containerd.call(PODS, "StartContainer", container_id=created.container_id)
+        self.bundle = Path(containerd.directory, "state/io.containerd.runtime.v2.task/k8s.io", created.container_id)
+        rig.until(300, "the container's first output", lambda: log.exists() and "\n" in log.read_text())
+        timestamp, _, _, output = log.read_text().splitlines()[0].split(" ", 3)
+        if output != "ready":
+            raise rig.Failed(f"{image.repository} printed:\n{log.read_text()}")
+        return datetime.datetime.fromisoformat(timestamp).timestamp() - start
+
+    def cold_start(self, image: Image) -> Run:
+        """From the pull to the program's first output."""
+        # The unpacked image is about four times the compressed one, and may be cached twice.
+        usage.prepare(image.blobs, 8 * image.size)
+        received, start = self.testbed.received_bytes(self.node), time.monotonic()
+        pulled, ran = self.pull(image), self.run(image)
+        end = time.monotonic()
+        run: Run = {"seconds": round(pulled + ran, 3), "pull_seconds": round(pulled, 3), "image_bytes": image.size,
+                    "received_bytes": self.testbed.received_bytes(self.node) - received}
+        if self.snapshotter == "chunkd":
+            stat = self.testbed.control(self.node, "stat")
+            if not stat["images"]:
+                raise rig.Failed(f"chunkd left {image.repository} to containerd")
+            run |= {"engine": stat["reads"]["engine"], "sources": self.testbed.bytes_by_source(self.node)}
+        return run | {"registry": self.testbed.registry.traffic(start, end)}
+
+    def complete(self, image: Image) -> None:
+        """Pulls an image, and waits until the node has all of it."""
+        self.pull(image)
+        if self.snapshotter == "chunkd":
+            self.testbed.control(self.node, "prefetch", image.reference(self.testbed.registry.host))
+            self.testbed.wait_until_complete(self.node)
+
+    def page_cache_bytes(self) -> int:
+        """The page cache that is charged to the last container, which must still run."""
+        pid = (self.bundle / "init.pid").read_text().strip()
+        groups = dict(line.split(":", 2)[1:] for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines())
+        group, field = (f"/memory{groups['memory']}", "cache") if "memory" in groups else (groups[""], "file")
+        return int(dict(map(str.split, Path(f"/sys/fs/cgroup{group}/memory.stat").read_text().splitlines()))[field])

@@ -1,0 +1,49 @@
+"""What chunkd costs while nothing happens: on a real node, and in a simulated cluster of 10,000."""
+
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import rig
+from bench import Bench
+from rig import usage
+from report import Run
+from rig.shaped import UNLIMITED
+from runtime import Runtime
+from testbed import Testbed
+
+SETTLE_SECONDS, WINDOW_SECONDS = 5, 15
+SIMULATED_NODES, SIMULATED_IMAGES = 10_000, 250
+# The first pair are the seeds with the least and the most traffic that are known.
+FIRST_SEEDS = (1228011688, 3462595624)
+
+
+def footprint(bench: Bench) -> None:
+    """The daemons of one of three nodes without images, beside containerd on that node."""
+    with Testbed(bench, 3, UNLIMITED) as testbed:
+        Runtime(testbed, 1, "chunkd")
+        sides = testbed.daemons(1), [testbed.pid(1, "containerd")]
+        time.sleep(SETTLE_SECONDS)
+        before = [sum(map(usage.process_seconds, pids)) for pids in sides]
+        time.sleep(WINDOW_SECONDS)
+        bench.record("idle", *({"cpu_percent": round(100 * (sum(map(usage.process_seconds, pids)) - used) / WINDOW_SECONDS, 3),
+                                "rss_bytes": sum(rig.memory(pid)["VmRSS"] << 10 for pid in pids)}
+                               for pids, used in zip(sides, before, strict=True)))
+
+
+def simulated_traffic(seed: int) -> Run:
+    def figures(*arguments: object) -> dict[str, float]:
+        output = rig.run(f"{rig.PROGRAMS}/chunksim", *arguments, "--nodes", SIMULATED_NODES, "--seed", seed, "-o", "json")
+        return {figure["name"]: figure["value"] for figure in json.loads(output)[0]["figures"]}
+
+    membership, index = figures("membership", "--scenario", "idle", "--seconds", 15), figures("index", "--images", SIMULATED_IMAGES)
+    rate = membership["and with TLS handshakes of new connections"] + index["then: bytes per second, handshakes included"]
+    return {"bytes_per_second": round(rate), "seed": seed, "membership": membership, "index": index}
+
+
+def gossip(bench: Bench) -> None:
+    """Two seeds in each round. The result depends only on the seed, not on the machine."""
+    seeds = FIRST_SEEDS if bench.round == 0 else (2 * bench.round - 1, 2 * bench.round)
+    with ThreadPoolExecutor(len(seeds)) as pool:
+        for run in pool.map(simulated_traffic, seeds):
+            bench.record("idle", run)
