@@ -1,0 +1,22 @@
+// A control for scripts/thread-sanitizer: with the argument "race" it has a data race, and without it has none.
+import Foundation
+import Synchronization
+
+final class Counters: @unchecked Sendable {  // The race is the purpose.
+    let guarded = Mutex(0)
+    var unguarded = 0
+}
+
+let counters = Counters()
+let races = CommandLine.arguments.contains("race")
+let finished = DispatchSemaphore(value: 0)
+for _ in 0..<4 {
+    // A dispatch queue could run the blocks in order on one thread.
+    Thread.detachNewThread { [counters] in
+        for _ in 0..<200_000 {
+            if races { counters.unguarded += 1 } else { counters.guarded.withLock { $0 += 1 } }
+        }
+        finished.signal()
+    }
+}
+for _ in 0..<4 { finished.wait() }
