@@ -20,9 +20,12 @@ COMPILE = GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864 $(
 LINK_COMMIT = -Xlinker "$$(scripts/version object)"
 PREFIX ?= /usr/local
 DESTDIR ?=
-# Seconds each fuzz target runs in `make test` and by default in `make fuzz`.
+# For `make check`, `make test` and `make test-long`: only these jobs. A name may contain *; `scripts/test --help` has more.
+JOBS ?=
+RUN_JOBS = set -f; SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test
+# Seconds each fuzz target runs.
 FUZZ_SECONDS ?= 10
-# Seconds of the first part of `make chaos`; the run in `make test` is shorter. PREVIOUS is a revision to upgrade from.
+# Seconds of the first part of `make chaos`. PREVIOUS is a revision to upgrade from.
 CHAOS_SECONDS ?= 600
 PREVIOUS ?=
 # For `make try-kernel`: releases of Linux, such as 6.18.15, and the readers to kill for each engine.
@@ -47,8 +50,9 @@ PACKAGES ?= .build/packages
 # The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
 
-.PHONY: help deps build release test test-engines test-kubernetes demo bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images \
-	bench-models chaos many-images power-cuts mutants simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
+.PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
+	bench-cluster bench-containers bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants simulate fuzz lint \
+	chart units image push packages try-host try-kernel install uninstall clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -60,7 +64,7 @@ deps: ## install the distribution packages needed to build and test; lists them 
 deps-%:
 	@scripts/install-deps $*
 
-test test-engines test-kubernetes bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
+test-tools bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
 	bench-models many-images mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
@@ -77,17 +81,27 @@ release-tests: deps-build ## build the optimized programs, and the tests from th
 		$(RELEASE) --build-tests; \
 		echo "$$sources" >.build/release/sources.sha256
 
-test: build ## run all tests and a short fuzz run; the kernel tests need root and Linux 6.14
-	@SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test
+check: build deps-lint ## after an edit: build for debugging, lint the changed files, and run the fast unit tests (no root)
+	@$(RUN_JOBS) --tier check $(JOBS)
 
-test-engines: build ## run the kernel, end-to-end and chaos tests with each backend for older kernels (root, 1 hour)
-	@for engine in fuse loop tree; do export CHUNKD_ENGINE=$$engine; \
-		scripts/run-tests --no-parallel --filter '^(KernelTests|EndToEndTests)[.]'; \
-		CHUNKD_PROGRAMS=$$PWD/.build/debug Tests/Chaos/run --seconds 40; done
+test: test-tools release-tests ## test the optimized programs; without root or Linux 7.0.7, some jobs are skipped
+	@$(RUN_JOBS) $(JOBS)
 
-test-kubernetes: build ## test the chart on real clusters: every scenario, containerd version and IP family (root, 50 minutes)
-	@scripts/check-containerd-config
-	@cluster/kubernetes/test all
+test-long: test-tools deps-package release-tests ## fuzzing, other kernels, engines and clusters, kills, power cuts, mutants, data races (root)
+	@$(RUN_JOBS) --tier long $(JOBS)
+
+# The jobs have no network. One whose tools could not be downloaded is skipped.
+test-tools:
+	@Tests/Models/prepare || true
+	@for programs in kubernetes helm "containerd 1.7" "containerd 2.1"; do cluster/kubernetes/programs $$programs >/dev/null || true; done
+	@scripts/check-chart prepare || true
+
+test-engines: ## the part of test-long that runs the engines for older kernels (root)
+	@$(MAKE) --no-print-directory test-long JOBS='engine-*'
+
+test-kubernetes: ## test the chart on real clusters: every scenario, engine and IP family (root)
+	@$(MAKE) --no-print-directory test JOBS='kubernetes containerd-config'
+	@$(MAKE) --no-print-directory test-long JOBS='kubernetes-*'
 
 try-kernel: release ## read images under faults on six of Debian's kernels, or on KERNELS, in an emulator (30 minutes)
 	@previous=$(if $(PREVIOUS),$$(Tests/Chaos/previous "$(PREVIOUS)")); \
@@ -96,30 +110,33 @@ try-kernel: release ## read images under faults on six of Debian's kernels, or o
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
-bench: release ## run the single-node benchmarks against their baselines
+bench: release ## measure every published result, and update docs/performance.md (root, 18 minutes)
+	@$(RELEASE) --product chunksim
 	@Benchmarks/run
+	@Benchmarks/publish
 
-bench-latency: release ## benchmark real images and large files against a registry with latency (root)
-	@Benchmarks/latency/run --save Benchmarks/latency-results.json
+bench-containers: release ## measure container starts, reads and costs beside overlayfs (root)
+	@Benchmarks/run python node jvm reads costs
+	@Benchmarks/publish
 
-bench-cluster: release ## benchmark eight nodes, and the peer server and client against nginx and curl (root)
-	@$(RELEASE) --product peerbench
-	@Benchmarks/cluster/run
+bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)
+	@Benchmarks/run eight-nodes slow-links
+	@Benchmarks/publish
 
-bench-containers: release ## benchmark chunkd's snapshotter against containerd's overlayfs (root)
-	@Benchmarks/containers/run
-	@Benchmarks/containers/run ordinary
+bench-models: release ## measure a real model beside `hf download`, on a local stand-in of the Hub (root)
+	@Benchmarks/run model
+	@Benchmarks/publish
 
-bench-models: release ## benchmark hf:// mounts against the Hub's own client, on a local stand-in of the Hub (root)
-	@Benchmarks/models/run --save Benchmarks/model-results.json
+bench-latency: release ## measure large files and the mirror beside their baselines, for tuning (root)
+	@Benchmarks/run large-file cpu stages saturated mirror
 
 bench-kubernetes: release ## benchmark pods on a real cluster, with chunkd and with overlayfs (root)
 	@Benchmarks/kubernetes/run
 
 compare-images: release ## compare chunkd's mounts of real images with what containerd unpacks, byte for byte (root)
-	@Benchmarks/containers/compare
+	@Benchmarks/compare-images
 
-chaos: release ## read images on a cluster under injected faults and 11,200 kills, and verify every byte (root, 1 hour)
+chaos: release ## read images on a cluster under injected faults and kills, and verify every byte (root)
 	@previous=$(if $(PREVIOUS),$$(Tests/Chaos/previous "$(PREVIOUS)")); \
 		Tests/Chaos/run --seconds $(CHAOS_SECONDS) $${previous:+--previous "$$previous"}
 	@Tests/Chaos/kills
@@ -127,22 +144,21 @@ chaos: release ## read images on a cluster under injected faults and 11,200 kill
 many-images: release ## restart chunkd on a node with 1,000 images on one base, and check that no read fails (root)
 	@Tests/Chaos/many-images
 
-power-cuts: build ## simulate 1,500 power failures on ext4, xfs and btrfs, and verify what remains (root, 30 minutes)
+power-cuts: release-tests ## simulate power failures on ext4, xfs and btrfs, and verify what remains (root)
 	@Tests/Chaos/power-cuts
 
-mutants: deps-build ## remove one safeguard at a time and report which test catches it (root, 30 minutes)
+mutants: release-tests ## remove one safeguard at a time, and check that its test fails (root)
 	@scripts/mutants
 
 simulate: deps-build ## simulate up to 10,000 nodes with the agent's own state machines
 	@$(RELEASE) --product chunksim
 	@Benchmarks/simulate
 
-fuzz: deps-build ## fuzz every parser of untrusted input for FUZZ_SECONDS each
+fuzz: release-tests ## fuzz every parser of untrusted input for FUZZ_SECONDS each
 	@scripts/fuzz $(FUZZ_SECONDS)
 
 lint: deps-lint ## check Swift, Python, shell, C and the workflows for formatting and lint errors
-	$(SWIFT) format lint --strict --configuration .swift-format -r Package.swift Sources Tests
-	@scripts/lint
+	@SWIFT="$(SWIFT)" scripts/lint
 
 chart: ## render and check the Helm chart, its alerts and its dashboard
 	@scripts/check-chart
@@ -178,4 +194,4 @@ uninstall: ## remove the installed files; an edited configuration and the state 
 
 clean: ## remove the output of builds, tests and benchmarks
 	$(SWIFT) package clean
-	rm -rf .build/fuzz Benchmarks/.work
+	rm -rf .build/fuzz .build/mutants .build/races .build/logs

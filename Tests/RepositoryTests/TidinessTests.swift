@@ -25,6 +25,7 @@ struct TidinessTests {
         // Fixtures and tools that the targets use, and tests that are scripts.
         let others = [
             "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Monitoring", "Models", "Tenants",
+            "Readme", "Races", "Scripts",
         ]
         let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))
@@ -71,17 +72,6 @@ struct TidinessTests {
     func mutantsFit() throws {
         let (status, said) = try Repository.run(["scripts/mutants", "--check"])
         #expect(status == 0, "\(said)")
-    }
-
-    @Test("shell scripts are clean")
-    func scriptsAreClean() throws {
-        let scripts = Repository.scriptFolders.flatMap { Repository.files(in: $0, ending: [""]) }.filter { file in
-            guard let text = try? Repository.text(file) else { return false }
-            return text.hasPrefix("#!/bin/sh\n") || text.hasPrefix("#!/usr/bin/env bash\n")
-        }
-        #expect(scripts.contains("packaging/image/chunkgate-host") && scripts.count > 15, "\(scripts)")
-        let (status, said) = try Repository.run(["shellcheck", "--external-sources"] + scripts)
-        #expect(status == 0, "\(said.prefix(2000))")
     }
 
     @Test("CI runs the documented test command and the linters")

@@ -1,0 +1,71 @@
+"""The queue of `make test`, and scripts/contained. Run with PYTHONPATH=scripts."""
+
+import contextlib
+import io
+import os
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+from unittest import mock
+
+import job_queue
+import jobs
+from job_queue import Job, Needs, Queue
+
+
+class QueueTests(unittest.TestCase):
+    def setUp(self):
+        self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.enterContext(mock.patch.dict(os.environ, CI="false"))
+
+    def run_jobs(self, *queued, workers=2):
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            passed = Queue(self.directory, workers).run(list(queued))
+        return passed, output.getvalue().splitlines()
+
+    def test_a_failure_runs_once_shows_its_log_and_stops_no_other_job(self):
+        runs = self.directory / "runs"
+        passed, lines = self.run_jobs(Job("bad", 2, f"echo >>{runs}; echo why; false; true"), Job("good", 1, "echo 7 passed, 0 failed"))
+        self.assertEqual((passed, lines[-2:], runs.read_text()), (False, ["FAILED: bad", "7 passed, 1 failed"], "\n"))
+        self.assertIn("why", lines)
+
+    def test_the_exit_status_overrules_a_jobs_own_count(self):
+        passed, lines = self.run_jobs(Job("late", 1, "echo 3 passed, 0 failed; exit 1"))
+        self.assertEqual((passed, lines[-1]), (False, "3 passed, 1 failed"))
+
+    def test_skips_are_named_and_fail_in_ci(self):
+        self.enterContext(mock.patch.object(job_queue, "can_isolate", return_value=False))
+        for job in Job("skip", 1, "exit 77"), Job("skip", 1, "false", Needs.ROOT), Job("skip", 1, "false", Needs.FANOTIFY):
+            passed, lines = self.run_jobs(job)
+            self.assertEqual((passed, lines[-2]), (True, "Skipped, wholly or in part: skip"))
+            with mock.patch.dict(os.environ, CI="true"):
+                self.assertFalse(self.run_jobs(job)[0])
+
+    def test_long_jobs_come_first_and_exclusive_ones_last(self):
+        order = self.directory / "order"
+        queued = [Job(name, seconds, f"echo {name} >>{order}", alone=name == "c") for name, seconds in (("c", 9), ("b", 1), ("a", 5))]
+        self.run_jobs(*queued, workers=1)
+        self.assertEqual(order.read_text().split(), ["a", "b", "c"])
+
+    def test_kernels(self):
+        good, bad = ["7.0.7", "7.3.0-rc1", "6.18.30+deb14-amd64", "8.1"], ["7.0.0-28-generic", "6.19.10", "6.18.29", "6.1.0-40-amd64"]
+        self.assertEqual([release for release in good + bad if job_queue.chooses_fanotify(release)], good)
+
+    def test_job_names_are_unique(self):
+        for tier in jobs.TIERS.values():
+            self.assertEqual(len({job.name for job in tier}), len(tier))
+
+
+class ContainedTests(unittest.TestCase):
+    def contained(self, seconds, script):
+        command = [job_queue.ROOT / "scripts/contained", str(seconds), "sh", "-c", script]
+        return subprocess.run(command, capture_output=True, text=True, timeout=120)
+
+    def test_a_daemon_does_not_outlive_its_job(self):
+        done = self.contained(100, "setsid sh -c 'sleep 1000 >/dev/null & echo $!' ; exit 3")
+        self.assertEqual(done.returncode, 3)
+        self.assertFalse(Path("/proc", str(int(done.stdout))).exists())
+
+    def test_a_job_that_hangs_fails(self):
+        self.assertEqual(self.contained(0.1, "exec sleep 1000").returncode, 124)

@@ -1,0 +1,138 @@
+"""Runs test jobs side by side, each once, and reports their results and times."""
+
+import concurrent.futures
+import enum
+import functools
+import os
+import re
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+SKIPPED = 77
+FAILED_LOG_LINES = 150
+
+
+class Needs(enum.Enum):
+    NOTHING = enum.auto()
+    ROOT = enum.auto()
+    FANOTIFY = enum.auto()
+
+
+@dataclass(frozen=True)
+class Job:
+    name: str
+    # The usual time on two busy cores. It orders the queue and sets the time limit.
+    seconds: int
+    # For bash, at the top of the repository. Exit status 77 means that something had to be skipped.
+    command: str
+    needs: Needs = Needs.NOTHING
+    # Keeps the machine's network, mounts and /run.
+    downloads: bool = False
+    # Needs the machine to itself.
+    alone: bool = False
+
+
+@dataclass(frozen=True)
+class Result:
+    job: Job
+    status: int
+    seconds: float
+    cpu_seconds: float
+    log: str
+
+    @property
+    def is_failure(self) -> bool:
+        return self.status != 0 and (self.status != SKIPPED or os.environ.get("CI") == "true")
+
+    @property
+    def counts(self) -> tuple[int, int]:
+        """Passed and failed tests. A job that does not count its own is one test."""
+        found = re.findall(r"\b(\d+) passed, (\d+) failed", self.log)
+        passed, failed = map(int, found[-1]) if found else (int(self.status == 0), 0)
+        return passed, max(failed, int(self.is_failure))
+
+    def __str__(self) -> str:
+        verdict = "FAILED" if self.is_failure else "skipped" if self.status == SKIPPED else "passed"
+        return f"{verdict:8}{self.job.name:26}{self.seconds:6.0f} s, CPU {self.cpu_seconds:5.0f} s, {self.counts[0]:4} passed"
+
+
+@functools.cache
+def can_isolate() -> bool:
+    return os.geteuid() == 0 and subprocess.run(["unshare", "--mount", "--net", "true"], capture_output=True, check=False).returncode == 0
+
+
+def chooses_fanotify(release: str) -> bool:
+    """The rule of chunkgate's `auto`: docs/install/kernels.md."""
+    version = tuple(int(part) for part in re.findall(r"\d+", release.partition("-")[0])[:3])
+    return version >= (7, 0, 7) or (6, 18, 30) <= version < (6, 19)
+
+
+def obstacle(needs: Needs) -> str | None:
+    if needs != Needs.NOTHING and not can_isolate():
+        return "needs root, with the right to create namespaces"
+    if needs == Needs.FANOTIFY and not chooses_fanotify(os.uname().release):
+        return "needs a kernel on which chunkgate chooses fanotify, such as Linux 7.0.7"
+    return None
+
+
+class Queue:
+    def __init__(self, logs: Path, workers: int) -> None:
+        self.logs, self.workers = logs, workers
+        self.running: set[subprocess.Popen[bytes]] = set()
+
+    def run_job(self, job: Job) -> Result:
+        if reason := obstacle(job.needs):
+            return Result(job, SKIPPED, 0, 0, reason)
+        isolate = ["--isolate"] if can_isolate() and not job.downloads else []
+        limit = 300 + 4 * job.seconds
+        path = self.logs / f"{job.name}.log"
+        environment = {**os.environ, "CHUNKD_CLUSTER_DIR": f"/var/tmp/chunkd-{os.getpid()}-{job.name}"}
+        start = time.monotonic()
+        with path.open("wb") as log:
+            process = subprocess.Popen(
+                [str(ROOT / "scripts/contained"), *isolate, str(limit), "bash", "-euo", "pipefail", "-c", job.command],
+                cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
+            )  # fmt: skip
+        self.running.add(process)
+        _, status, usage = os.wait4(process.pid, 0)
+        process.returncode = os.waitstatus_to_exitcode(status)
+        self.running.discard(process)
+        return Result(job, process.returncode, time.monotonic() - start, usage.ru_utime + usage.ru_stime, path.read_text(errors="replace"))
+
+    def run_together(self, jobs: list[Job], workers: int) -> list[Result]:
+        results = []
+        with concurrent.futures.ThreadPoolExecutor(workers) as pool:
+            futures = [pool.submit(self.run_job, job) for job in sorted(jobs, key=lambda job: -job.seconds)]
+            try:
+                for future in concurrent.futures.as_completed(futures):
+                    results.append(future.result())
+                    print(results[-1], flush=True)
+            finally:
+                pool.shutdown(wait=False, cancel_futures=True)
+                for process in list(self.running):
+                    process.terminate()
+        return results
+
+    def run(self, jobs: list[Job]) -> bool:
+        """Whether no job failed."""
+        self.logs.mkdir(parents=True, exist_ok=True)
+        start = time.monotonic()
+        results = self.run_together([job for job in jobs if not job.alone], self.workers)
+        results += self.run_together([job for job in jobs if job.alone], 1)
+        for result in results:
+            if result.status != 0:
+                lines = result.log.splitlines()[-FAILED_LOG_LINES if result.is_failure else -15 :]
+                print(f"\n==== {result.job.name}: {'FAILED' if result.is_failure else 'skipped'}", *lines, sep="\n")
+        failed = [result.job.name for result in results if result.is_failure]
+        skipped = [result.job.name for result in results if result.status == SKIPPED]
+        minutes, cpu_minutes = (time.monotonic() - start) / 60, sum(result.cpu_seconds for result in results) / 60
+        print(f"\n{len(results)} jobs took {minutes:.1f} minutes and {cpu_minutes:.1f} CPU-minutes. Logs: {self.logs}")
+        if skipped:
+            print("Skipped, wholly or in part:", *skipped)
+        if failed:
+            print("FAILED:", *failed)
+        print(f"{sum(result.counts[0] for result in results)} passed, {sum(result.counts[1] for result in results)} failed")
+        return not failed

@@ -1,0 +1,94 @@
+"""The jobs of `make check`, `make test` and `make test-long`."""
+
+from job_queue import Job, Needs
+
+ROOT, FANOTIFY = Needs.ROOT, Needs.FANOTIFY
+PROGRAMS = '"$CHUNKD_PROGRAMS"'
+OLDER_ENGINES = ("fuse", "loop", "tree")
+
+SYSTEM = "^(KernelTests|EndToEndTests)[.]"
+# These limit elapsed time to less than two seconds, measure the page cache, or change a setting of the kernel.
+EXCLUSIVE = (
+    "^KernelTests[.](ClockTests|DeadlineTests|GateOutageTests/aReaderOutlasts|PageCacheTests|QueueTests|CrowdTests/aCrowd"
+    "|TreeTests/aTreeOfVeryMany)"
+)
+# What `make test` repeats with other engines.
+ENGINE_SAMPLE = (
+    "^KernelTests[.](WeekTests|ModelTests/(filesAre|anAttested|aCompleteModel))"
+    "|^EndToEndTests[.]EndToEnd/(ImagePath/(lazy|overlay|execute)|Containers/IndexedImages/lazily)"
+)
+
+
+def swift(name: str, seconds: int, select: str, skip: str = "", shards: int = 1, needs: Needs = Needs.NOTHING, engine: str = "",
+          alone: bool = False) -> list[Job]:  # fmt: skip
+    """Swift tests. `seconds` is the time of each shard."""
+    command = f"scripts/run-tests --filter '{select}'" + (f" --skip '{skip}'" if skip else "")
+    if engine:
+        command = f"CHUNKD_ENGINE={engine} {command}"
+    if shards == 1:
+        return [Job(name, seconds, command, needs, alone=alone)]
+    return [Job(f"{name}-{index}", seconds, f"{command} --shard {index}/{shards}", needs) for index in range(1, shards + 1)]
+
+
+SCRIPTS = Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts")
+
+CHECK = [
+    Job("lint", 20, "scripts/lint --changed", downloads=True),
+    SCRIPTS,
+    *swift("unit", 60, ".", skip=SYSTEM, shards=3),
+]
+
+TEST = [
+    SCRIPTS,
+    *swift("unit-agent", 150, "^AgentTests[.]"),
+    *swift("unit", 150, ".", skip=f"{SYSTEM}|^AgentTests[.]", shards=2),
+    *swift("end-to-end", 200, "^EndToEndTests[.]", shards=4, needs=FANOTIFY),
+    *swift("kernel", 120, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY),
+    *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
+    *(job for engine in ("fuse", "tree") for job in swift(f"engine-{engine}", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine=engine)),
+    Job("kubernetes", 540, "cluster/kubernetes/test core", FANOTIFY),
+    *(Job(f"models-{index}", 120, f"Tests/Models/run --shard {index}/2", FANOTIFY) for index in (1, 2)),
+    Job("chaos", 160, "Tests/Chaos/run --seconds 120", ROOT),
+    *(Job(f"chaos-{engine}", 70, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 20 --longest 1", ROOT) for engine in ("loop", "tree")),
+    # This kernel returns zeros after a killed reader, unless chunkgate avoids the defect.
+    Job("linux-6.17", 100, "scripts/try-kernel --quick --kills 30 6.17", downloads=True),
+    Job("monitoring", 90, "Tests/Monitoring/run", ROOT),
+    Job("tenants", 50, "Tests/Tenants/run --rounds 2", ROOT),
+    Job("readme", 60, "Tests/Readme/run", ROOT),
+    Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
+    Job("installer", 90, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
+    Job("host-upgrade", 30, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
+    Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
+    Job("chart", 50, "scripts/check-chart"),
+    Job("install", 15, "scripts/check-install"),
+    Job("push", 30, "scripts/check-push", ROOT),
+    Job("units", 5, "scripts/check-units"),
+]
+
+KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
+
+LONG = [
+    Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
+    Job("mutants", 1500, "scripts/mutants", FANOTIFY),
+    Job("thread-sanitizer", 900, "scripts/thread-sanitizer"),
+    Job("kills", 900, "Tests/Chaos/kills --seconds 840", ROOT),
+    Job("power-cuts", 630, "Tests/Chaos/power-cuts --seconds 600", FANOTIFY),
+    Job("many-images", 300, "Tests/Chaos/many-images", ROOT),
+    Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
+    *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
+    *(job for engine in OLDER_ENGINES for job in swift(f"engine-{engine}", 1000, SYSTEM, EXCLUSIVE, needs=FANOTIFY, engine=engine)),
+    *(
+        job
+        for engine in OLDER_ENGINES
+        for job in swift(f"engine-{engine}-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, engine=engine, alone=True)
+    ),
+    *(Job(f"kubernetes-{name}", seconds, f"cluster/kubernetes/test {name}", ROOT) for name, seconds in KUBERNETES.items()),
+    *(
+        Job(f"linux-{release}", 400, f"scripts/try-kernel {release}", downloads=True)
+        for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")
+    ),
+    Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
+    Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
+]
+
+TIERS = {"check": CHECK, "test": TEST, "long": LONG}
