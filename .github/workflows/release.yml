@@ -14,6 +14,12 @@ defaults:
     shell: bash
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
+  test-long:
+    uses: ./.github/workflows/test-long.yml
+
   build:
     strategy:
       matrix:
@@ -30,11 +36,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Install make, and trust the checkout
-        run: |
-          apt-get update
-          apt-get install -y --no-install-recommends make
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/prepare
       - name: Check that the tag matches the version
         run: |
           scripts/version chart --check
@@ -49,7 +51,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: build
+    needs: [test, test-long, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
