@@ -52,13 +52,13 @@ func support(_ name: String, _ dependencies: [Target.Dependency], exclude: [Stri
 /// The programs contain the Swift runtime. `--static-swift-stdlib` would apply to the tests too, and the testing library
 /// has no static build. A test target must not depend on a program, because it would inherit these flags.
 let staticRuntime: [LinkerSetting] = [.unsafeFlags(["-static-stdlib"], .when(configuration: .release))]
+/// What Foundation's static libraries need. The objects name only the shared ones, against which they were compiled.
 let staticFoundation: [LinkerSetting] = [
     .unsafeFlags(
         [
-            "-lCoreFoundation", "-l_FoundationCShims", "-l_FoundationCollections", "-l_FoundationICU",
-            "-lswiftSynchronization",
-        ],
-        .when(configuration: .release))
+            "--start-group", "-lCoreFoundation", "-l_FoundationCShims", "-l_FoundationCollections", "-l_FoundationICU",
+            "-lswiftSynchronization", "-lswiftCore", "-lstdc++", "--end-group",
+        ].flatMap { ["-Xlinker", $0] }, .when(configuration: .release))
 ]
 let staticExecutable: [LinkerSetting] = [.unsafeFlags(["-static-executable"], .when(configuration: .release))]
 /// With a static runtime, Swift exports every public symbol for plugins. There are none, and the names take megabytes.
@@ -252,13 +252,8 @@ let package = Package(
             "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
             linkerSettings: staticFoundation),
 
-        // Not a product: Benchmarks/peers/run builds and runs it.
-        .executableTarget(
-            name: "peerbench",
-            dependencies: [
-                "ChunkModel", "Concurrency", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", nioCore, nioPosix,
-            ],
-            path: "Benchmarks/peers/peerbench", swiftSettings: strict),
+        // Not a product: chunkgate for tests that need LD_PRELOAD.
+        executable("dynamicgate", ["Gate"]),
 
         ours("TestSupport", ["CLinux", "LinuxSystem"]),
         support(
@@ -294,6 +289,13 @@ let package = Package(
                 "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
         tests("ErofsFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
+        .testTarget(
+            name: "FuzzTests",
+            dependencies: [
+                "AgentTelemetry", "ChunkModel", "Concurrency", "ControlTool", "Deflate", "Gossip", "ImageFormat",
+                "Integrity", "LazyIndex", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
+                "Zstandard",
+            ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
         tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),

@@ -1,3 +1,4 @@
+import Dispatch
 import FoundationEssentials
 import Glibc
 
@@ -15,6 +16,16 @@ private let target: FuzzTarget = {
 /// libFuzzer's entry: one input. https://llvm.org/docs/LibFuzzer.html
 @_cdecl("LLVMFuzzerTestOneInput")
 public func fuzzOneInput(_ start: UnsafePointer<UInt8>?, _ count: Int) -> CInt {
-    target.run(Array(UnsafeBufferPointer(start: start, count: count)))
+    let bytes = Array(UnsafeBufferPointer(start: start, count: count))
+    switch target.body {
+    case .direct(let run): run(bytes)
+    case .suspending(let run):
+        let done = DispatchSemaphore(value: 0)
+        Task {
+            await run(bytes)
+            done.signal()
+        }
+        done.wait()
+    }
     return 0
 }

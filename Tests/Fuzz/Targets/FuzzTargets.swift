@@ -9,8 +9,21 @@ import Zstandard
 /// One parser of foreign bytes. The promise under test is the same for all: whatever the bytes, it returns a value or
 /// throws its error; what it returns keeps the invariants it states. A trap, a hang, or a broken invariant is a finding.
 struct FuzzTarget: Sendable {
+    enum Body {
+        case direct(@Sendable ([UInt8]) -> Void)
+        /// Costs the fuzzer two thread switches for each input.
+        case suspending(@Sendable ([UInt8]) async -> Void)
+    }
+
+    /// Also the name of its directory in Tests/Fuzz/Corpus.
     let name: String
-    let run: @Sendable ([UInt8]) -> Void
+    let body: Body
+
+    init(name: String, run: @escaping @Sendable ([UInt8]) -> Void) { (self.name, body) = (name, .direct(run)) }
+
+    init(name: String, awaiting run: @escaping @Sendable ([UInt8]) async -> Void) {
+        (self.name, body) = (name, .suspending(run))
+    }
 }
 
 let fuzzTargets: [FuzzTarget] =
@@ -34,13 +47,24 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "hub-listing", run: fuzzHubListing),
         FuzzTarget(name: "hub-text", run: fuzzHubText),
         FuzzTarget(name: "volume-attributes", run: fuzzVolumeAttributes),
-        FuzzTarget(name: "node-labels", run: fuzzNodeLabels),
-    ] + layerFuzzTargets + deflateFuzzTargets + peerFuzzTargets + gossipFuzzTargets + traceFuzzTargets
-    + textFuzzTargets + fstabFuzzTargets
+    ]
+    + [
+        layerFuzzTargets, deflateFuzzTargets, peerFuzzTargets, gossipFuzzTargets, traceFuzzTargets, textFuzzTargets,
+        fstabFuzzTargets, preheatFuzzTargets, hostsFuzzTargets, credentialFuzzTargets, issuerFuzzTargets,
+        indexerFuzzTargets,
+    ].joined()
 
 /// Ends the program where libFuzzer reports it as a crash.
-func require(_ condition: Bool, _ what: @autoclosure () -> String) {
-    if !condition { fatalError(what()) }
+func require(_ condition: Bool, _ what: @autoclosure () -> String, file: StaticString = #fileID, line: UInt = #line) {
+    if !condition { fatalError(what(), file: file, line: line) }
+}
+
+/// The result of a step that must succeed.
+func required<Value>(_ what: String, _ step: () throws -> Value?) -> Value {
+    do {
+        guard let value = try step() else { fatalError("\(what): no result") }
+        return value
+    } catch { fatalError("\(what): \(error)") }
 }
 
 @Sendable private func fuzzChunkIndex(_ bytes: [UInt8]) {

@@ -18,9 +18,8 @@ let layerFuzzTargets: [FuzzTarget] = [
     }
 }
 
-/// A voucher that is taken is written as it was read. The indexer's messages, which carry vouchers, share this target.
+/// A voucher that is taken is written as it was read.
 @Sendable private func fuzzLayerVoucher(_ bytes: [UInt8]) {
-    fuzzIndexerMessages(bytes)
     guard let voucher = LayerVoucher(decoding: bytes) else { return }
     require(voucher.encoded() == bytes, "another voucher")
 }
