@@ -9,11 +9,11 @@ from pathlib import Path
 
 import rig
 from artifacts import tar
-from rig.stand_ins.hub import Hub
 from rig.hub_cluster import HOST, REGISTRY, TIMEOUT, Node
+from rig.stand_ins.hub import Hub
 from support import (
-    OTHER_TOKEN, SAMPLES, SECRET, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
-    sha256)
+    DEBUG_LOG, OTHER_TOKEN, SAMPLES, SECRET, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal,
+    scenario, scenario_with, sha256)
 
 
 def post(node: Node, route: str, body: Json) -> Json:
@@ -23,7 +23,7 @@ def post(node: Node, route: str, body: Json) -> Json:
     return json.loads(output.splitlines()[-1])
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def tokens(bed: Testbed) -> None:
     """the token comes from where the standard client looks, and appears in no output or world-readable file"""
     home = bed.write({".cache/huggingface/token": f"{TOKEN}\n".encode()})
@@ -41,7 +41,7 @@ def tokens(bed: Testbed) -> None:
         assert not (path.is_file() and path.stat().st_mode & 0o044 and SECRET.encode() in path.read_bytes()), path
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def gated_peers(bed: Testbed) -> None:
     """a node with its own access gets a gated model from a peer, and a node without gets nothing"""
     first, second, third = bed.nodes
@@ -116,7 +116,7 @@ def claimed_digest(bed: Testbed) -> None:
     expect_equal(len(bed.node.blobs(len(files[WEIGHTS]))), 1)
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def volumes(bed: Testbed) -> None:
     """a volume needs its own valid token every time, although the node has both the model and a token"""
     def request(reference: str, token: str | None) -> Json:

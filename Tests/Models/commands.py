@@ -11,7 +11,8 @@ import rig
 from rig import usage
 from rig.hub_cluster import ENDPOINT, TIMEOUT
 from support import (
-    MIB, MINILM, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario)
+    DEBUG_LOG, MIB, MINILM, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes,
+    scenario, scenario_with)
 
 
 @scenario
@@ -70,7 +71,7 @@ def unmatched_pattern(bed: Testbed) -> None:
             expect_equal((result.returncode, re.findall(rb"'(.*)' selects no file", result.stderr)), (0, [b"*.safetensor"]))
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def token_origin(bed: Testbed) -> None:
     """the error for a malformed or rejected token names its variable or file"""
     bed.publish(bed.model(), "private")

@@ -1,14 +1,15 @@
 """Wrong bytes, outages and crashes."""
 
 import re
-import time
 
 import rig
 from rig.hub_cluster import TIMEOUT
-from support import MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree, scenario
+from support import (
+    DEBUG_LOG, MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree, scenario,
+    scenario_with)
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def corrupt_origin(bed: Testbed) -> None:
     """one wrong byte from the origin fails mount, cat and extract; a later attempt succeeds"""
     files = bed.model(5)
@@ -23,7 +24,7 @@ def corrupt_origin(bed: Testbed) -> None:
     expect_files(bed.node.mount(bed.reference), files)
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def outage_in_download(bed: Testbed) -> None:
     """mount and prefetch name the error once while a download is retried, and finish after the outage"""
     files, target, log = bed.model(9), bed.node.mount_point(), bed.directory / "background.log"
@@ -48,12 +49,16 @@ def outage_before_download(bed: Testbed) -> None:
     files, target, log = bed.model(5), bed.node.mount_point(), bed.directory / "background.log"
     bed.publish(files)
     bed.hub.options.outage_from = 0
+
+    def retried_seconds() -> float:
+        times = [entry["time"] for entry in bed.requests(status=503)]
+        return max(times) - min(times) if times else 0
     expect_refusal(bed.node, "add --wait", bed.reference)
     log.write_text("")
+    bed.hub.log.clear()
     with bed.background(bed.node.command("mount", "--wait", "90s", bed.reference, target)) as mount:
         rig.until(TIMEOUT, "the command shows the error", lambda: re.search("retrying for up to 90s: .*503", log.read_text()))
-        # The least time that the command can report.
-        time.sleep(2)
+        rig.until(TIMEOUT, "the command has retried for two seconds", lambda: retried_seconds() >= 2)
         bed.hub.options.outage_from = None
         expect_equal(mount.wait(TIMEOUT), 0)
     seconds = re.search(r"cached, ([\d.]+) s", log.read_text())

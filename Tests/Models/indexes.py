@@ -9,7 +9,8 @@ import rig
 from artifacts import tar
 from rig.hub_cluster import REGISTRY, TIMEOUT
 from support import (
-    MIB, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario, sha256)
+    MIB, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario,
+    scenario_with, sha256)
 
 PARTS = "dev.chunkd.lazy-index.parts"
 
@@ -51,7 +52,7 @@ def falsify(layout: Path, artifact: str, key: Path) -> None:
     (layout / "index.json").write_text(json.dumps(listing))
 
 
-@scenario
+@scenario_with(rig.ON_DEMAND)
 def indexed_artifact(bed: Testbed) -> None:
     """files and tar layers mount lazily, also as a selection, and with the index of a peer"""
     (first, second, third), raw, zipped = bed.nodes, bed.model(9) | {"empty": b""}, {"extra/adapter.bin": bed.weights(1)}

@@ -3,21 +3,22 @@
 import errno
 from unittest import TestCase
 
+import rig
+from rig.hub_cluster import TIMEOUT
 from support import (
-    MIB, MINILM, SAMPLES, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario, sha256)
+    DEBUG_LOG, MIB, MINILM, SAMPLES, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
+    scenario_with, sha256)
 
 
 def index(bed: Testbed, reference: str, **variables: str) -> None:
     """Mounts a model on the first node, and waits for its index."""
     if not (bed.directory / "indexer.pid").exists():
-        # Lets the read of a corrupt chunk fail soon.
-        bed.nodes[2].configure("fetch.deadline: 5s")
         bed.start_indexer()
     with bed.awaiting_index():
         bed.node.mount(reference, **variables)
 
 
-@scenario
+@scenario_with(rig.ON_DEMAND + DEBUG_LOG)
 def lazy_model(bed: Testbed) -> None:
     """MiniLM mounts without its weights, also in another layout, and then loads"""
     commit, later = bed.hub.commit(MINILM, bed.minilm), bed.nodes[1]
@@ -28,7 +29,7 @@ def lazy_model(bed: Testbed) -> None:
     bed.client("from_cache", MINILM, commit, bed.minilm, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1")
 
 
-@scenario
+@scenario_with(rig.ON_DEMAND + DEBUG_LOG)
 def lazy_revision(bed: Testbed) -> None:
     """a revision with one unindexed file waits for that file only, and reads the other from a peer"""
     files, later = bed.model(12), bed.nodes[1]
@@ -44,7 +45,7 @@ def lazy_revision(bed: Testbed) -> None:
     bed.resume()
 
 
-@scenario
+@scenario_with(rig.ON_DEMAND + DEBUG_LOG)
 def lazy_gated(bed: Testbed) -> None:
     """a gated model is lazy only with access, and is read from the origin after the agent restarts"""
     files, (first, second, third) = bed.model(9), bed.nodes
@@ -63,9 +64,29 @@ def lazy_gated(bed: Testbed) -> None:
 
 
 @scenario
+def lazy_hydration(bed: Testbed) -> None:
+    """a model mounts while its origin is slow, and then becomes complete without a reader"""
+    files, later = bed.model(24), bed.nodes[1]
+    size = sum(map(len, files.values()))
+    bed.publish(files)
+    index(bed, bed.reference)
+    bed.node.clear()
+    bed.hub.options.rate = 64 << 10
+    target = later.mount(bed.reference)
+    expect_at_most(later.resident_bytes(), size / 2)
+    bed.hub.options.rate = 0
+    rig.until(TIMEOUT, "the model is complete", lambda: later.resident_bytes() >= size)
+    bed.hub.options.outage_from = 0
+    expect_files(target, files)
+
+
+@scenario
 def lazy_corrupt(bed: Testbed) -> None:
     """a corrupt chunk from the origin fails its read with EIO"""
     bed.is_reusable = False
+    # Lets the read fail soon.
+    bed.nodes[2].configure("fetch.deadline: 5s")
+    bed.restart(bed.nodes[2])
     files = bed.model(5)
     bed.publish(files)
     index(bed, bed.reference)

@@ -3,10 +3,11 @@
 from contextlib import closing
 
 import rig
-from rig.stand_ins.hub import Hub
 from rig.hub_cluster import HOST, TIMEOUT
+from rig.stand_ins.hub import Hub
 from support import (
-    MIB, MINILM, OTHER_TOKEN, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario, sha256)
+    DEBUG_LOG, MIB, MINILM, OTHER_TOKEN, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal,
+    scenario, scenario_with, sha256)
 
 
 def lfs_entry(path: str, size: object = 1, oid: str | None = None) -> Json:
@@ -27,7 +28,7 @@ def stand_in(bed: Testbed) -> None:
     assert any("cursor=" in entry["path"] for entry in bed.hub.log)
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def paging(bed: Testbed) -> None:
     """a private repository that was renamed is listed in pages"""
     files = bed.model() | {f"part/{number}.bin": bed.weights(0) for number in range(6)}
@@ -60,7 +61,7 @@ def rate_limits(bed: Testbed) -> None:
         assert retried["time"] - rejected["time"] >= 1, (rejected, retried)
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def expired_redirect(bed: Testbed) -> None:
     """a file costs one resolve call, and another when the CDN rejects its URL"""
     files = {WEIGHTS: bed.weights(17)}
@@ -91,7 +92,7 @@ def progress(bed: Testbed) -> None:
     expect_files(target, files)
 
 
-@scenario
+@scenario_with(DEBUG_LOG)
 def hostile_listings(bed: Testbed) -> None:
     """escaping paths, duplicates, absurd sizes and bad links are refused before any weights are downloaded"""
     files = bed.model(0)

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 import rig
-from rig.stand_ins.hub import Options
 from rig.hub_cluster import REGISTRY, TIMEOUT, Cluster, Node
+from rig.stand_ins.hub import Options
 
 Files = dict[str, bytes]
 Json = dict[str, Any]
@@ -30,12 +30,20 @@ TOKEN, OTHER_TOKEN = f"{SECRET}Granted", f"{SECRET}Other"
 # More than the samples that prove access to a file, and less than a chunk.
 SAMPLES = 256 << 10
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
-SCENARIOS: list[Scenario] = []
+# For scenarios with tokens or signed URLs, which must not appear even in this log.
+DEBUG_LOG = "log.level: debug\n"
+# Each scenario, and the settings in which its nodes differ from the defaults.
+SCENARIOS: dict[Scenario, str] = {}
 
 
-def scenario(function: Scenario) -> Scenario:
-    SCENARIOS.append(function)
-    return function
+def scenario_with(settings: str) -> Callable[[Scenario], Scenario]:
+    def register(function: Scenario) -> Scenario:
+        SCENARIOS[function] = settings
+        return function
+    return register
+
+
+scenario = scenario_with("")
 
 
 class Skipped(Exception):
@@ -97,8 +105,8 @@ def registry_request(method: str, url: str, body: bytes = b"", media_type: str =
 
 
 class Testbed(Cluster):
-    def __init__(self, tools: Path) -> None:
-        super().__init__(3, "log.level: debug")
+    def __init__(self, tools: Path, settings: str) -> None:
+        super().__init__(3, settings)
         self.tools, self.minilm = tools, tools / "model"
         self.node = self.nodes[0]
         self.is_reusable = True

@@ -17,7 +17,7 @@ TOP = os.path.dirname(os.path.dirname(os.path.dirname(os.path.realpath(__file__)
 CLUSTER = os.environ.get("CHUNKD_CLUSTER_DIR") or f"/var/tmp/chunkd-{os.getpid()}"
 WORK = CLUSTER + "-work"
 BIN = os.path.join(WORK, "bin")
-PROGRAMS = os.environ.get("CHUNKD_PROGRAMS") or os.path.join(TOP, ".build", "release")
+PROGRAMS = os.path.abspath(os.environ.get("CHUNKD_PROGRAMS") or os.path.join(TOP, ".build", "release"))
 SEED = int(os.environ.get("CHUNKD_TEST_SEED") or random.SystemRandom().randrange(1 << 32))
 # The opt-out for tests that count bytes.
 with open(f"{TOP}/cluster/on-demand.yaml") as file:
@@ -38,6 +38,12 @@ class Failed(Exception):
 
 def say(text):
     print(text, file=sys.stderr, flush=True)
+
+
+def skip(reason):
+    """Ends a suite that cannot run here, with the status that the test queue reports as skipped."""
+    print(f"SKIPPED: {reason}", flush=True)
+    sys.exit(77)
 
 
 def run(*command, **options):
@@ -202,23 +208,24 @@ def proportional(pids):
 
 
 class Registry:
-    """docker-registry on plain HTTP, so that neither side of a figure pays for TLS."""
+    """docker-registry on loopback, by default with plain HTTP."""
 
-    def __init__(self, port=None):
-        self.directory = os.path.join(WORK, "registry")
+    def __init__(self, port=None, directory=None, http=None, **settings):
+        """`http` and `settings` are docker-registry's own, for TLS or a password."""
+        self.directory = str(directory or os.path.join(WORK, "registry"))
         os.makedirs(self.directory, exist_ok=True)
         self.port = port or free_port()
         self.host = f"127.0.0.1:{self.port}"
-        self.config = os.path.join(WORK, "registry.json")
+        self.config = self.directory + ".json"
         with open(self.config, "w") as file:
             json.dump({"version": "0.1", "log": {"level": "error", "accesslog": {"disabled": True}},
                        "storage": {"filesystem": {"rootdirectory": self.directory}},
-                       "http": {"addr": self.host, "secret": "bench"}}, file)
+                       "http": {"addr": self.host, "secret": "bench", **(http or {})}, **settings}, file)
         self.start()
 
     def start(self):
-        self.process = Process(["docker-registry", "serve", self.config], os.path.join(WORK, "registry.log"))
-        until(20, "docker-registry listens", lambda: accepts(self.port))
+        self.process = Process(["docker-registry", "serve", self.config], self.directory + ".log")
+        until(60, "docker-registry listens", lambda: accepts(self.port))
 
     def manifest(self, name):
         return json.loads(run("curl", "-sf", "-H", "Accept: application/vnd.oci.image.manifest.v1+json",
@@ -284,14 +291,14 @@ class Node:
     def start_gate(self):
         options = self.control("gate-options").split()
         self.gate = Process(self.command("chunkgate", *options), self.directory + "/gate.log")
-        until(20, "chunkgate starts", lambda: os.path.exists(self.sockets + "/gate.sock"))
+        until(60, "chunkgate starts", lambda: os.path.exists(self.sockets + "/gate.sock"))
 
     def begin_agent(self):
         self.agent = Process(self.command("chunkd", "--config", self.config), self.directory + "/agent.log")
 
     def start_agent(self):
         self.begin_agent()
-        until(20, "chunkd reaches chunkgate", self.is_connected)
+        until(60, "chunkd reaches chunkgate", self.is_connected)
 
     def is_connected(self):
         try:

@@ -47,7 +47,7 @@ class Options:
     page_size: int = 1000
     next_page: str | None = None  # replaces the URL in a listing's Link header
     latency: float = 0  # seconds before each response
-    rate: float = 0  # bytes per second and connection; 0 is unlimited
+    rate: float = 0  # bytes per second and connection; 0 is unlimited, also for responses that have begun
     redirect: bool = True  # False serves files directly, as mirrors do
     expiry: int = 3600  # seconds for which a CDN URL is valid
     key: str = "first"  # signs CDN URLs; changing it invalidates them
@@ -269,7 +269,7 @@ class Handler(BaseHTTPRequestHandler):
                 count = min(step, end - offset)
                 while not self.may_send(count):
                     time.sleep(0.02)
-                if rate:
+                if rate and self.hub.options.rate:
                     time.sleep(max(0, began + (offset + count - start) / rate - time.monotonic()))
                 self.record["bytes"] += count
                 if offset <= corrupt_offset < offset + count:
@@ -466,6 +466,7 @@ def main() -> None:
     parser.add_argument("--host", default="127.0.0.1")
     parser.add_argument("--port", type=int, default=0)
     parser.add_argument("--cdn-host")
+    parser.add_argument("first", metavar="PORT", nargs="?", type=int, help="the same as --port")
     parser.add_argument("--cdn-port", type=int, default=0)
     parser.add_argument("--log", type=Path, help="append a line of JSON to this file after each request")
     parser.add_argument("--cert", help="serve HTTPS with this certificate")
@@ -477,7 +478,7 @@ def main() -> None:
     if arguments.cert:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(arguments.cert, arguments.key)
-    hub = Hub(arguments.host, arguments.port, arguments.cdn_host, arguments.cdn_port, tls, arguments.log)
+    hub = Hub(arguments.host, arguments.first or arguments.port, arguments.cdn_host, arguments.cdn_port, tls, arguments.log)
     hub.options = Options(**{name: json.loads(value) for name, value in arguments.set})
     for access in ("gated", "private"):
         grants = getattr(arguments, access)
