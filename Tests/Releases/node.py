@@ -6,7 +6,6 @@ import hashlib
 import json
 import os
 import pwd
-import socket
 import struct
 import subprocess
 import sys
@@ -14,6 +13,8 @@ import tempfile
 import time
 import urllib.request
 from pathlib import Path
+
+import rig
 
 REGISTRY = "127.0.0.1:5000"
 MIRROR = "127.0.0.1:4712"
@@ -26,8 +27,9 @@ def isolated(body):
         run("ip", "link", "set", "lo", "up")
         body(Path(work))
         return 0
-    with tempfile.TemporaryDirectory(prefix="chunkd-stored-", dir="/var/tmp") as work:
-        os.chmod(work, 0o755)
+    if os.geteuid() != 0:
+        rig.skip("the tests of releases need root")
+    with rig.workspace() as work:
         unshare = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
         environment = {"PATH": os.environ["PATH"], "HOME": work, "RELEASES_WORK": work}
         status = subprocess.run([*unshare, sys.executable, *sys.argv], env=environment, timeout=900, check=False).returncode
@@ -104,7 +106,7 @@ def fields(message):
 
 
 class Node:
-    """It downloads only what is read. `settings` replaces whole sections."""
+    """It has the snapshotter and the mirror. `settings` replaces whole sections."""
 
     def __init__(self, programs, work, **settings):
         self.programs, self.work, self.processes = programs, work, {}
@@ -113,9 +115,6 @@ class Node:
             "stateDir": f"{work}/state",
             "runDir": f"{work}/run",
             "registriesDir": f"{work}/registries",
-            "hydrate": {"enabled": False},
-            "readAhead": {"windowMax": 0},
-            "trace": {"replay": False},
             "snapshotter": {"enabled": True},
             "metrics": {"address": "127.0.0.1:4711"},
             "mirror": {"enabled": True, "registries": REGISTRY},
@@ -123,7 +122,11 @@ class Node:
             **settings,
         }
         work.mkdir(exist_ok=True)
-        self.config.write_text("".join(f"{key}: {json.dumps(value)}\n" for key, value in self.settings.items()))
+        self.configure()
+
+    def configure(self, more=""):
+        """Takes effect at the next start. `more` is YAML."""
+        self.config.write_text("".join(f"{key}: {json.dumps(value)}\n" for key, value in self.settings.items()) + more)
 
     def program(self, name):
         return ["env", f"CHUNKD_CONFIG={self.config}", self.programs / name]
@@ -143,12 +146,8 @@ class Node:
 
     def start_registry(self, address=REGISTRY, name="registry", http=None, **settings):
         """Its data is in the directory `name`. The settings are those of the registry."""
-        config = self.work / f"{name}.yaml"
-        storage = {"filesystem": {"rootdirectory": f"{self.work}/{name}"}}
-        config.write_text(json.dumps({"version": "0.1", "storage": storage, "http": {"addr": address, **(http or {})}, **settings}))
-        self.spawn(name, "docker-registry", "serve", config)
-        host, port = address.split(":")
-        until(f"the registry {address}", lambda: socket.create_connection((host, int(port))).close() is None)
+        port = int(address.removeprefix("127.0.0.1:"))
+        self.processes[name] = rig.Registry(port, self.work / name, http, **settings).process.child
 
     def start(self):
         options = run(*self.program("chunkctl"), "gate-options").decode().split()
