@@ -1,6 +1,6 @@
 """Checks the chart: what it renders to, its values, alerts and dashboard. scripts/check-chart runs it.
 
-  check.py rendered VALUES RENDERED   one rendering, against the Kubernetes schemas and what each container may do
+  check.py rendered VALUES RENDERED…  each rendering, against the Kubernetes schemas and what each container may do
   check.py sources                    values all used, alerts all tested and in the manual, metrics all exist
 """
 import json
@@ -9,14 +9,14 @@ import re
 import sys
 
 import jsonschema
-import kubernetes_validate
 import yaml
 from helm import NODES, runs_on
+from schemas import violations
 
 root = pathlib.Path(__file__).resolve().parent.parent.parent
 chart = root / "charts/chunkd"
 # The least that Chart.yaml allows, and the newest there are schemas for.
-VERSIONS = ["1.29.0", "1.37.0"]
+VERSIONS = ["1.29", "1.37"]
 # Kinds of operators, without a schema here: what must be in their spec.
 CUSTOM = {
     "ServiceMonitor": {"selector", "endpoints"}, "PrometheusRule": {"groups"},
@@ -105,7 +105,7 @@ def rendered(values_file, rendered_file):
     over = yaml.safe_load(pathlib.Path(values_file).read_text()) or {}
     values = values_with(over)
     expect(schema_errors(values) == [], f"the schema refuses the values: {schema_errors(values)}")
-    documents = [value for value in yaml.safe_load_all(pathlib.Path(rendered_file).read_text()) if value]
+    documents = [value for value in yaml.load_all(pathlib.Path(rendered_file).read_text(), yaml.CSafeLoader) if value]
     kinds = [document["kind"] for document in documents]
     expect("DaemonSet" in kinds and "Service" in kinds, f"only {kinds}")
     names = [(document["kind"], document["metadata"]["name"]) for document in documents]
@@ -120,10 +120,7 @@ def rendered(values_file, rendered_file):
             expect(CUSTOM[kind] <= set(document["spec"]), f"{kind}: lacks {CUSTOM[kind] - set(document['spec'])}")
             continue
         for version in VERSIONS:
-            try:
-                kubernetes_validate.validate(document, version, strict=True)
-            except kubernetes_validate.ValidationError as error:
-                problems.append(f"{kind}, Kubernetes {version}: {list(error.path)}: {error.message}")
+            problems.extend(f"{kind}, Kubernetes {version}: {violation}" for violation in violations(document, version))
         if kind == "DaemonSet" and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
             check_pod(document["spec"]["template"]["spec"], values)
         if kind == "ConfigMap" and "config.yaml" in document.get("data", {}):
@@ -169,6 +166,9 @@ def sources():
         "a mode there is not": {"certificates": {"mode": "magic"}},
     }.items():
         expect(schema_errors(values_with(over)), f"the schema takes {name}")
+    for version in VERSIONS:
+        for pod in ({"containers": [{"name": "a", "imag": "b"}]}, {"containers": [{"name": 1}]}):
+            expect(violations({"apiVersion": "v1", "kind": "Pod", "spec": pod}, version), f"Kubernetes {version} takes {pod}")
     operations = (root / "docs/operate/alerts.md").read_text()
     table = (root / "docs/reference/metrics.md").read_text()
     known = set(re.findall(r"^\| `([a-z_]+)`", table, re.M))
@@ -191,7 +191,10 @@ def sources():
 
 
 if sys.argv[1] == "rendered":
-    rendered(*sys.argv[2:4])
+    for values_file, rendered_file in zip(sys.argv[2::2], sys.argv[3::2], strict=True):
+        earlier = len(problems)
+        rendered(values_file, rendered_file)
+        problems[earlier:] = [f"{pathlib.Path(values_file).stem}: {problem}" for problem in problems[earlier:]]
 else:
     sources()
 for problem in problems:
