@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154  # state is lib.sh's
+# shellcheck shell=bash disable=SC2154  # state and programs are lib.sh's
 # Ordinary images, built from this machine's Debian packages and pushed to the test cluster's registries.
 
 # base_layer DIRECTORY NAME: BusyBox. Images share the layer only if they have the same NAME.
@@ -57,19 +57,33 @@ image() {
 }
 source_of() { echo "$state/images/${1//\//-}"; }
 
-# data_files NAME: creates the source of a volume, and prints its directory.
+# push_next: chunkd's image with the tag `next`, whose programs for the node differ by one byte. They stay in $state/next.
+push_next() {
+    local program tag
+    [ ! -e "$state/next" ] || return 0
+    mkdir -p "$state/next/usr/bin"
+    for program in chunkgate chunksnap; do
+        on 1 sh -c "cat /opt/chunkd/bin/$program; echo" >"$state/next/usr/bin/$program"
+        chmod 755 "$state/next/usr/bin/$program"
+    done
+    tag=$(umoci list --layout "$state/chunkd-image")
+    umoci insert --image "$state/chunkd-image:$tag" --tag next "$state/next/usr/bin" /usr/bin
+    skopeo copy -q "oci:$state/chunkd-image:next" docker://registry.test/chunkd:next
+}
+
+# data_files NAME [MEGABYTES]: creates the source of a volume, and prints its directory.
 data_files() {
     local files
     files=$(source_of "$1")/files
     mkdir -p "$files"
     echo "{\"name\": \"$1\"}" >"$files/config.json"
-    head -c 12000000 /dev/urandom >"$files/weights.bin"
+    head -c "$((${2:-12} * 1000000))" /dev/urandom >"$files/weights.bin"
     echo "$files"
 }
 
-# push_native HOST/NAME: a native image of such files, tagged 1.
+# push_native HOST/NAME [MEGABYTES]: a native image of such files, tagged 1.
 push_native() {
-    env -i "${CHUNKD_PROGRAMS:-$repository/.build/debug}/chunkctl" image build "$(data_files "$1")" "oci:$state/layout:1" >/dev/null
+    env -i "$programs/chunkctl" image build "$(data_files "$@")" "oci:$state/layout:1" >/dev/null
     skopeo copy -q --preserve-digests --authfile "$state/auth.json" "oci:$state/layout:1" "docker://$1:1"
     rm -rf "$state/layout"
 }
@@ -79,7 +93,7 @@ push_mislabelled() {
     local layout=$state/layout files hex
     files=$(data_files "$1")
     base_layer "$files" "$1"
-    env -i "${CHUNKD_PROGRAMS:-$repository/.build/debug}/chunkctl" image build "$files" "oci:$layout.oci:1" >/dev/null
+    env -i "$programs/chunkctl" image build "$files" "oci:$layout.oci:1" >/dev/null
     skopeo copy -q --preserve-digests "oci:$layout.oci:1" "dir:$layout"
     jq -c --argjson victim "$(skopeo inspect --config --raw --authfile "$state/auth.json" "docker://$2:1")" \
         '.config = $victim.config | .rootfs.diff_ids |= ($victim.rootfs.diff_ids + .[($victim.rootfs.diff_ids | length):])[:length]' \

@@ -1,22 +1,29 @@
 # shellcheck shell=bash disable=SC2034  # variables for the scripts that source this
 # The test cluster's paths, addresses and namespaces. Sourced by every script here. From the environment:
-#   K8S_STATE    the cluster's files; default /var/tmp/chunkd-kubernetes
-#   K8S_NODES    one word per node: its containerd, 1.7 or 2.1, and ":discard" for discard_unpacked_layers
-#   K8S_FAMILIES 4, 6, or both with the primary first
-# `up` records the last two.
+#   K8S_STATE          the cluster's files; default /var/tmp/chunkd-kubernetes
+#   K8S_NODES          one word per node, CONTAINERD[:discard][:ENGINE]: Debian's containerd 1.7 or 2.1, its setting
+#                      discard_unpacked_layers, and the engine that the node must run
+#   K8S_FAMILIES       4, 6, or both with the primary first
+#   CHUNKD_CONTAINERD  a directory with the containerd of all nodes, such as an unpacked upstream release
+#   CHUNKD_PROGRAMS    chunkd's programs; default .build/release
+# `up` records all but the first.
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 repository=$(cd "$here/../.." && pwd)
 state=${K8S_STATE:-/var/tmp/chunkd-kubernetes}
+programs=
 if [ -e "$state/shape" ]; then
     # shellcheck disable=SC1091
     . "$state/shape"
     export PATH=$K8S_PROGRAMS:$PATH
 fi
-read -ra kinds <<<"${K8S_NODES:=2.1 1.7:discard}"
+read -ra kinds <<<"${K8S_NODES:=2.1:fanotify 1.7:discard:loop}"
 read -ra families <<<"${K8S_FAMILIES:=4}"
+programs=$(realpath -m "${programs:-${CHUNKD_PROGRAMS:-$repository/.build/release}}")
 mapfile -t nodes < <(seq ${#kinds[@]})
 export KUBECONFIG=$state/pki/admin.conf KUBECACHEDIR=$state/kubectl
 export HELM_CACHE_HOME=$state/helm HELM_CONFIG_HOME=$state/helm HELM_DATA_HOME=$state/helm
+# Less time in the garbage collectors of the control plane, kubectl and Helm.
+export GOGC=400
 
 fail() {
     echo "FAILED: $*" >&2
@@ -25,13 +32,25 @@ fail() {
 
 # within SECONDS COMMAND…: repeats the command until it succeeds.
 within() {
-    local end=$((SECONDS + $1))
+    local end=$((SECONDS + $1)) tenths=0
     shift
     until "$@" >/dev/null 2>&1; do
         [ $SECONDS -lt $end ] || return 1
-        sleep 1
+        # Most conditions hold soon. The others must not keep a processor busy with kubectl.
+        tenths=$((tenths < 9 ? tenths + 1 : 9))
+        sleep "0.$tenths"
     done
 }
+
+# containerd_version NODE: major and minor version as one number, such as 107 or 201.
+containerd_version() {
+    # shellcheck disable=SC2154  # recorded by `up`
+    "${containerds[$1 - 1]}/containerd" --version | awk '{ sub(/^v/, "", $3); split($3, part, "."); print part[1] * 100 + part[2] }'
+}
+discards_layers() { [[ ${kinds[$1 - 1]} = *:discard* ]]; }
+# engine_of NODE: nothing if any will do.
+engine_of() { if [[ ${kinds[$1 - 1]} =~ :(fanotify|fuse|loop|tree)$ ]]; then echo "${BASH_REMATCH[1]}"; fi; }
+has_only_cgroup_v2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
 
 # address NUMBER [FAMILY]: 1 is the control plane, 2 and 3 are the registries, 10 + N is node N.
 address() { if [ "${2:-${families[0]}}" = 4 ]; then echo "10.77.0.$1"; else echo "fd77::$1"; fi; }

@@ -16,8 +16,19 @@ at_most() {
     echo "$3: $1"
 }
 
-# containerd_is NODE VERSION…: as in K8S_NODES.
-containerd_is() { [[ " ${*:2} " = *" ${kinds[$1 - 1]} "* ]]; }
+# throttle HOST RATE|off: limits the TCP traffic from registry.test or private.test to all nodes together.
+throttle() {
+    local class=2 rate=$2 burst=16kb
+    if [ "$1" = private.test ]; then class=3; fi
+    if [ "$rate" = off ]; then rate=100gbit burst=16mb; fi
+    tc qdisc show dev switch | grep -q htb || tc qdisc add dev switch root handle 1: htb
+    if ! tc class show dev switch | grep -q "htb 1:$class "; then
+        tc class add dev switch parent 1: classid 1:$class htb rate 100gbit burst 16mb cburst 16mb quantum 65536
+        tc filter add dev switch parent 1: protocol ip pref 4 u32 match ip src "$(address $class 4)" match ip protocol 6 0xff flowid 1:$class
+        tc filter add dev switch parent 1: protocol ipv6 pref 6 u32 match ip6 src "$(address $class 6)" match ip6 protocol 6 0xff flowid 1:$class
+    fi
+    tc qdisc replace dev switch parent 1:$class handle $class: tbf rate "$rate" burst $burst latency 100ms
+}
 
 # ------------------------------------------------------------------------------------------------------------ the chart
 # documented WORDS [OPTION…]: runs the first command of docs/install/kubernetes.md, or of PAGE, that begins so, for this cluster's registry.
@@ -36,18 +47,35 @@ upgrade() {
 agent_pod() { kubectl -n chunkd get pod -l app.kubernetes.io/name=chunkd --field-selector "spec.nodeName=node$1" -o name | head -n 1; }
 # agent NODE ARGUMENT…: chunkctl in that node's agent.
 agent() { kubectl -n chunkd exec "$(agent_pod "$1")" -- chunkctl "${@:2}"; }
-# metric NODE SERIES
-metric() {
+# metrics NODE
+metrics() {
     local host
-    host=$(kubectl -n chunkd get "$(agent_pod "$1")" -o 'jsonpath={.status.podIP}')
+    host=$(kubectl -n chunkd get pod -l app.kubernetes.io/name=chunkd --field-selector "spec.nodeName=node$1" -o 'jsonpath={.items[0].status.podIP}')
     if [[ $host = *:* ]]; then host="[$host]"; fi
-    curl -sf --max-time 10 "http://$host:4711/metrics" | awk -v name="$2" '$1 == name { printf "%d\n", $2; found = 1 } END { exit !found }'
+    curl -sf --max-time 10 "http://$host:4711/metrics"
 }
+# metric NODE SERIES
+metric() { metrics "$1" | awk -v name="$2" '$1 == name { printf "%d\n", $2; found = 1 } END { exit !found }'; }
 sees_all() { [ "$(metric "$1" 'chunkd_cluster_members{state="alive"}')" = "${#nodes[@]}" ]; }
 cluster_forms() {
     local n
     for n in "${nodes[@]}"; do within 180 sees_all "$n" || fail "node $n does not see the others: $(agent "$n" peers)"; done
 }
+# runs_its_engine NODE. On a kernel that rules out the engine, the scenarios go on and the run counts as skipped.
+runs_its_engine() {
+    local wanted found
+    wanted=$(engine_of "$1")
+    [ -n "$wanted" ] || return 0
+    found=$(metrics "$1" | grep '^chunkd_engine_info{.* 1$') || fail "node $1 reports no engine"
+    [[ $found != *"engine=\"$wanted\""* ]] || return 0
+    case $wanted in
+    fanotify) kernel_is_before 6.14 || [[ $found != *'defect="none"'* ]] ;;
+    fuse) kernel_is_before 6.12 || [[ $found = *'_reads"'* ]] ;;
+    *) false ;;
+    esac || fail "node $1 does not run the engine $wanted: $found"
+    echo "Linux $(uname -r) does not allow the engine $wanted: $found" >>"$state/skipped"
+}
+kernel_is_before() { ! printf '%s\n' "$1" "$(uname -r)" | sort --check=quiet --version-sort; }
 # settled: peers and indexer are there.
 settled() {
     cluster_forms
@@ -67,6 +95,12 @@ indexed() { within 120 is_indexed "$1" || fail "$1 is not indexed"; }
 is_partial() {
     agent "$1" images -o json | jq -e --arg name "$2:1" \
         'any(.images[]; .mounted and any(.references[]; . == $name) and any(.blobs[]; .residentChunks < .chunks))' >/dev/null
+}
+is_completing() { kubectl -n chunkd logs "$(agent_pod "$1")" -c gate | grep -q 'completing image'; }
+# completes_before_leaving NODE IMAGE: an uninstall is waiting for the rest of this image.
+completes_before_leaving() {
+    if ! within 240 is_completing "$1" || ! within 120 is_partial "$1" "$2"; then fail "node $1 is not completing $2"; fi
+    kubectl -n chunkd exec "$(agent_pod "$1")" -c gate -- test ! -e /tmp/left || fail "node $1 leaves with an incomplete image"
 }
 
 # ----------------------------------------------------------------------------------------------------------------- pods
@@ -136,20 +170,33 @@ seed() {
     indexed "$1"
 }
 
-# reader NAME NODE IMAGE [MORE OF THE SPEC]: reads /data/big from its end, one megabyte every few seconds, and logs each hash.
+# withdraw IMAGE NODE: ends the pod of `seed`, so that the cluster has the image's index and only the registry its data.
+withdraw() {
+    remove_pods "seed-${1##*/}"
+    drop_image "$2" "$1"
+}
+# slow_image IMAGE MEGABYTES NODE [MORE OF THE SPEC]: such an image, in a registry that sends half a megabyte per second. That
+# starts a pod in seconds. Background downloads then take 2 × MEGABYTES seconds to complete the image.
+slow_image() {
+    seed "$@"
+    withdraw "$1" "$3"
+    throttle "${1%%/*}" 4mbit
+}
+# hold HOST: slows it down to two megabytes per minute, so that images stay incomplete while nothing reads them.
+hold() { throttle "$1" 256kbit; }
+
+# reader NAME NODE IMAGE [MORE OF THE SPEC]: reads /data/big from its end, and logs the hash of each megabyte.
 reader() {
     local pieces
     pieces=$(($(stat -c %s "$(source_of "$3")/top/data/big") / 1000000))
     pod "$1" "$2" "$3" "${4:-}" "command: [sh, -c, 'trap exit TERM; i=$pieces; while [ \$i -gt 0 ]; do i=\$((i - 1)); \
-dd if=/data/big bs=1000000 skip=\$i count=1 status=none | sha256sum; [ -e /tmp/hurry ] || sleep 3; done; echo end; sleep 100000 & wait']"
-    running "$1"
+dd if=/data/big bs=1000000 skip=\$i count=1 status=none | sha256sum; done; echo end; sleep 100000 & wait']"
 }
-# finish NAME IMAGE: lets the reader finish at full speed, and compares all that it has read with the source.
+# finish NAME IMAGE: waits for the reader, and compares all that it has read with the source.
 finish() {
     local file pieces
     file=$(source_of "$2")/top/data/big
     pieces=$(($(stat -c %s "$file") / 1000000))
-    kubectl exec "$1" -- touch /tmp/hurry
     within 180 sh -c "kubectl logs $1 | grep -qx end" || fail "reader $1 does not finish"
     diff <(kubectl logs "$1") <(for ((i = pieces - 1; i >= 0; i--)); do
         dd if="$file" bs=1000000 skip=$i count=1 status=none | sha256sum
