@@ -33,6 +33,14 @@ import Testing
         #expect(namesakes.problem(now: .zero) == nil)
     }
 
+    @Test mutating func aNodeThatLostItsNameIsNotToldToCheckItsFirewall() throws {
+        for incarnation: UInt64 in [5, 7, 9] { _ = try hear(incarnation) }
+        let silence = ClusterProblem(reason: "not_reachable", check: "", status: .warn, found: "", advice: "")
+        #expect(Namesakes.causes(name: nil, network: silence) == [silence])
+        #expect(
+            Namesakes.causes(name: namesakes.problem(now: .zero), network: silence).map(\.reason) == ["duplicate_name"])
+    }
+
     @Test func aCloneAndItsSeedBothSaySo() async throws {
         let directory = try TemporaryDirectory()
         let authority = try await TestAuthority.make()

@@ -1,6 +1,7 @@
 import ChunkModel
 import ControlAPI
 import Glibc
+import HTTPTransfer
 import LinuxSystem
 import OCISpec
 import RegistryClient
@@ -74,6 +75,9 @@ extension ControlError {
         case .digestMismatch, .sizeMismatch: ControlError(.integrity, error.message)
         case .invalidDocument, .noMatchingPlatform, .tooLarge: ControlError(.unsupported, error.message)
         case .configuration: ControlError(.invalidRequest, error.message)
+        case _ where error.transfer == .certificate:
+            ControlError(
+                .unreachable, error.message, hint: "docs/use/registries.md explains how to trust a certificate")
         default: ControlError(.unreachable, error.message)
         }
     }

@@ -14,7 +14,7 @@ extension ClusterNode {
             own: own, store: store, denyFile: parts.settings.denyFile, issuerProblem: issuerProblem.withLock { $0 })
         let network: ClusterProblem? = advertised.withLock { $0.problem } ?? portProblem() ?? contactProblem()
         let name: ClusterProblem? = view.namesakes.withLock { $0.problem(now: view.now) }
-        let all: [ClusterProblem] = identity.problems() + [name, network].compactMap { $0 }
+        let all: [ClusterProblem] = identity.problems() + Namesakes.causes(name: name, network: network)
         return all.filter { $0.status == .fail } + all.filter { $0.status != .fail }
     }
 

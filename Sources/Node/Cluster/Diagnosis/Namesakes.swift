@@ -49,4 +49,9 @@ struct Namesakes {
             advice: "issue a certificate with another name to one of them (chunkctl cluster invite), and restart its "
                 + "chunkd; a cloned host has the certificate of its original")
     }
+
+    /// Members call only one of two nodes with the same name. The other looks unreachable, though its network is fine.
+    static func causes(name: ClusterProblem?, network: ClusterProblem?) -> [ClusterProblem] {
+        [name, name != nil && network?.reason == "not_reachable" ? nil : network].compactMap { $0 }
+    }
 }
