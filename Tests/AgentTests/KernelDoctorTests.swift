@@ -13,7 +13,7 @@ import Testing
     @Test func anAvoidedDefectNamesTheEngineAndAFixAndIsNoProblem() {
         let counters: [GateProtocol.Counter: UInt64] = [.kernelDefect: 1, .deviceFiles: 3, .unsafeMounts: 0]
         let check: DoctorCheck = KernelDoctor.check(counters)
-        #expect(check.status == .warn && check.found.contains("CVE-2026-31514") && check.found.contains("loop devices"))
+        #expect(check.status == .warn && check.found.contains("CVE-2026-31514") && check.found.hasSuffix("is loop"))
         #expect(check.advice.contains("6.12.80") && KernelDoctor.problems(counters).isEmpty)
     }
 

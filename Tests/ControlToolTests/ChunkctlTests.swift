@@ -89,7 +89,7 @@ import Testing
         #expect(table.status == 0)
         #expect(
             table.output == """
-                IMAGE          DIGEST        STATE     SIZE     HERE    %
+                IMAGE          DIGEST        STATE     SIZE   CACHED    %
                 r.example/a:1  cdcdcdcdcdcd  mounted  1 GiB  256 MiB  25%
 
                 """)
@@ -98,7 +98,7 @@ import Testing
         let images = try #require(json["images"] as? [[String: Any]])
         #expect(images.first?["manifestDigest"] as? String == ScriptedAgent.digest.description)
         let stat = try await ChunkctlRun.run("stat", "--socket", agent.socket)
-        #expect(stat.status == 0 && stat.output.contains("bytes read:             3 MiB\n"), "\(stat.output)")
+        #expect(stat.status == 0 && stat.output.contains("intercepted reads:      3 MiB\n"), "\(stat.output)")
         #expect(!stat.output.contains("\u{1B}"))
         let statJSON = try await ChunkctlRun.run("stat", "--socket", agent.socket, "-o", "json").json()
         #expect((statJSON["reads"] as? [String: Any])?["misses"] as? Int == 7)
@@ -122,14 +122,14 @@ import Testing
                 """
                 cached:        500 of 2000 chunks
                 sharing:       with nodes that could pull the manifest
-                trackers:      b, c
-                interested:    2 other nodes
+                tracked by:    b, c
+                also used by:  2 other nodes
                 chunk:         7, 512 KiB, segment 1
                 chunk digest:  \(ScriptedAgent.digest)
 
-                NODE  ZONE  SAYS      HAS IT  NOT ASKED
-                b     z     partial     0.75
-                c     -     complete    1.00  quarantined: wrong_bytes
+                NODE  ZONE  COPY      PROBABILITY  SKIPPED
+                b     z     partial          0.75
+                c     -     complete         1.00  quarantined: wrong_bytes
 
                 ORDER  SOURCE              WHY
                     1  b                   has it

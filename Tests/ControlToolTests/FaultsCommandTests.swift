@@ -16,7 +16,7 @@ import Testing
                 "4711", "llama", String(ScriptedAgent.digest.hex.prefix(12)), "r.example/a:1", "17", "12", "s",
                 "fetching", "registry/r.example", "(attempt", "3)", "250", "ms", "peer/b,", "registry/r.example",
             ])
-        #expect(lines[2] == ["-", "-", "-", "-", "18", "100", "ms", "describing", "-", "-", "-"])
+        #expect(lines[2] == ["-", "-", "-", "-", "18", "100", "ms", "loading", "metadata", "-", "-", "-"])
         #expect(run.output.hasSuffix("list truncated: these readers have waited longest\n"))
         let json = try await ChunkctlRun.run("faults", "--socket", agent.socket, "-o", "json").json()
         #expect(json["apiVersion"] as? String == "chunkd/v1")
@@ -37,9 +37,9 @@ import Testing
         #expect(run.status == 0, "\(run.errors)")
         #expect(
             run.output == """
-                TIME                  EVENT            TIMES  WHAT           DETAIL
-                2025-11-21T21:20:00Z  mounted              1  r.example/a:1
-                2025-11-21T21:20:01Z  peerQuarantined      3  b              wrong bytes
+                TIME                  EVENT             COUNT  SUBJECT        DETAIL
+                2025-11-21T21:20:00Z  mounted               1  r.example/a:1
+                2025-11-21T21:20:01Z  peer quarantined      3  b              wrong bytes
 
                 """)
         let json = try await ChunkctlRun.run("events", "--socket", agent.socket, "-o", "json").json()
@@ -53,9 +53,9 @@ import Testing
         #expect(run.status == 1 && run.errors == "chunkctl: chunkd has gone\n", "\(run.errors)")
         #expect(
             run.output == """
-                2025-11-21T21:20:00Z mounted r.example/a:1
-                2025-11-21T21:20:01Z peerQuarantined (3 times) b: wrong bytes
-                2025-11-21T21:20:02Z peerLeft c
+                2025-11-21T21:20:00Z mounted: r.example/a:1
+                2025-11-21T21:20:01Z peer quarantined (3 times): b: wrong bytes
+                2025-11-21T21:20:02Z peer left: c
 
                 """)
         #expect(agent.asked == ["events all", "events 2", "events 3"])
@@ -88,7 +88,7 @@ import Testing
         var anew = second
         anew.stat.uptimeSeconds = 2
         #expect(RatesOutput(from: second, to: anew).readBytesPerSecond == Double(5 << 20) / 2)
-        #expect(TopText.text(rates).contains("reads:            1.0 MiB/s") || TopText.text(rates).contains("1 MiB/s"))
+        #expect(TopText.text(rates).contains("intercepted reads:  1 MiB/s"))
     }
 
     @Test func topWithoutATerminalLooksTwiceAndEnds() async throws {

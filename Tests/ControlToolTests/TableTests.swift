@@ -32,7 +32,7 @@ import Testing
 
     @Test func percentagesNeverRoundToTheEnds() {
         #expect(Table.percent(0, of: 1_000_000) == "0%")
-        #expect(Table.percent(1, of: 1_000_000) == "1%")
+        #expect(Table.percent(1, of: 1_000_000) == "<1%" && Table.percent(1, of: 100) == "1%")
         #expect(Table.percent(999_999, of: 1_000_000) == "99%")
         #expect(Table.percent(1_000_000, of: 1_000_000) == "100%")
         #expect(Table.percent(0, of: 0) == "100%")

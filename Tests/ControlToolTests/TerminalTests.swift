@@ -19,7 +19,7 @@ import Testing
 
     @Test func onlyCellsThatSayTroubleAreRed() {
         func red(_ word: String) -> String { "\u{1B}[31m\(word)\u{1B}[0m" }
-        #expect(Table.coloured("gate:  AWAY, restarted\nup:  2 s") == "gate:  \(red("AWAY")), restarted\nup:  2 s")
+        #expect(Table.coloured("a:  DISCONNECTED, b\nup:  2 s") == "a:  \(red("DISCONNECTED")), b\nup:  2 s")
         #expect(Table.coloured("ok  a\nfail  b  does not fail") == "ok  a\n\(red("fail"))  b  does not fail")
         #expect(Table.coloured("1  failed  r.example/bad:1") == "1  failed  r.example/bad:1")
     }
@@ -46,7 +46,7 @@ import Testing
         // It gets slower: ten seconds later nothing is left of the old rate.
         for second in 2...20 { _ = line(100 + UInt64(second), at: Double(second)) }
         #expect(line(121, at: 21) == "compressing 11%, 121 MiB of 1 GiB, 1 MiB/s, 15 m left")
-        #expect(line(7, at: 22, phase: "store") == "storing 1%, 7 MiB of 1 GiB")
+        #expect(line(7, at: 22, phase: "store") == "storing <1%, 7 MiB of 1 GiB")
         #expect(line(0, at: 23, phase: "record") == "recording 0 B")
         #expect(line(4, at: 25, phase: "record") == "recording 4 MiB, 2 MiB/s")
     }

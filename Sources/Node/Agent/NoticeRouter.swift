@@ -25,9 +25,9 @@ struct NoticeRouter: Sendable {
                 metrics.events.note(.gateConnected, gateSocket)
                 status.integrityGap.withLock { $0 = gap }
                 if gap {
-                    metrics.events.note(.integrityGap, "images", "chunkgate lost its group while they were mounted")
+                    metrics.events.note(.integrityGap, "images", "chunkgate stopped while they were mounted")
                     images.parts.logger.critical(
-                        "chunkgate lost its group while images were mounted: see docs/operate/troubleshooting.md")
+                        "chunkgate stopped while images were mounted: see docs/operate/troubleshooting.md")
                 }
                 await ports.update()
                 await images.sync.noteGateUp(connection.number)

@@ -18,13 +18,7 @@ final class EngineMetrics: Sendable {
     }
 
     func mirror(_ counters: [GateProtocol.Counter: UInt64]) {
-        let engine: EngineName =
-            switch GateProtocol.ReadWay(rawValue: counters[.deviceFiles] ?? 0) {
-            case .events: .fanotify
-            case .deviceFiles, nil: .fuse
-            case .loopDevices: .loop
-            case .trees: .tree
-            }
+        let engine = EngineName(counters: counters)
         // An older chunkgate has no kernel test.
         let defect = KernelDefect(rawValue: counters[.kernelDefect] ?? KernelDefect.untested.rawValue)
         let series: Gauge = info[engine.rawValue, defect?.code ?? "none", defect?.fixedIn ?? ""]
@@ -33,5 +27,18 @@ final class EngineMetrics: Sendable {
             series.set(1)
             current = series
         }
+    }
+}
+
+extension EngineName {
+    /// The engine that chunkgate runs.
+    package init(counters: [GateProtocol.Counter: UInt64]) {
+        self =
+            switch GateProtocol.ReadWay(rawValue: counters[.deviceFiles] ?? 0) {
+            case .events: .fanotify
+            case .deviceFiles, nil: .fuse
+            case .loopDevices: .loop
+            case .trees: .tree
+            }
     }
 }

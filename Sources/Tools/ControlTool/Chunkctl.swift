@@ -8,13 +8,16 @@ import LinuxSystem
 struct Chunkctl: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "chunkctl",
-        abstract: "Build lazily loaded images and mount them through chunkd.",
+        abstract: "Start containers before their images are downloaded, and mount models.",
         discussion: """
+            chunkd fetches the data of unmodified OCI images, Hugging Face models and OCI artifacts on demand, from
+            other nodes first, and verifies it. chunkctl controls the chunkd of this node, and shows the cluster.
+
             EXAMPLES:
-              chunkctl image build ./tree registry.example/models/llama:1
-              chunkctl mount registry.example/models/llama:1 /mnt/llama
+              mkdir -p /mnt/model
               chunkctl mount hf://org/model /mnt/model
-              chunkctl stat
+              chunkctl images
+              chunkctl stat --cluster
               chunkctl doctor
 
             Exit status: 0 success, 1 failure, 2 invalid usage or configuration.

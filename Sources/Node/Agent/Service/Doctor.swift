@@ -99,18 +99,17 @@ struct Doctor {
         }
     }
 
-    /// The name of the engine that chunkgate runs.
+    /// The engine that chunkgate runs, as the JSON of `stat` has always named it.
     static func engine(_ counters: [GateProtocol.Counter: UInt64]) -> String {
-        switch GateProtocol.ReadWay(rawValue: counters[.deviceFiles] ?? 0) {
-        case .events: "fanotify"
-        case .deviceFiles, nil: "fuse"
-        case .loopDevices: "fuse, with loop devices"
-        case .trees: "fuse, without EROFS"
+        switch EngineName(counters: counters) {
+        case .loop: "fuse, with loop devices"
+        case .tree: "fuse, without EROFS"
+        case let other: other.rawValue
         }
     }
 
     private func engineCheck(_ counters: [GateProtocol.Counter: UInt64]) -> DoctorCheck {
-        let found = "reads by \(Self.engine(counters)): "
+        let found = "\(EngineName(counters: counters).rawValue): "
         if let lost = counters[.lostMounts], lost > 0 {
             return DoctorCheck(
                 name: "engine", status: .warn,
@@ -135,8 +134,9 @@ struct Doctor {
         if tainted == 0, selfEvents == 0 {
             return DoctorCheck(name: "integrity", status: .ok, found: "no tainted image")
         }
+        let defect = "; chunkgate intercepted \(selfEvents) of its own file accesses, which is a defect of chunkd"
         return DoctorCheck(
-            name: "integrity", status: .fail, found: "\(tainted) tainted images, \(selfEvents) self events",
+            name: "integrity", status: .fail, found: "\(tainted) tainted images" + (selfEvents == 0 ? "" : defect),
             advice:
                 "restart the containers of tainted images and unmount them (chunkctl images lists them); see docs/operate/troubleshooting.md, Tainted mounts"
         )
@@ -158,10 +158,10 @@ struct Doctor {
     private func ledgerCheck(_ damage: LedgerDamage) -> DoctorCheck {
         guard let aside: String = damage.setAside else {
             return DoctorCheck(
-                name: "snapshots", status: .fail, found: "the ledger is damaged (\(damage.reason))",
+                name: "snapshots", status: .fail, found: "their database is damaged (\(damage.reason))",
                 advice: "restart chunksnap, which rebuilds it" + Self.seeDamage)
         }
-        let found: String = "the ledger was damaged (\(damage.reason)) and has been rebuilt; "
+        let found: String = "their database was damaged (\(damage.reason)) and has been rebuilt; "
         return damage.isComplete
             ? DoctorCheck(
                 name: "snapshots", status: .warn, found: found + "nothing was lost",

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkModel
 import ControlAPI
 
@@ -14,7 +15,7 @@ enum KernelDoctor {
         guard let defect = KernelDefect(rawValue: number) else {
             return check(.warn, "one that this chunkd does not know", "see chunkgate's log, and upgrade chunkd")
         }
-        let found: String = "\(defect.summary); reads by \(Doctor.engine(counters))"
+        let found: String = "\(defect.summary); the engine is \(EngineName(counters: counters).rawValue)"
         let fix: String = defect.fixedIn.map { "\($0) fixes it" } ?? "a reload of chunkgate repeats the test"
         if let mounts = counters[.unsafeMounts], mounts > 0 {
             return check(

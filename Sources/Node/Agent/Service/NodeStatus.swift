@@ -121,7 +121,7 @@ final class NodeStatus: Sendable {
             add("image_stranded", "a mounted image cannot be completed: see chunkctl doctor")
         }
         if metrics.snapshots.ledgerDamage?.isComplete == false {
-            add("snapshots_damaged", "the snapshot ledger is damaged, so containers may not start: see chunkctl doctor")
+            add("snapshots_damaged", "the snapshot database is damaged and containers may fail: see chunkctl doctor")
         }
         if !metrics.snapshots.mislabelledImages.isEmpty {
             add("image_mislabelled", "an image has taken the name of another's layers: see chunkctl doctor")

@@ -33,7 +33,7 @@ struct MountCommand: AsyncParsableCommand {
         completion: .images)
     var reference: String
 
-    @Argument(help: "Directory to mount on.", completion: .directory)
+    @Argument(help: "Existing directory to mount on.", completion: .directory)
     var directory: String
 
     @Option(help: "Mount the image with this digest, even if the tag has moved.")

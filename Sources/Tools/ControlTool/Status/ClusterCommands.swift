@@ -37,8 +37,8 @@ enum ExplainText {
             ("cached", "\(blob.residentChunks) of \(blob.chunks) chunks"),
             ("sharing", sharing(blob)),
         ]
-        if !blob.trackers.isEmpty { pairs.append(("trackers", blob.trackers.joined(separator: ", "))) }
-        if blob.wireID != nil { pairs.append(("interested", "\(blob.interestedNodes) other nodes")) }
+        if !blob.trackers.isEmpty { pairs.append(("tracked by", blob.trackers.joined(separator: ", "))) }
+        if blob.wireID != nil { pairs.append(("also used by", "\(blob.interestedNodes) other nodes")) }
         var chunk = "\(blob.chunk)"
         if let bytes = blob.chunkBytes { chunk += ", \(Table.bytes(bytes))" }
         if let segment = blob.segment { chunk += ", segment \(segment)" }
@@ -54,7 +54,7 @@ enum ExplainText {
                 ]
             }
             parts.append(
-                Table.render(header: ["NODE", "ZONE", "SAYS", "HAS IT", "NOT ASKED"], rows: rows, right: [3]))
+                Table.render(header: ["NODE", "ZONE", "COPY", "PROBABILITY", "SKIPPED"], rows: rows, right: [3]))
         }
         let rows = blob.sources.enumerated().map { ["\($0 + 1)", $1.source, $1.why] }
         parts.append(Table.render(header: ["ORDER", "SOURCE", "WHY"], rows: rows, right: [0]))

@@ -13,7 +13,7 @@ enum ClusterText {
         if !unhealthy.isEmpty { health += ", \(unhealthy.count) with problems" }
         if !reply.unanswered.isEmpty { health += ", \(reply.unanswered.count) did not answer" }
         var rows: [[String]] = (unhealthy + healthy).map { node in
-            let problems: String = node.problems.joined(separator: ", ").replacing("_", with: " ")
+            let problems: String = node.problems.map(Wording.words).joined(separator: ", ")
             let identity: [String] = [node.name, node.zone.isEmpty ? "-" : node.zone, node.version]
             var figures: [String] = cells(node.counters)
             // Without its gate, a node knows only its downloads. Zeros would look like a full disk.
@@ -41,7 +41,7 @@ enum ClusterText {
     /// A row for each combination of engine and kernel defect.
     private static func engines(_ nodes: [ClusterNodeStat]) -> String? {
         let groups: [[String]: [ClusterNodeStat]] = Dictionary(grouping: nodes.filter { $0.engine != nil }) {
-            [$0.engine ?? "", $0.kernelDefect?.replacing("_", with: " ") ?? "-", $0.kernelFix ?? "-"]
+            [Wording.engine($0.engine ?? ""), $0.kernelDefect.map(Wording.words) ?? "-", $0.kernelFix ?? "-"]
         }
         let rows: [[String]] = groups.map { $0 + [list($1.map(\.name))] }.sorted { $0.lexicographicallyPrecedes($1) }
         return rows.isEmpty ? nil : Table.render(header: ["ENGINE", "KERNEL DEFECT", "FIXED IN", "NODES"], rows: rows)
@@ -64,11 +64,13 @@ enum ClusterText {
             }
             return [
                 name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(image.rawBytes),
-                "\(image.completeCount)/\(image.nodeCount)", list(holders, of: image.nodeCount),
+                "\(image.completeCount)", "\(image.nodeCount - image.completeCount)",
+                list(holders, of: image.nodeCount),
             ]
         }
         var parts: [String] = [
-            Table.render(header: ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "NODES"], rows: rows, right: [2, 3])
+            Table.render(
+                header: ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "PARTIAL", "NODES"], rows: rows, right: [2, 3, 4])
         ]
         if rows.isEmpty, !reply.preheat.isEmpty { parts = [] }
         if listsNodes, !reply.images.isEmpty { parts.append(holders(reply.images)) }

@@ -12,7 +12,7 @@ struct EventsCommand: AsyncParsableCommand {
               chunkctl events --follow
               chunkctl events -o json | jq -r '.events[] | select(.kind == "peerQuarantined") | .subject'
 
-            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged (TIMES).
+            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged (COUNT).
             With --follow and -o json each event is one line.
             """)
 
@@ -50,13 +50,16 @@ struct EventsCommand: AsyncParsableCommand {
 enum EventsText {
     static func text(_ reply: EventsReply) -> String {
         guard !reply.events.isEmpty else { return "nothing has happened since chunkd started" }
-        let rows = reply.events.map { [time($0), $0.kind.rawValue, "\($0.count)", $0.subject, $0.detail] }
-        return Table.render(header: ["TIME", "EVENT", "TIMES", "WHAT", "DETAIL"], rows: rows, right: [2])
+        let rows = reply.events.map {
+            [time($0), Wording.words($0.kind.rawValue), "\($0.count)", ImagesText.abbreviated($0.subject), $0.detail]
+        }
+        return Table.render(header: ["TIME", "EVENT", "COUNT", "SUBJECT", "DETAIL"], rows: rows, right: [2])
     }
 
     static func line(_ event: NodeEvent) -> String {
         let times = event.count > 1 ? " (\(event.count) times)" : ""
-        return "\(time(event)) \(event.kind.rawValue)\(times) \(event.subject)"
+        let subject = ImagesText.abbreviated(event.subject)
+        return "\(time(event)) \(Wording.words(event.kind.rawValue))\(times): \(subject)"
             + (event.detail.isEmpty ? "" : ": \(event.detail)")
     }
 

@@ -14,10 +14,7 @@ struct FaultsCommand: AsyncParsableCommand {
               chunkctl faults -o json | jq '.blocked[] | select(.blockedSeconds > 5)'
 
             BLOCKED is how long the reader has waited, FOR how long the request to SOURCE has taken, ASKED the sources
-            that have been tried for the chunk. STEP: locating (looking for holders), queued, fetching, backingOff
-            (until the next attempt), waitingForPeers (they are busy), copying, writing, makingRoom (the disk is full),
-            describing (the blob's metadata is not loaded yet). COMMAND and CONTAINER require that chunkd can see the
-            readers' /proc.
+            that have been tried for the chunk. COMMAND and CONTAINER require that chunkd can see the readers' /proc.
             """)
 
     @Flag(help: "Refresh every two seconds until interrupted.")
@@ -43,7 +40,8 @@ enum FaultsText {
             return [
                 reader.pid == 0 ? "-" : "\(reader.pid)", reader.command ?? "-",
                 reader.container.map { String($0.prefix(containerLength)) } ?? "-",
-                image, "\(reader.chunk)", Table.seconds(reader.blockedSeconds), reader.step, source(reader),
+                image, "\(reader.chunk)", Table.seconds(reader.blockedSeconds), Wording.words(reader.step),
+                source(reader),
                 reader.sourceSeconds.map(Table.seconds) ?? "-",
                 reader.asked.isEmpty ? "-" : reader.asked.joined(separator: ", "),
             ]

@@ -111,7 +111,7 @@ enum ImagesText {
             ]
         }
         return Table.render(
-            header: ["IMAGE", "DIGEST", "STATE", "SIZE", "HERE", "%"], rows: rows, right: [3, 4, 5])
+            header: ["IMAGE", "DIGEST", "STATE", "SIZE", "CACHED", "%"], rows: rows, right: [3, 4, 5])
     }
 
     /// The first reference, and the number of others. A model's pinned reference counts only if it has no other name.

@@ -12,8 +12,7 @@ struct PeersCommand: AsyncParsableCommand {
               chunkctl peers --watch
               chunkctl peers -o json | jq -r '.peers[] | select(.state == "alive") | .name'
 
-            RECEIVED and SENT are image bytes since chunkd started. HOLDS counts blobs: complete/partial/registered.
-            The metadata of each image counts as one partial blob.
+            RECEIVED and SENT are image bytes since chunkd started.
             SCORE is 1 for a peer that performs as expected or better, 0 for one that is not used. -o json adds the
             expected certificate identity, throughput, requests and failures.
 
@@ -43,16 +42,14 @@ enum PeersText {
                 peer.name, peer.state, peer.zone.isEmpty ? "-" : peer.zone, peer.address, peer.version,
                 peer.roundTripSeconds.map(Table.seconds) ?? "-", Table.bytes(peer.receivedBytes),
                 Table.bytes(peer.sentBytes),
-                "\(peer.completeBlobs)/\(peer.partialBlobs)/\(peer.registeredBlobs)",
                 peer.score.map(Table.ratio) ?? "-", peer.commit ?? "-", note(peer, ownVersion: version),
             ]
         }
         let table: String = Table.render(
             header: [
-                "NODE", "STATE", "ZONE", "ADDRESS", "VERSION", "RTT", "RECEIVED", "SENT", "HOLDS", "SCORE", "COMMIT",
-                "NOTE",
+                "NODE", "STATE", "ZONE", "ADDRESS", "VERSION", "RTT", "RECEIVED", "SENT", "SCORE", "COMMIT", "NOTE",
             ],
-            rows: rows, right: [5, 6, 7, 9])
+            rows: rows, right: [5, 6, 7, 8])
         return ([table] + paragraphs(reply.problems ?? [])).joined(separator: "\n\n")
     }
 

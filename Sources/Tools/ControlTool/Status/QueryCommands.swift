@@ -57,13 +57,12 @@ enum StatText {
         if !stat.sources.isEmpty {
             let rows = stat.sources.map { source in
                 [
-                    source.source, "\(source.chunks)", Table.bytes(source.bytes), "\(source.errors)",
+                    source.source, Table.bytes(source.bytes), "\(source.errors)",
                     source.p50Seconds.map(Table.seconds) ?? "-", source.p99Seconds.map(Table.seconds) ?? "-",
                 ]
             }
             parts.append(
-                Table.render(
-                    header: ["SOURCE", "CHUNKS", "BYTES", "ERRORS", "P50", "P99"], rows: rows, right: [1, 2, 3, 4, 5]))
+                Table.render(header: ["SOURCE", "BYTES", "ERRORS", "P50", "P99"], rows: rows, right: [1, 2, 3, 4]))
         }
         if let mirror = stat.mirror { parts.append(Table.pairs(self.mirror(mirror))) }
         if !stat.images.isEmpty { parts.append(ImagesText.table(stat.images)) }
@@ -105,7 +104,7 @@ enum StatText {
         return [
             ("mirror: layers served", from.joined(separator: ", ")),
             ("mirror: served to peers", Table.bytes(stat.bytesToPeers)),
-            ("mirror: left to the registry", "\(stat.failures)"),
+            ("mirror: fallbacks to the registry", "\(stat.failures)"),
             ("mirror: on disk", "\(Table.bytes(stat.cacheBytes)) of \(Table.bytes(stat.quotaBytes))"),
         ]
     }
@@ -127,35 +126,28 @@ enum StatText {
         let blocked =
             reads.blockedReaders == 0
             ? "none" : "\(reads.blockedReaders), oldest \(Table.seconds(reads.oldestBlockedSeconds))"
-        let gate = stat.gateConnected ? "connected, reads by \(reads.engine ?? "fanotify")" : "AWAY"
+        let engine = Wording.engine(reads.engine ?? "fanotify")
+        let gate = stat.gateConnected ? "connected, engine \(engine)" : "DISCONNECTED"
         let harm = stat.integrity
         let quota = stat.quotaBytes == 0 ? "" : " of \(Table.bytes(stat.quotaBytes))"
-        return [
-            ("up", Table.seconds(stat.uptimeSeconds)),
+        let earlier = harm.integrityGaps == 0 ? "" : " (\(harm.integrityGaps) earlier)"
+        let rows = [
+            ("uptime", Table.seconds(stat.uptimeSeconds)),
             ("chunkgate", gate + (stat.gateRestarts == 0 ? "" : ", restarted \(stat.gateRestarts) times")),
-            ("bytes read", Table.bytes(reads.bytesRead)),
-            ("bytes fetched", Table.bytes(stat.bytesFetched)),
-            (
-                "offload ratio",
-                stat.offloadRatio.map { Table.ratio($0) + " (share of chunks from peers and stores)" } ?? "-"
-            ),
-            ("hits", "\(reads.hits)"),
-            ("misses", "\(reads.misses)" + (latency ?? "")),
+            ("intercepted reads", Table.bytes(reads.bytesRead)),
+            ("cache hits", "\(reads.hits)"),
+            ("cache misses", "\(reads.misses)" + (latency ?? "")),
             ("blocked readers", blocked),
             ("failed reads", "\(reads.denied)"),
-            ("complete blobs", "\(stat.graduatedBlobs)"),
             ("cache", Table.bytes(stat.cacheBytes) + quota),
             ("memory", Table.bytes(stat.agentMemoryBytes)),
-            ("content index", "\(stat.indexBlobs) blobs, \(Table.bytes(stat.indexBytes))"),
             ("corrupt data rejected", "\(harm.mismatches)"),
-            ("verify failures", "\(harm.verifyFailures)"),
+            ("damaged on disk", "\(harm.verifyFailures)"),
             ("scrub", stat.scrub.map(scrub) ?? "off"),
-            ("self events", "\(harm.selfEvents)"),
-            (
-                "integrity gap",
-                harm.integrityGap ? "YES" : "no" + (harm.integrityGaps == 0 ? "" : " (\(harm.integrityGaps) ever)")
-            ),
+            ("tainted mounts", harm.integrityGap ? "YES" : "none" + earlier),
         ]
+        guard harm.selfEvents > 0 else { return rows }
+        return rows + [("internal errors", "\(harm.selfEvents), which is a defect of chunkd: see chunkctl doctor")]
     }
 }
 
@@ -182,7 +174,9 @@ struct VersionCommand: AsyncParsableCommand {
             output.gateConnected = reply.gateConnected
         } catch { output.unreachable = error.message }
         try Console.show(output, as: common.output) {
-            let agent = output.chunkd.map { "\($0), chunkgate \(output.gateConnected == true ? "connected" : "away")" }
+            let agent = output.chunkd.map {
+                "\($0), chunkgate \(output.gateConnected == true ? "connected" : "disconnected")"
+            }
             let suffix: (String?) -> String = { commit in commit.map { " (commit \($0))" } ?? "" }
             return Table.pairs([
                 ("chunkctl", output.chunkctl + suffix(output.chunkctlCommit)),

@@ -101,21 +101,19 @@ enum TopText {
             ? "none" : "\(rates.blockedReaders), oldest \(Table.seconds(rates.oldestBlockedSeconds))"
         let peers = rates.peers.sorted { $0.key < $1.key }.map { "\($0.value) \($0.key)" }.joined(separator: ", ")
         let pairs = [
-            ("chunkgate", rates.gateConnected ? "connected" : "AWAY"),
-            ("reads", bytes(rates.readBytesPerSecond)),
-            ("hits", perSecond(rates.hitsPerSecond)),
-            ("misses", perSecond(rates.missesPerSecond)),
+            ("chunkgate", rates.gateConnected ? "connected" : "DISCONNECTED"),
+            ("intercepted reads", bytes(rates.readBytesPerSecond)),
+            ("cache hits", perSecond(rates.hitsPerSecond)),
+            ("cache misses", perSecond(rates.missesPerSecond)),
             ("failed reads", perSecond(rates.failedReadsPerSecond)),
             ("blocked readers", blocked),
             ("peers", peers.isEmpty ? "none" : peers),
             ("sent to peers", bytes(rates.sentBytesPerSecond)),
         ]
         guard !rates.sources.isEmpty else { return Table.pairs(pairs) }
-        let rows = rates.sources.map {
-            [$0.source, bytes($0.bytesPerSecond), perSecond($0.chunksPerSecond), "\($0.errors)"]
-        }
+        let rows = rates.sources.map { [$0.source, bytes($0.bytesPerSecond), "\($0.errors)"] }
         return Table.pairs(pairs) + "\n\n"
-            + Table.render(header: ["SOURCE", "BYTES", "CHUNKS", "ERRORS"], rows: rows, right: [1, 2, 3])
+            + Table.render(header: ["SOURCE", "BYTES", "ERRORS"], rows: rows, right: [1, 2])
     }
 
     private static func bytes(_ rate: Double) -> String { Table.bytes(UInt64(rate)) + "/s" }

@@ -30,7 +30,7 @@ package enum Table {
 
     /// Shows words that mean trouble in red (SGR 31), if a cell begins with one.
     package static func coloured(_ text: String) -> String {
-        text.replacing(/(^|  )(TAINTED|QUARANTINED|AWAY|YES|fail|bad)\b/.anchorsMatchLineEndings()) {
+        text.replacing(/(^|  )(TAINTED|QUARANTINED|DISCONNECTED|YES|fail|bad)\b/.anchorsMatchLineEndings()) {
             "\($0.1)\u{1B}[31m\($0.2)\u{1B}[0m"
         }
     }
@@ -51,12 +51,13 @@ package enum Table {
         return unit == "B" ? "\(count) B" : "\(decimal(value)) \(unit)"
     }
 
-    /// `35%`; 100% only when complete, 0% only when there is nothing.
+    /// `35%`; 100% only when complete, 0% only when there is nothing, and `<1%` for next to nothing.
     package static func percent(_ part: UInt64, of whole: UInt64) -> String {
         guard whole > 0 else { return "100%" }
         if part == 0 { return "0%" }
         if part >= whole { return "100%" }
-        return "\(min(99, max(1, Int(Double(part) / Double(whole) * 100))))%"
+        let share = Int(Double(part) / Double(whole) * 100)
+        return share == 0 ? "<1%" : "\(min(99, share))%"
     }
 
     /// `1.2 ms`, `3.4 s`, `2 h 5 m`.

@@ -16,6 +16,7 @@ package enum NodeChecks {
         checks.append(groups(limit: maxGroups, shards: settings.gate.shards))
         checks.append(SocketChecks.gate(settings.gateSocket))
         if settings.snapshotter.enabled { checks.append(SocketChecks.snapshotter(settings.snapshotter.socket)) }
+        if let authorities = indexerAuthorities(in: "/etc/chunkd/indexers.pem") { checks.append(authorities) }
         if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
         return checks + ContainerdCheck.run(settings)
     }
@@ -128,6 +129,26 @@ package enum NodeChecks {
             name: "state directory", status: scarce ? .warn : .ok, found: found,
             advice: scarce ? "less than 1 GiB is free: free up space, or set quota.highWater" : "")
     }
+
+    /// Reports a file of indexer CAs that chunkgate cannot use. Nil if it can, or if the file is missing or empty, which
+    /// is how an operator trusts no indexer.
+    static func indexerAuthorities(in path: String) -> DoctorCheck? {
+        var problem = "it has no PEM certificate"
+        do throws(SystemError) {
+            let pem = try File(path: path, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxAuthorityBytes)
+            let lines = String(decoding: pem, as: UTF8.self).split(whereSeparator: \.isNewline)
+            if lines.isEmpty || lines.contains(where: { $0.hasPrefix("-----BEGIN CERT") }) { return nil }
+        } catch {
+            if error.errno == ENOENT { return nil }
+            problem = "\(error)"
+        }
+        return DoctorCheck(
+            name: "indexer CAs", status: .warn, found: "\(path) cannot be used: \(problem)",
+            advice: "no index is trusted without them: put the CA certificates in that file (docs/use/indexes.md)")
+    }
+
+    /// The same limit as chunkgate's.
+    private static let maxAuthorityBytes: Int = 1 << 20
 
     /// Names the indexers whose indexes chunkgate refuses (docs/internals/formats/store.md). Nil when there are none.
     package static func distrustedIndexers(in stateDirectory: String) -> DoctorCheck? {

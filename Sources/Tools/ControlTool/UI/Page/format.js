@@ -6,8 +6,37 @@ export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "
 export const time = (unixSeconds) => new Date(unixSeconds * 1000).toLocaleTimeString("en-GB");
 export const shortDigest = (digest) => digest.replace("sha256:", "").slice(0, 12);
 
+/** As in Wording.swift. */
+const PHRASES = new Map(Object.entries({
+  graduated: "download completed",
+  integrityGap: "mounts tainted",
+  complaint: "corruption reported",
+  gateConnected: "chunkgate connected",
+  gateLost: "chunkgate disconnected",
+  gateRestarted: "chunkgate restarted",
+  imageStranded: "image cannot be completed",
+  verifyFailed: "verification failed",
+  integrity_gap: "mounts tainted",
+  gate_unavailable: "chunkgate disconnected",
+  image_stranded: "image cannot be completed",
+  describing: "loading metadata",
+  locating: "finding peers",
+  backingOff: "waiting to retry",
+  makingRoom: "freeing disk space",
+}));
+
 /** Turns an identifier such as `peerJoined` or `older_version` into words. */
-export const words = (code) => code.replace(/(?<=[a-z])(?=[A-Z])|_/g, " ").toLowerCase();
+export const words = (code) => PHRASES.get(code) ?? code.replace(/(?<=[a-z])(?=[A-Z])|_/g, " ").toLowerCase();
+
+export const isPinnedModel = (reference) => reference.startsWith("hf://") && reference.includes("@sha256:");
+
+/** Shortens the commit and the digest of an `hf://` reference, as the command line does. */
+export function shortReference(text) {
+  if (!text.startsWith("hf://")) return text;
+  return text
+    .replace(/(@[^@]+)@sha256:[0-9a-f]{64}/, "$1")
+    .replace(/@((?:sha256:)?[0-9a-f]{8})(?:[0-9a-f]{56}|[0-9a-f]{32})\b/, "@$1…");
+}
 
 export function bytes(value) {
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

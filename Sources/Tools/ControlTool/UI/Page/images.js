@@ -1,6 +1,6 @@
 // The cluster's images with a map of their chunks on this node, and the progress of preheating.
 import { PagedTable, badge, bar, compare, details, find, html, note, svg } from "./dom.js";
-import { bytes, count, number, percent, shortDigest, words } from "./format.js";
+import { bytes, count, isPinnedModel, number, percent, shortDigest, shortReference, words } from "./format.js";
 
 const MAP_COLUMNS = 64;
 const MAX_LISTED_NODES = 50;
@@ -8,7 +8,11 @@ const MAX_LISTED_NODES = 50;
 let clusterImages = [];
 let localImages = [];
 
-const nameOf = (image) => image.references[0] ?? (image.manifestDigest ? "Untagged image" : "Private image");
+function nameOf({ references, manifestDigest }) {
+  const name = references.find((reference) => !isPinnedModel(reference)) ?? references[0];
+  return shortReference(name ?? (manifestDigest ? "Untagged image" : "Private image"));
+}
+
 const idOf = (image) => image.manifestDigest ?? image.id;
 
 function chunkMap({ local }) {
@@ -27,9 +31,18 @@ function chunkMap({ local }) {
   ];
 }
 
-function holders({ nodes, nodeCount, completeCount }, describe) {
+/** `nodeCount` counts the nodes that have any of the image, not the cluster's. */
+function copies({ nodeCount, completeCount }) {
+  const partial = nodeCount - completeCount;
+  if (completeCount === 0) return `Partial on ${count(partial, "node")}`;
+  return `Complete on ${count(completeCount, "node")}${partial > 0 ? `, partial on ${number(partial)}` : ""}`;
+}
+
+const readiness = (entry) => `Ready on ${number(entry.completeCount)} of ${count(entry.nodeCount, "selected node")}`;
+
+function holders({ nodes, nodeCount }, summary, describe) {
   const listed = nodes.slice(0, MAX_LISTED_NODES);
-  return details(`Complete on ${number(completeCount)} of ${count(nodeCount, "node")}`,
+  return details(summary,
     listed.map((holder) => [holder.node, describe(holder)]),
     nodeCount > listed.length && note(`${number(nodeCount - listed.length)} more: chunkctl images --cluster IMAGE`));
 }
@@ -56,7 +69,8 @@ const imageTable = new PagedTable({
       title: "In the cluster",
       style: "name",
       key: (image) => image.nodeCount ?? 0,
-      cell: (image) => (image.nodes ? holders(image, (holder) => percent(holder.residentBytes, image.rawBytes)) : "–"),
+      cell: (image) =>
+        image.nodes ? holders(image, copies(image), (holder) => percent(holder.residentBytes, image.rawBytes)) : "–",
     },
     { title: "Chunks on this node", style: "graphic", cell: chunkMap },
   ],
@@ -74,11 +88,11 @@ const preheatTable = new PagedTable({
       title: "Image",
       style: "name",
       cell: (entry) => [
-        html("strong", {}, entry.reference ?? "Private image", " "),
+        html("strong", {}, shortReference(entry.reference ?? "Private image"), " "),
         entry.failedCount > 0 && badge("bad", `failed on ${count(entry.failedCount, "node")}`),
       ],
     },
-    { title: "Nodes", style: "name", cell: (entry) => holders(entry, preheatState) },
+    { title: "Nodes", style: "name", cell: (entry) => holders(entry, readiness(entry), preheatState) },
     { title: "Progress", style: "graphic", cell: ({ progress }) => [bar("good", progress), note(percent(progress, 1))] },
   ],
 });

@@ -1,6 +1,6 @@
 // What happens on this node: blocked reads, slow misses with their waterfall, and events.
 import { PagedTable, badge, bar, empty, find, html, note, render, table } from "./dom.js";
-import { number, seconds, shortDigest, time, words } from "./format.js";
+import { number, seconds, shortDigest, shortReference, time, words } from "./format.js";
 
 // Blocked reads
 
@@ -12,7 +12,7 @@ const blockedTable = new PagedTable({
     { title: "Waiting", style: "short", cell: (read) => badge("warning", seconds(read.blockedSeconds)) },
     { title: "Process", style: "name", cell: (read) => [read.command ?? "unknown", read.pid > 0 && ` (${read.pid})`] },
     { title: "Container", cell: (read) => read.container?.slice(0, 12) ?? "–" },
-    { title: "Image", style: "name", cell: (read) => read.image ?? shortDigest(read.blob ?? "–") },
+    { title: "Image", style: "name", cell: (read) => shortReference(read.image ?? shortDigest(read.blob ?? "–")) },
     { title: "Chunk", style: "number", cell: (read) => read.chunk },
     { title: "Step", cell: (read) => [words(read.step), read.attempts > 1 && `, attempt ${read.attempts}`] },
     { title: "Source", style: "name", cell: (read) => [read.source ?? "–", note(read.secondSource)] },
@@ -138,7 +138,7 @@ const eventTable = new PagedTable({
       style: "short",
       cell: (event) => [badge(eventTone(event), words(event.kind)), event.count > 1 && `× ${number(event.count)}`],
     },
-    { title: "Subject", style: "name", cell: (event) => event.subject },
+    { title: "Subject", style: "name", cell: (event) => shortReference(event.subject) },
     { title: "Detail", style: "name", cell: (event) => event.detail },
   ],
 });

@@ -1,0 +1,27 @@
+/// Words for the codes of the control API. The codes are released and stay as they are in JSON. The web page has the
+/// same words in format.js.
+enum Wording {
+    private static let phrases: [String: String] = [
+        // Events
+        "graduated": "download completed", "integrityGap": "mounts tainted", "complaint": "corruption reported",
+        "gateConnected": "chunkgate connected", "gateLost": "chunkgate disconnected",
+        "gateRestarted": "chunkgate restarted", "imageStranded": "image cannot be completed",
+        "verifyFailed": "verification failed",
+        // Health problems
+        "integrity_gap": "mounts tainted", "gate_unavailable": "chunkgate disconnected",
+        "image_stranded": "image cannot be completed",
+        // Steps of a blocked read
+        "describing": "loading metadata", "locating": "finding peers", "backingOff": "waiting to retry",
+        "makingRoom": "freeing disk space",
+    ]
+
+    /// Turns a code such as `peerJoined` or `disk_low` into words.
+    static func words(_ code: String) -> String {
+        phrases[code] ?? code.map { $0 == "_" ? " " : $0.isUppercase ? " " + $0.lowercased() : String($0) }.joined()
+    }
+
+    /// The value of `gate.engine` that selects the engine which the control API reports.
+    static func engine(_ reported: String) -> String {
+        ["fuse, with loop devices": "loop", "fuse, without EROFS": "tree"][reported] ?? reported
+    }
+}
