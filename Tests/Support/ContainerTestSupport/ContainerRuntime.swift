@@ -173,12 +173,9 @@ package struct ContainerRuntime: Sendable {
             errors: String(decoding: reply.stderr, as: UTF8.self))
     }
 
-    /// Stops a container (SIGTERM, then SIGKILL) and removes it.
+    /// Kills a container and removes it.
     package func remove(container: String) async throws {
-        let stop = CRIStopContainerRequest.with {
-            $0.containerID = container
-            $0.timeout = 1
-        }
+        let stop = CRIStopContainerRequest.with { $0.containerID = container }
         let remove = CRIRemoveContainerRequest.with { $0.containerID = container }
         let _: CRIStopContainerResponse = try await runtime("StopContainer", stop)
         let _: CRIRemoveContainerResponse = try await runtime("RemoveContainer", remove)

@@ -26,8 +26,8 @@ package final class FaultyDisk: Sendable {
     package let path: String
     private let scratch: ScratchDirectory
     private let seed: UInt64
-    /// The loop device of a separate journal.
-    private let journal: String?
+    /// The loop device of a separate journal, until it is detached. Another test may then get its number.
+    private let journal = Monitor<String?>(nil)
     private let program: Monitor<ProcessFixture?>
 
     private var medium: String { scratch.appending("medium") }
@@ -52,10 +52,10 @@ package final class FaultyDisk: Sendable {
         _ = try File(path: scratch.appending("disk"), flags: O_CREAT | O_RDWR)
         var arguments = kind.quietly
         switch `where` {
-        case .inside: journal = nil
+        case .inside: break
         case .onHealthyDisk:
             let device = try Self.makeJournal(scratch.appending("journal"))
-            journal = device
+            journal.update { $0 = device }
             arguments += ["-b", "4096", "-J", "device=\(device)"]
         }
         program = Monitor(nil)
@@ -89,7 +89,7 @@ package final class FaultyDisk: Sendable {
             try started.poll() != nil || MountEntry.all().contains { $0.mountPoint == file }
         }
         guard ready, started.poll() == nil else { throw FixtureError("the disk does not start: \(started.log)") }
-        let options = "loop" + (journal.map { ",journal_path=\($0)" } ?? "")
+        let options = "loop" + (journal.withLock { $0 }.map { ",journal_path=\($0)" } ?? "")
         try Command.run("mount", "-o", options, file, path)
     }
 
@@ -166,6 +166,6 @@ package final class FaultyDisk: Sendable {
         ScratchDirectory.unmountAll(beneath: path)
         if (try? stop()) == nil { umount2(file, Int32(MNT_DETACH)) }
         program.withLock { $0 }?.stop()
-        if let journal { _ = try? Command("losetup", ["--detach", journal]).run() }
+        if let device = journal.update({ $0.take() }) { _ = try? Command("losetup", ["--detach", device]).run() }
     }
 }

@@ -33,9 +33,10 @@ package final class Freeze: Sendable {
     /// Whether a new write waits. It does so even before the freeze is complete, while that waits for present writes.
     package func holdsWrites() throws -> Bool {
         let probe = try ProcessFixture(["touch", path + "/probe"], logFile: scratch.appending("probe.log"))
-        let isHeld = probe.wait(atMost: .milliseconds(300)) == nil
         probes.update { $0.append(probe) }
-        return isHeld
+        // On a busy machine a probe may be slow only because it has not run yet.
+        return probe.wait(atMost: .milliseconds(300)) == nil
+            && TemporaryDirectory.text(of: "/proc/\(probe.pid)/stat").contains("(touch) D")
     }
 
     /// Lets writes go on. Does nothing when it is not frozen.

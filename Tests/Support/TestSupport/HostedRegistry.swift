@@ -40,9 +40,8 @@ package final class HostedRegistry: Sendable {
         // Docker Hub's token server is trusted by its name, which a stand-in cannot have. Another port is trusted too.
         outerHost = "\(profile == .dockerHub ? "127.0.0.1" : "localhost"):\(try Ports.free())"
         let file: String = try Self.write(overrides, in: directory)
-        let tests: String = "/" + #filePath.split(separator: "/").dropLast(3).joined(separator: "/")
         server = try PythonServer.start(
-            TemporaryDirectory.text(of: tests + "/Rig/stand_ins/hosted_registry.py"),
+            module: "hosted_registry",
             arguments: [outerHost, profile.rawValue, file] + (tls.map { [$0.certificateFile, $0.keyFile] } ?? []))
     }
 

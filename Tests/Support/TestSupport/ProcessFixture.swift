@@ -95,7 +95,7 @@ package final class ProcessFixture: Sendable {
         posix_spawnattr_setsigmask(&attributes, &none)
         posix_spawnattr_setflags(&attributes, Int16(POSIX_SPAWN_SETSIGMASK))
 
-        var merged = ["PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"]
+        var merged = ["PATH": try Programs.searchPath.get(), "LC_ALL": "C"]
         merged["CHUNKD_ENGINE"] = EngineChoice.current
         merged.merge(environment) { $1 }
         let command = ["env", "-C", directory] + command
@@ -253,14 +253,22 @@ package final class Ports: Sendable {
 
 /// Bounded waiting for a condition that no event announces.
 package enum Wait {
-    /// Checks the condition every 10 ms. False when it did not come true in time.
+    /// Checks the condition until it holds. False when it did not come true in time.
+    ///
+    /// The pauses grow from 1 to 10 ms. A check that starts programs is followed by a pause of three times its own
+    /// duration, up to 250 ms, so that waiting leaves the CPU to the daemons under test.
     package static func until(_ limit: Duration, _ condition: () throws -> Bool) rethrows -> Bool {
-        let clock = ContinuousClock()
-        let end = clock.now + limit
+        let start = ContinuousClock.now
         while true {
+            let before = ContinuousClock.now
             if try condition() { return true }
-            guard clock.now < end else { return false }
-            usleep(10_000)
+            // A check that began in time is not the last one, however long it took.
+            guard before < start + limit else { return false }
+            let now = ContinuousClock.now
+            let least = min(max((now - start) / 8, .milliseconds(1)), .milliseconds(10))
+            let pause = min(max((now - before) * 3, least), .milliseconds(250), max(start + limit - now, .zero))
+            // No event announces the condition.
+            usleep(UInt32(pause / .microseconds(1)))
         }
     }
 

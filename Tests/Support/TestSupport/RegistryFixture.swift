@@ -9,6 +9,9 @@ package final class TestPKI: Sendable {
     package let clientKeyFile: String
     private let directory: TemporaryDirectory
 
+    /// An RSA key takes a hundred times as long to generate.
+    private static let newKey = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+
     /// Makes the files in `directory/tls`; the server's names are 127.0.0.1, ::1, localhost and
     /// registry.test.
     package init(in directory: TemporaryDirectory) throws {
@@ -16,11 +19,9 @@ package final class TestPKI: Sendable {
         let base = directory.path + "/tls"
         try directory.write("tls/server.ext", "subjectAltName=IP:127.0.0.1,IP:::1,DNS:localhost,DNS:registry.test\n")
         try directory.write("tls/client.ext", "extendedKeyUsage=clientAuth\n")
-        func openssl(_ arguments: String...) throws { try Self.openssl(arguments, in: base) }
-        // The key is RSA, since the token of docker-registry is signed with it by `openssl dgst -sign`.
-        try openssl(
-            "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=chunkd test CA", "-keyout",
-            "ca.key", "-out", "ca.crt")
+        try Self.openssl(
+            ["req", "-x509", "-days", "2", "-subj", "/CN=chunkd test CA", "-keyout", "ca.key", "-out", "ca.crt"]
+                + Self.newKey, in: base)
         for name in ["server", "client"] { try Self.issue(name, days: 2, in: base) }
         (caFile, certificateFile, keyFile) = (base + "/ca.crt", base + "/server.crt", base + "/server.key")
         (clientCertificateFile, clientKeyFile) = (base + "/client.crt", base + "/client.key")
@@ -38,11 +39,7 @@ package final class TestPKI: Sendable {
     /// Makes NAME.key and NAME.crt, with the extensions in NAME.ext.
     private static func issue(_ name: String, days: Int, in base: String) throws {
         let (key, request, certificate) = ("\(name).key", "\(name).csr", "\(name).crt")
-        try openssl(
-            [
-                "req", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=chunkd test \(name)", "-keyout", key, "-out",
-                request,
-            ], in: base)
+        try openssl(["req", "-subj", "/CN=chunkd test \(name)", "-keyout", key, "-out", request] + newKey, in: base)
         try openssl(
             [
                 "x509", "-req", "-in", request, "-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial", "-days",
@@ -79,21 +76,15 @@ package final class RegistryFixture: Sendable {
 
     /// Starts a registry and waits until it listens.
     package static func start(tls: Bool = false, auth: Auth = .none) throws -> RegistryFixture {
-        var last: any Error = FixtureError("registry not started")
-        for _ in 0..<3 {
-            do { return try RegistryFixture(tls: tls, auth: auth) } catch { last = error }
-        }
-        throw last
+        try RegistryFixture(tls: tls, auth: auth)
     }
 
     private init(tls: Bool, auth: Auth) throws {
         directory = try TemporaryDirectory(prefix: "chunkd-registry")
         port = try Ports.free()
         host = "127.0.0.1:\(port)"
-        var needsPKI = tls
-        if case .token = auth { needsPKI = true }
-        let pki = needsPKI ? try TestPKI(in: directory) : nil
-        caFile = tls ? pki?.caFile : nil
+        let pki = tls ? try TestPKI(in: directory) : nil
+        caFile = pki?.caFile
         var config = """
             version: 0.1
             log: {level: info, accesslog: {disabled: false}}
@@ -105,7 +96,7 @@ package final class RegistryFixture: Sendable {
               secret: chunkd-test
 
             """
-        if tls, let pki { config += "  tls: {certificate: \(pki.certificateFile), key: \(pki.keyFile)}\n" }
+        if let pki { config += "  tls: {certificate: \(pki.certificateFile), key: \(pki.keyFile)}\n" }
         var server: PythonServer?
         switch auth {
         case .none: break
@@ -115,10 +106,13 @@ package final class RegistryFixture: Sendable {
             try directory.write("htpasswd", line)
             config += "auth:\n  htpasswd: {realm: chunkd-test, path: \(directory.path)/htpasswd}\n"
         case .token(let lifetime):
-            guard let pki else { throw FixtureError("token auth without keys") }
-            let tlsArguments = tls ? [pki.certificateFile, pki.keyFile] : []
+            let (certificate, key) = (directory.path + "/token.crt", directory.path + "/token.key")
+            try Command.run(
+                "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=tokens",
+                "-keyout", key, "-out", certificate)
             server = try PythonServer.start(
-                tokenServerScript, arguments: ["\(lifetime)", pki.certificateFile, pki.keyFile] + tlsArguments)
+                module: "token_server",
+                arguments: ["\(lifetime)", certificate, key] + (pki.map { [$0.certificateFile, $0.keyFile] } ?? []))
             let realm = "\(tls ? "https" : "http")://127.0.0.1:\(server?.port ?? 0)/token"
             config += """
                 auth:
@@ -126,7 +120,7 @@ package final class RegistryFixture: Sendable {
                     realm: "\(realm)"
                     service: chunkd-registry
                     issuer: chunkd-test
-                    rootcertbundle: \(pki.certificateFile)
+                    rootcertbundle: \(certificate)
 
                 """
         }
@@ -164,24 +158,20 @@ package final class PythonServer: Sendable {
     private let process: ProcessFixture
     private let directory: TemporaryDirectory
 
-    /// Runs a script with PORT as its first argument (a free one, if none is given) and waits until it listens there.
-    package static func start(
-        _ script: String, arguments: [String] = [], port: UInt16? = nil
-    ) throws -> PythonServer {
-        var last: any Error = FixtureError("server not started")
-        for _ in 0..<3 {
-            do { return try PythonServer(script, arguments: arguments, port: port) } catch { last = error }
-        }
-        throw last
+    /// Runs Tests/Rig/stand_ins/MODULE.py with PORT as its first argument (a free one, if none is given), and waits until
+    /// it listens there.
+    package static func start(module: String, arguments: [String] = [], port: UInt16? = nil) throws -> PythonServer {
+        try PythonServer(module, arguments: arguments, port: port)
     }
 
-    private init(_ script: String, arguments: [String], port: UInt16?) throws {
+    private init(_ module: String, arguments: [String], port: UInt16?) throws {
+        let tests = "/" + #filePath.split(separator: "/").dropLast(3).joined(separator: "/")
         directory = try TemporaryDirectory(prefix: "chunkd-python")
         let port = try port ?? Ports.free()
         self.port = port
-        let file = try directory.write("server.py", script)
         process = try ProcessFixture(
-            ["python3", "-u", file, "\(port)"] + arguments, directory: directory.path, logFile: directory.path + "/log")
+            ["python3", "-Bu", "\(tests)/Rig/stand_ins/\(module).py", "\(port)"] + arguments,
+            directory: directory.path, logFile: directory.path + "/log")
         try process.waitForPort(port)
     }
 
@@ -219,44 +209,3 @@ package final class NginxFixture: Sendable {
     package var accessLog: String { TemporaryDirectory.text(of: directory.path + "/access.log") }
     package func stop() { process.stop() }
 }
-
-/// Issues RS256 tokens with an x5c header (distribution `spec/auth/jwt.md`): full access for u:p, pull for others.
-private let tokenServerScript = """
-    import base64, http.server, json, ssl, subprocess, sys, time
-    from urllib.parse import urlparse, parse_qs
-    port, ttl, cert, key = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4]
-    der = subprocess.check_output(["openssl", "x509", "-in", cert, "-outform", "DER"])
-    def b64(b): return base64.urlsafe_b64encode(b).rstrip(b"=").decode()
-    def token(claims):
-        head = {"typ": "JWT", "alg": "RS256", "x5c": [base64.b64encode(der).decode()]}
-        body = b64(json.dumps(head).encode()) + "." + b64(json.dumps(claims).encode())
-        sign = ["openssl", "dgst", "-sha256", "-sign", key]
-        return body + "." + b64(subprocess.run(sign, input=body.encode(), capture_output=True, check=True).stdout)
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self):
-            query = parse_qs(urlparse(self.path).query)
-            given = self.headers.get("Authorization", "")
-            known = given == "Basic " + base64.b64encode(b"u:p").decode()
-            print("TOKEN", "basic" if known else "other" if given else "anonymous", query.get("scope"), flush=True)
-            if given and not known:
-                self.send_response(401); self.send_header("Content-Length", "0"); self.end_headers(); return
-            access = []
-            for scope in query.get("scope", []):
-                kind, name, actions = scope.split(":", 2)
-                access.append({"type": kind, "name": name, "actions": actions.split(",") if known else ["pull"]})
-            now = int(time.time())
-            claims = {"iss": "chunkd-test", "sub": "u", "aud": query.get("service", [""])[0], "exp": now + ttl,
-                      "nbf": now - 5, "iat": now, "jti": str(time.time()), "access": access}
-            body = json.dumps({"token": token(claims), "expires_in": ttl}).encode()
-            self.send_response(200)
-            self.send_header("Content-Type", "application/json")
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-    server = http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler)
-    if len(sys.argv) > 5:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(sys.argv[5], sys.argv[6])
-        server.socket = context.wrap_socket(server.socket, server_side=True)
-    server.serve_forever()
-    """

@@ -17,14 +17,13 @@ package struct SeededGenerator: RandomNumberGenerator, Sendable {
 
     /// `count` bytes that do not compress.
     package mutating func bytes(_ count: Int) -> [UInt8] {
-        var out: [UInt8] = []
-        out.reserveCapacity(count + 8)
-        while out.count < count {
-            let word = next()
-            for shift in stride(from: 0, to: 64, by: 8) { out.append(UInt8(truncatingIfNeeded: word >> UInt64(shift))) }
+        [UInt8](unsafeUninitializedCapacity: count + 8) { buffer, used in
+            let raw = UnsafeMutableRawBufferPointer(buffer)
+            for offset in stride(from: 0, to: count, by: 8) {
+                raw.storeBytes(of: next().littleEndian, toByteOffset: offset, as: UInt64.self)
+            }
+            used = count
         }
-        out.removeLast(out.count - count)
-        return out
     }
 
     /// `count` bytes that compress about as well as programs and text: random words, each repeated a few times.
