@@ -18,19 +18,24 @@ final class Cluster {
     private let owner: pid_t
     private let scripts: String
     private let settings: String
+    private let zones: [String]
     private let hasPrivateRegistry: Bool
     private var original = ""
 
     /// - Parameters:
     ///   - settings: lines of every node's configuration beside those of the script.
+    ///   - features: what every node turns off.
+    ///   - zones: given to the nodes in turn.
     ///   - owner: the process that needs the cluster. After its end, the next `up` removes the cluster.
     ///   - hasPrivateRegistry: the registry has TLS and a password, which nodes know.
     init(
-        nodes: Int, settings: [String] = [], owner: pid_t = getpid(), hasPrivateRegistry: Bool = false
+        nodes: Int, settings: [String] = [], without features: [Feature] = [], zones: [String] = [],
+        owner: pid_t = getpid(), hasPrivateRegistry: Bool = false
     ) throws {
         count = nodes
         self.hasPrivateRegistry = hasPrivateRegistry
         self.owner = owner
+        self.zones = zones
         scratch = try ScratchDirectory("cluster")
         directory = scratch.appending("c")
         self.settings = scratch.appending("settings")
@@ -38,9 +43,7 @@ final class Cluster {
         path.removeLast(3)
         scripts = "/" + path.joined(separator: "/") + "/cluster"
         let file = try File(path: self.settings, flags: O_WRONLY | O_CREAT, mode: 0o644)
-        // A loaded CPU looks like a distant registry, and would change what is downloaded.
-        let fixed = settings.contains { $0.hasPrefix("readAhead:") } ? [] : ["readAhead: {adaptive: false}"]
-        try Array((settings + fixed).map { $0 + "\n" }.joined().utf8).withUnsafeBytes { try file.writeAll($0, at: 0) }
+        try file.writeAll(Array((settings + features.map(\.optOut)).map { $0 + "\n" }.joined().utf8), at: 0)
         try script("up", ["\(nodes)"], limit: .seconds(120))
     }
 
@@ -55,6 +58,7 @@ final class Cluster {
         [
             "CHUNKD_CLUSTER_DIR": directory, "CHUNKD_PROGRAMS": Programs.directory, "CHUNKD_SETTINGS": settings,
             "CHUNKD_CLUSTER_OWNER": "\(owner)", "CHUNKD_REGISTRY_TLS": hasPrivateRegistry ? "1" : "",
+            "CHUNKD_ZONES": zones.joined(separator: " "),
         ]
     }
 
@@ -149,6 +153,40 @@ final class Cluster {
     func agentPid(_ node: Int) throws -> pid_t {
         let text = String(decoding: try readProcFile(path(node, "agent.pid")), as: UTF8.self)
         return try #require(pid_t(text.split(separator: "\n").first ?? ""), "no pid of node \(node)")
+    }
+
+    /// Makes the next read of each mount on a node reach chunkgate and the disk.
+    func dropCaches(_ node: Int) throws { try CachedPages.drop(beneath: path(node, "state/gate")) }
+
+    /// Waits until `asker` knows that `node` has so many complete blobs.
+    func expectKnown(
+        blobs: Int = 1, of node: Int, to asker: Int, location: SourceLocation = #_sourceLocation
+    ) throws {
+        let knows = try Wait.until(.seconds(30)) { try peer(node, of: asker)?.completeBlobs == blobs }
+        #expect(knows, "node \(asker) does not hear what node \(node) has", sourceLocation: location)
+    }
+
+    // MARK: The registry
+
+    /// Limits the registry to 1 MB/s, so that an image stays incomplete while a container starts from it.
+    func throttleRegistry() throws { try scenario("rate", "registry", "8mbit") }
+
+    /// Stops all answers of the registry, and requires that node 1 still depends on it.
+    func pauseRegistry(location: SourceLocation = #_sourceLocation) throws {
+        try signalRegistry(SIGSTOP)
+        let isIncomplete = try images(1).contains { $0.residentChunks < $0.chunks }
+        #expect(isIncomplete, "the image is complete already", sourceLocation: location)
+    }
+
+    /// Ends the pause and the limit.
+    func releaseRegistry() throws {
+        try scenario("rate", "registry", "off")
+        try signalRegistry(SIGCONT)
+    }
+
+    private func signalRegistry(_ number: Int32) throws {
+        let text = TemporaryDirectory.text(of: directory + "/registry.pid")
+        kill(try #require(pid_t(text.filter(\.isNumber))), number)
     }
 
     // MARK: Images

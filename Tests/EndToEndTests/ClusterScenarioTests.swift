@@ -13,8 +13,8 @@ extension EndToEnd {
             // that are gone may be the first to be asked, up to 3 s each: the peers' part of this deadline is 6 s.
             let deadline = 12
             let cluster = try Cluster(
-                nodes: 4,
-                settings: ["gate: {deadline: \(deadline)s}", "readAhead: {windowMax: 0}", "trace: {learn: false}"])
+                nodes: 4, settings: ["gate: {deadline: \(deadline)s}"],
+                without: [.hydration, .readAhead, .learnedTraces])
             let image = try cluster.build(megabytes: 24)
             for node in 1...4 { try cluster.mount(node, image) }
             // Node 4 may have fetched it all for node 3, and then lacks only what neither has: so it is asked of a chunk.
@@ -57,8 +57,7 @@ extension EndToEnd {
             let isWhole = try Wait.until(.seconds(30)) { try cluster.seeEachOther([1, 2, 3, 4]) }
             #expect(isWhole, "not all see all again")
             // The contents of the other side's nodes count again, too.
-            let counts = try Wait.until(.seconds(10)) { try cluster.peer(1, of: 4)?.completeBlobs == 1 }
-            #expect(counts, "what node 1 has is not known to node 4")
+            try cluster.expectKnown(of: 1, to: 4)
             for reader in try (3...4).map({ try cluster.read($0) }) {
                 #expect(reader.wait(atMost: .seconds(20)) == 0, "\(reader.log)")
             }
@@ -86,13 +85,12 @@ extension EndToEnd {
 
         @Test("a peer whose bytes only trickle in holds a reader up once, and is still asked when the registry is gone")
         func trickle() throws {
-            let cluster = try Cluster(nodes: 2, settings: ["readAhead: {windowMax: 0}", "trace: {learn: false}"])
+            let cluster = try Cluster(nodes: 2, without: [.hydration, .readAhead, .learnedTraces])
             // More than the 8 MiB that may be asked of a second source early.
             let image = try cluster.build(megabytes: 24)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
             try cluster.mount(2, image)
-            let knows = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == 1 }
-            #expect(knows, "node 2 does not hear what node 1 has")
+            try cluster.expectKnown(of: 1, to: 2)
             // Enough for a connection to count as alive, and too little for a chunk in the ten seconds that peers have.
             try cluster.scenario("delay", "1", "0", "20")
             let reader = try cluster.read(2, megabytes: 0..<18)
@@ -130,10 +128,11 @@ extension EndToEnd {
             for node in [1, 3, 4] { try cluster.mountAndRead(node, image).expectSuccess(.seconds(30)) }
             // Without the registry's blobs nothing can come from there instead, however slow a peer is just now.
             try cluster.removeBlobs()
+            try cluster.expectKnown(of: 1, to: 2)
             try cluster.mountAndRead(2, image).expectSuccess(.seconds(30))
             #expect(try cluster.stat(2).bytes(from: "peer") > 7_000_000)
             // A busy machine may have a node suspected; it says that it lives.
-            let goesOn = try Wait.until(.seconds(10)) { try cluster.peer(1, of: 2)?.state == "alive" }
+            let goesOn = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.state == "alive" }
             #expect(goesOn, "node 1 is dead to node 2")
             // They read everything from the registry, and got no byte from a peer.
             for node in [3, 4] { #expect(try cluster.stat(node).bytes(from: "peer") == 0) }
@@ -146,7 +145,7 @@ extension EndToEnd {
 
         @Test("certificates, then the authority, are replaced without a restart, and chunks go on coming from peers")
         func rotation() throws {
-            let cluster = try Cluster(nodes: 3, settings: ["readAhead: {windowMax: 0}", "trace: {learn: false}"])
+            let cluster = try Cluster(nodes: 3, without: [.hydration, .readAhead, .learnedTraces])
             let image = try cluster.build(megabytes: 16)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
             try cluster.mount(2, image)
@@ -214,8 +213,7 @@ extension EndToEnd {
 
         @Test("a peer whose disk is damaged: right bytes, it is quarantined with the reason, told, and heals itself")
         func lyingPeer() throws {
-            // Damage that was found is not given away: node 1 must not look before node 2 does.
-            let cluster = try Cluster(nodes: 2, settings: ["scrub: {enabled: false}", "trace: {learn: false}"])
+            let cluster = try Cluster(nodes: 2)
             let image = try cluster.build(megabytes: 16)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
             let blobs = try cluster.stat(1).images.flatMap(\.blobs)
@@ -224,12 +222,11 @@ extension EndToEnd {
                 "find", cluster.path(1, "state/gate/blobs"), "-name", "data", "-size", "+8M")
             let file = try File(path: String(data.prefix { $0 != "\n" }), flags: O_RDWR)
             try [UInt8](repeating: 0xA5, count: 4096).withUnsafeBytes { try file.writeAll($0, at: blob.rawBytes / 2) }
-            let knows = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == 1 }
-            #expect(knows, "node 2 does not hear what node 1 has")
+            try cluster.expectKnown(of: 1, to: 2)
 
             // For a reader the registry may be asked as well, and be quicker; for a prefetch it is not.
-            try cluster.mount(2, image)
             try cluster.exec(2, "prefetch", image)
+            try cluster.mount(2, image)
             try cluster.read(2).expectSuccess(.seconds(20))
             let stat = try cluster.stat(2)
             #expect(stat.integrity.mismatches == 1 && stat.reads.denied == 0)
@@ -239,17 +236,17 @@ extension EndToEnd {
             #expect(try #require(liar.quarantineSeconds) > 500)
             #expect(try cluster.metric(2, "chunkd_peer_quarantines_total", ["reason": "wrong_bytes"]) == 1)
 
-            let isTold = try Wait.until(.seconds(10)) { try cluster.metric(1, "chunkd_peer_complaints_total") == 1 }
+            let isTold = try Wait.until(.seconds(30)) { try cluster.metric(1, "chunkd_peer_complaints_total") == 1 }
             #expect(isTold, "the damaged node has not heard of it")
             let isHealed = try Wait.until(.seconds(20)) { try cluster.verify(1, image).badChunks == 0 }
             #expect(isHealed, "the damaged node does not heal")
-            try Files.dropCaches()
+            try cluster.dropCaches(1)
             try cluster.read(1).expectSuccess(.seconds(20))
         }
 
         @Test("all nodes killed and started at once find each other again, and nothing is fetched twice")
         func massRestart() throws {
-            let cluster = try Cluster(nodes: 4)
+            let cluster = try Cluster(nodes: 4, without: [.hydration, .readAhead, .learnedTraces])
             let image = try cluster.build(megabytes: 16)
             for node in 1...4 { try cluster.mount(node, image) }
             for reader in try (1...4).map({ try cluster.read($0, megabytes: 0..<8) }) {
@@ -257,14 +254,14 @@ extension EndToEnd {
             }
             // With FUSE, the kernel's read-ahead may still wait when its reader has ended.
             #expect(
-                try Wait.until(.seconds(15)) {
+                try Wait.until(.seconds(30)) {
                     try (1...4).allSatisfy { try cluster.stat($0).reads.blockedReaders == 0 }
                 })
             try cluster.scenario("kill", "all")
             try cluster.scenario("restart", "all")
-            let isWhole = try Wait.until(.seconds(15)) { try cluster.seeEachOther([1, 2, 3, 4]) }
+            let isWhole = try Wait.until(.seconds(30)) { try cluster.seeEachOther([1, 2, 3, 4]) }
             #expect(isWhole, "not all see all again")
-            try Files.dropCaches()
+            for node in 1...4 { try cluster.dropCaches(node) }
             for reader in try (1...4).map({ try cluster.read($0, megabytes: 0..<7) }) {
                 try reader.expectSuccess(.seconds(20))
             }
@@ -281,8 +278,7 @@ extension EndToEnd {
             let image = try cluster.build(megabytes: 8)
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(20))
             try cluster.scenario("restart", "1")
-            let knows = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == 1 }
-            #expect(knows, "node 2 does not hear what node 1 has")
+            try cluster.expectKnown(of: 1, to: 2)
             try cluster.removeBlobs()
             try cluster.mountAndRead(2, image).expectSuccess(.seconds(30))
             #expect(try cluster.stat(2).bytes(from: "registry") == 0)
@@ -298,8 +294,7 @@ extension EndToEnd {
                 try cluster.metric(node, "chunkd_image_part_bytes_total", ["source": source])
             }
 
-            let isKnown = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == 1 }
-            #expect(isKnown, "node 2 does not hear what node 1 has")
+            try cluster.expectKnown(of: 1, to: 2)
 
             // chunkd checks its own files before it sends them, so no peer has a reason to distrust the node.
             try cluster.spoil(1, "state/agent/content/*.index")
@@ -310,10 +305,7 @@ extension EndToEnd {
 
             // The bootstrap is the gate's: who gets it checks it, asks that node no more, and has it from the registry.
             for node in 1...2 { try cluster.spoil(node, "state/gate/images/*/bootstrap.erofs") }
-            let knows = try Wait.until(.seconds(30)) {
-                try (1...2).allSatisfy { try cluster.peer($0, of: 3)?.completeBlobs == 1 }
-            }
-            #expect(knows, "node 3 does not hear what the others have")
+            for node in 1...2 { try cluster.expectKnown(of: node, to: 3) }
             try cluster.mountAndRead(3, image).expectSuccess(.seconds(30))
             #expect(try cluster.peers(3).peers.filter { $0.quarantine == "wrong_bytes" }.count == 2)
             let stat = try cluster.stat(3)

@@ -27,6 +27,7 @@ extension EndToEnd {
 
             // The manifest comes from the registry, everything else from peers, since it is nowhere else.
             try cluster.removeBlobs()
+            for node in 1...3 { try cluster.expectKnown(of: node, to: 4) }
             try cluster.mount(4, image)
             let late = try cluster.read(4)
             #expect(late.wait(atMost: .seconds(90)) == 0, "\(late.log)")
@@ -37,7 +38,8 @@ extension EndToEnd {
 
             let peers = try cluster.peers(4)
             #expect(peers.node == "node-4" && peers.peers.count == 4)
-            #expect(peers.peers.filter { $0.state == "alive" }.count == 3)
+            // A busy machine may have a node suspected for a moment.
+            #expect(try Wait.until(.seconds(30)) { try cluster.seeEachOther([1, 2, 3, 4]) })
             #expect(peers.peers.reduce(0) { $0 + $1.receivedBytes } > 48_000_000)
             // The index has the image's data blob and the record for its metadata.
             #expect(stat.offloadRatio == 1 && stat.indexBlobs == 2)
@@ -84,7 +86,7 @@ extension EndToEnd {
         func traces() throws {
             // There is no read-ahead, so a reader waits for every chunk. The file has fifteen segments. Node 2 is the
             // top of all of them for only 1 file in 32,768, and each run has another file.
-            let cluster = try Cluster(nodes: 2, settings: ["readAhead: {windowMax: 0}"])
+            let cluster = try Cluster(nodes: 2, without: [.readAhead])
             let image = try cluster.build(megabytes: 120)
             // Node 1 is there and reads nothing: it fetches what the rendezvous leaves to it when node 2 asks.
             try cluster.mount(1, image)

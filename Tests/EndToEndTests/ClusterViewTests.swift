@@ -13,7 +13,8 @@ extension EndToEnd {
         @Test("any node sees traffic, images and preheating, but no private name that it cannot pull")
         func seenFromEveryNode() throws {
             // Node 2 is alone in zone b. Node 3 has no registry password.
-            let cluster = try Cluster(nodes: 3, hasPrivateRegistry: true)
+            let cluster = try Cluster(
+                nodes: 3, without: [.hydration, .adaptiveReadAhead], zones: ["a", "b"], hasPrivateRegistry: true)
             for node in 1...3 {
                 let config = cluster.path(node, "config.yaml")
                 let lists = "  public: [\"\(Self.registry)/open/*\"]\\n  unshared: [\"\(Self.registry)/hidden/*\"]"

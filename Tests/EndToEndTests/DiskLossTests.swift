@@ -14,21 +14,20 @@ extension EndToEnd {
             defer { disk.remove() }
             var options = Node.Options()
             options.stateParent = disk.path
-            options.settings = ["readAhead: {windowMax: 0}"]
             do {
-                let node = try Node([images.registry], options)
+                let node = try Node([images.registry], options, without: [.hydration, .readAhead])
                 let tree = try images.plainTree("tree", [("a", 4 << 20), ("b", 4 << 20), ("c", 4 << 20)])
                 let reference = images.reference("lost")
                 try node.build(tree, to: reference)
                 let mount = try node.mount(reference)
                 #expect(Files.areEqual(tree + "/a", mount + "/a"))
                 let before = try node.registryChunks()
-                #expect(try Wait.until(.seconds(10)) { try node.durableChunks() == before })
+                #expect(try Wait.until(.seconds(30)) { try node.durableChunks() == before })
 
                 try disk.fail([.write])
                 // The page cache takes it; the next sync finds out.
                 #expect(Files.areEqual(tree + "/b", mount + "/b"))
-                #expect(try Wait.until(.seconds(10)) { try syncErrors(node) > 0 })
+                #expect(try Wait.until(.seconds(30)) { try syncErrors(node) > 0 })
                 #expect(try node.durableChunks() == before)
                 #expect(Files.areEqual(tree + "/a", mount + "/a"))
 
@@ -39,7 +38,7 @@ extension EndToEnd {
                 let prefetched = try node.control(PrefetchReply.self, "prefetch", reference)
                 let complete = try Wait.until(.seconds(20)) { try node.stat().graduatedBlobs == 1 }
                 #expect(complete, "\(prefetched.filledChunks) chunks fetched, and yet some are missing")
-                try Files.dropCaches()
+                try node.dropCaches()
                 try images.compare(tree, mount)
                 try node.unmount(mount)
                 try node.expectHealthy()

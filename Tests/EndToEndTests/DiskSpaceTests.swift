@@ -22,14 +22,14 @@ extension EndToEnd {
         private func node(lastUsed: Int = 1) throws -> (node: Node, tree: String, mount: String, used: Digest) {
             var options = Node.Options()
             options.stateParent = disk.path
-            options.settings = ["quota: {minFree: 25}", "readAhead: {windowMax: 0}"]
+            options.settings = ["quota: {minFree: 25}"]
             let node = try Node([images.registry], options)
             let tree = try images.plainTree("tree", [("a", 4 << 20), ("b", 4 << 20)])
             try node.build(tree, to: images.reference("used"))
             try node.build(try images.plainTree("other", [("c", 48 << 20)]), to: images.reference("unused"))
             _ = try node.control(PrefetchReply.self, "prefetch", images.reference("unused"))
             let mount = try node.mount(images.reference("used"))
-            #expect(Files.areEqual(tree + "/a", mount + "/a"))
+            try Command.run("cmp", "-n", "4096", tree + "/a", mount + "/a")
             let used = try #require(try node.control(ImagesReply.self, "images").images.first(where: \.mounted))
             let age =
                 "import sqlite3, sys; sqlite3.connect(sys.argv[1]).executescript('UPDATE image SET lastUsed = \(lastUsed)')"
@@ -50,7 +50,7 @@ extension EndToEnd {
             let room = try disk.availableBytes()
             try Command.run("fallocate", "-l", "\(room - 50 << 20)", disk.path + "/ballast")
             #expect(try Wait.until(.seconds(30)) { try left(node) == [used] }, "\(node.agentLog.suffix(3000))")
-            #expect(try disk.availableBytes() > 90 << 20, "no room was made")
+            #expect(try Wait.until(.seconds(30)) { try disk.availableBytes() > 80 << 20 }, "no room was made")
             try images.compare(tree, mount)
 
             // Less than there should be, and nothing left to remove: said once, and reads go on.

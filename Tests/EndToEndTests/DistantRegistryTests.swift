@@ -6,7 +6,7 @@ extension EndToEnd {
     struct DistantRegistry {
         @Test("scattered reads bring their neighbors, and concurrent readers get the right bytes")
         func adaptive() throws {
-            let cluster = try Cluster(nodes: 1, settings: ["readAhead: {adaptive: true}"])
+            let cluster = try Cluster(nodes: 1)
             let image = try cluster.build(megabytes: 64)
             try cluster.scenario("delay", "registry", "100")
             try cluster.mount(1, image)

@@ -1,4 +1,3 @@
-import FoundationEssentials
 import Glibc
 import LinuxSystem
 import TestSupport
@@ -20,10 +19,11 @@ final class Images {
     let scratch: ScratchDirectory
     let seed: UInt64
 
-    init(seed: UInt64 = SeededGenerator.seedOfThisRun(environment: ProcessInfo.processInfo.environment)) throws {
+    /// The default registry has TLS and a password.
+    init(seed: UInt64 = SeededGenerator.seedOfThisRun(), registry: RegistryFixture? = nil) throws {
         print("seed \(seed) (CHUNKD_TEST_SEED repeats it)")
         self.seed = seed
-        registry = try RegistryFixture.start(tls: true, auth: .password)
+        self.registry = try registry ?? RegistryFixture.start(tls: true, auth: .password)
         scratch = try ScratchDirectory("images")
     }
 
@@ -57,11 +57,6 @@ final class Images {
 
 /// Functions of the tests for files and caches.
 enum Files {
-    /// Drops every clean page of the machine, so that the next read of a mount reaches its file system.
-    static func dropCaches() throws {
-        try Command.run("sh", "-c", "echo 3 >/proc/sys/vm/drop_caches")
-    }
-
     /// Reads a file to its end; its bytes, or the errno.
     static func read(_ path: String) -> Result<[UInt8], SystemError> {
         Result { () throws(SystemError) in try File(path: path, flags: O_RDONLY).contents(limit: 1 << 30) }
@@ -70,7 +65,7 @@ enum Files {
     /// Whether both can be read and hold the same.
     static func areEqual(_ a: String, _ b: String) -> Bool {
         guard case .success(let one) = read(a), case .success(let other) = read(b) else { return false }
-        return one == other
+        return one.count == other.count && memcmp(one, other, one.count) == 0
     }
 
     /// Inverts one bit of a file.

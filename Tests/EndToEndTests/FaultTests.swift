@@ -72,7 +72,6 @@ extension EndToEnd {
             let images = try Images()
             var options = Node.Options()
             options.settings = ["fetch: {deadline: 3s}", "gate: {deadline: 5s}"]
-            options.gateArguments = ["--deadline", "5s"]
             let node = try Node([images.registry], options)
             let tree = try images.plainTree("tree", [("here", 1 << 20), ("not-here", 24 << 20)])
             let reference = images.reference("away")
@@ -81,7 +80,7 @@ extension EndToEnd {
             #expect(Files.areEqual(tree + "/here", mount + "/here"))
             images.registry.stop()
 
-            try Files.dropCaches()
+            try node.dropCaches()
             #expect(Files.areEqual(tree + "/here", mount + "/here"))
             #expect(try Command.run("ls", "-la", mount).contains("not-here"))
             let offsets: [UInt64] = [20 << 20]
@@ -98,8 +97,7 @@ extension EndToEnd {
         func faultsAndEvents() throws {
             let images = try Images()
             var options = Node.Options()
-            options.settings = ["fetch: {deadline: 6s}", "gate: {deadline: 8s}"]
-            options.gateArguments = ["--deadline", "8s"]
+            options.settings = ["fetch: {deadline: 10s}", "gate: {deadline: 12s}"]
             let node = try Node([images.registry], options)
             let tree = try images.plainTree("tree", [("file", 4 << 20)])
             let reference = images.reference("blocked")
@@ -113,7 +111,7 @@ extension EndToEnd {
                 logFile: node.scratch.appending("dd.log"))
             let registry = "registry/" + reference.prefix { $0 != "/" }
             var seen: [BlockedReader] = []
-            let named = Wait.until(.seconds(5)) {
+            let named = Wait.until(.seconds(9)) {
                 seen = (try? node.control(FaultsReply.self, "faults").blocked) ?? []
                 return seen.contains { $0.pid == UInt32(reader.pid) && $0.asked == [registry] }
             }

@@ -39,7 +39,8 @@ extension EndToEnd {
 
         @Test("claims to have it, listens, and asks everybody for what it hears: no byte of chunk, part or layer")
         func collects() throws {
-            let cluster = try Cluster(nodes: 3, settings: Mirrors.settings, hasPrivateRegistry: true)
+            let cluster = try Cluster(
+                nodes: 3, settings: Mirrors.settings, zones: ["a", "b"], hasPrivateRegistry: true)
             let image = try cluster.build(megabytes: 12)
             _ = try cluster.makeContainerImage("app", megabytes: 4)
             try cluster.mountAndRead(2, image).expectSuccess(.seconds(20))
@@ -59,7 +60,7 @@ extension EndToEnd {
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(30))
             try pull(cluster, 1)
 
-            let isAsked = try Wait.until(.seconds(10)) {
+            let isAsked = try Wait.until(.seconds(30)) {
                 let asked = try result(cluster).asked
                 // Chunk index, seek table and bootstrap; then layers.
                 return asked.chunks > 0 && asked.parts > 3

@@ -51,7 +51,7 @@ extension EndToEnd {
             let before = try node.stat()
             #expect(before.images.first?.blobs.first?.graduated == true)
 
-            try Files.dropCaches()
+            try node.dropCaches()
             try images.compare(tree, mount)
             #expect(try node.stat().reads.events == before.reads.events, "a graduated blob raised events")
             try node.expectHealthy()
@@ -60,8 +60,8 @@ extension EndToEnd {
         @Test("a partly read image has only what was read")
         func lazy() throws {
             let images = try Images()
-            let node = try Node([images.registry])
-            let tree = try images.plainTree("tree", [("large", 64 << 20), ("small", 65_536), ("other", 32 << 20)])
+            let node = try Node([images.registry], without: [.hydration, .adaptiveReadAhead])
+            let tree = try images.plainTree("tree", [("large", 16 << 20), ("small", 65_536), ("other", 8 << 20)])
             let reference = images.reference("lazy")
             try node.build(tree, to: reference)
             let mount = try node.mount(reference)
@@ -110,7 +110,7 @@ extension EndToEnd {
 
             let before = try node.stat()
             let again = try node.mount(reference)
-            try Files.dropCaches()
+            try node.dropCaches()
             try images.compare(tree, again)
             #expect(try node.stat().bytesFetched == before.bytesFetched)
             try node.expectHealthy()

@@ -6,12 +6,13 @@ import Testing
 extension EndToEnd {
     @Suite("Lazy indexes cost few requests, and are found among others")
     struct IndexLookups {
-        private func node(_ registry: IndexRegistry, trusting signer: IndexSigner) throws -> Node {
+        private func node(_ registry: IndexRegistry, trusting signer: IndexSigner, without features: [Feature] = [])
+            throws -> Node
+        {
             var options: Node.Options = Node.Options()
-            options.replaysTraces = true
             options.plainRegistries = [registry.host]
             options.gateArguments = ["--indexers", signer.authority]
-            return try Node([], options)
+            return try Node([], options, without: features)
         }
 
         private func metric(_ node: Node, _ name: String, _ label: String? = nil) throws -> Double {
@@ -31,13 +32,13 @@ extension EndToEnd {
             let replays: Double = try metric(node, "chunkd_trace_replays_total")
             try registry.takeRequests()
             let mount: String = try node.mount(image)
+            #expect(
+                try (node.stat().images.first?.residentChunks == 0) == (result == "found"), sourceLocation: location)
             try #require(try Wait.until(.seconds(20)) { try metric(node, "chunkd_trace_replays_total") > replays })
             let requests: [String] = try registry.takeRequests()
             #expect(
                 try metric(node, "chunkd_lazy_index_lookups_total", result) == lookups + 1,
                 "\(node.agentLog.suffix(1500))", sourceLocation: location)
-            #expect(
-                try (node.stat().images.first?.residentChunks == 0) == (result == "found"), sourceLocation: location)
             for number in 0..<layers {
                 let text: String = TemporaryDirectory.text(of: "\(mount)/data\(number)")
                 #expect(text == IndexRegistry.contents(ofLayer: number), sourceLocation: location)
@@ -54,7 +55,7 @@ extension EndToEnd {
             let (registry, signer): (IndexRegistry, IndexSigner) = (try IndexRegistry(), try IndexSigner())
             let image: String = try registry.addImage("app", layers: 20)
             try signer.index(image)
-            let node: Node = try node(registry, trusting: signer)
+            let node: Node = try node(registry, trusting: signer, without: [.hydration])
             let requests: [String] = try start(image, layers: 20, on: node, registry, expecting: "found")
             // Manifest, config, referrers, the index's manifest, and its pack.
             #expect(requests.count == 5 && listings(requests) == 1, "\(requests)")
@@ -138,7 +139,7 @@ extension EndToEnd {
 
         @Test("config, index and trace come from a peer, also one that shares base layers or has restarted")
         func manifestOnly() throws {
-            let cluster: Cluster = try Cluster(nodes: 2, hasPrivateRegistry: true)
+            let cluster: Cluster = try Cluster(nodes: 2, without: [.hydration], hasPrivateRegistry: true)
             let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 2)
             try Command.run(Programs.path("chunkctl"), "pki", "issue", cluster.authority, "pipeline", "--indexer")
             for reference in [image.base, image.ordinary] {

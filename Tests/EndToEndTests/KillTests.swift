@@ -16,9 +16,9 @@ extension EndToEnd {
             let original: String
             let mounted: String
 
-            init(_ options: Node.Options = Node.Options()) throws {
+            init(_ options: Node.Options = Node.Options(), without features: [Feature] = []) throws {
                 images = try Images()
-                node = try Node([images.registry], options)
+                node = try Node([images.registry], options, without: features)
                 let tree = try images.plainTree("tree", [("file", Kills.fileSize)])
                 let reference = images.reference("kills")
                 try node.build(tree, to: reference)
@@ -69,22 +69,23 @@ extension EndToEnd {
             let clock = try SteppedClock()
             var options = Node.Options()
             options.agentEnvironment = clock.environment
-            // Read ahead, the second half would be here before it is asked for.
-            options.settings = ["readAhead: {windowMax: 0}"]
-            let scene = try Scene(options)
-            let half = Self.fileSize / 2
-            for (start, ahead) in [(0, 86_400), (half, 0)] {
-                let offsets = Readers.spread(20, over: half).map { $0 + UInt64(start) }
-                scene.images.registry.pause()
-                let readers = try Readers(scene.mounted, offsets: offsets)
-                #expect(try Wait.until(.seconds(30)) { try scene.node.stat().reads.blockedReaders > 0 })
+            let images = try Images()
+            let node = try Node([images.registry], options)
+            let offsets = Readers.spread(20, over: 8 << 20)
+            for (number, ahead) in [86_400, 0].enumerated() {
+                let tree = try images.plainTree("tree-\(number)", [("file", 8 << 20)], salt: UInt64(number))
+                try node.build(tree, to: images.reference("step-\(number)"))
+                let mount = try node.mount(images.reference("step-\(number)"))
+                images.registry.pause()
+                let readers = try Readers(mount + "/file", offsets: offsets)
+                #expect(try Wait.until(.seconds(30)) { try node.stat().reads.blockedReaders > 0 })
                 try clock.set(secondsAhead: ahead)
-                scene.images.registry.resume()
+                images.registry.resume()
                 let outcomes = try #require(readers.wait(.seconds(60)), "\(readers.done) of 20 readers finished")
-                #expect(try outcomes == Readers.expected(scene.original, offsets: offsets))
+                #expect(try outcomes == Readers.expected(tree + "/file", offsets: offsets))
             }
-            #expect(try scene.node.stat().errors.isEmpty)
-            try scene.node.expectHealthy()
+            #expect(try node.stat().errors.isEmpty)
+            try node.expectHealthy()
         }
 
         @Test("the gate's child killed with readers blocked: right bytes or EIO, and then right bytes")
@@ -121,10 +122,7 @@ extension EndToEnd {
 
         @Test("everything killed with the mount in place: nothing durable is fetched again")
         func restart() throws {
-            var options = Node.Options()
-            // Reading ahead would fetch what was never read.
-            options.settings = ["readAhead: {windowMax: 0}"]
-            let scene = try Scene(options)
+            let scene = try Scene(without: [.hydration, .readAhead])
             let offsets = Readers.spread(60, over: Self.fileSize / 2)
             let expected = try Readers.expected(scene.original, offsets: offsets)
             #expect(try Readers(scene.mounted, offsets: offsets).wait(.seconds(60)) == expected)
@@ -139,7 +137,7 @@ extension EndToEnd {
             #expect(Wait.until(.seconds(20)) { scene.node.gateChildPid.map { $0 != child } ?? false })
             try scene.node.startAgent()
 
-            try Files.dropCaches()
+            try scene.node.dropCaches()
             #expect(try Readers(scene.mounted, offsets: offsets).wait(.seconds(60)) == expected)
             let stat = try scene.node.stat()
             #expect(stat.reads.hits > 0 && stat.reads.misses == 0, "\(stat.reads)")
@@ -159,7 +157,7 @@ extension EndToEnd {
 
         @Test("1,000 readers of one chunk cost one fetch")
         func oneChunk() throws {
-            let scene = try Scene()
+            let scene = try Scene(without: [.hydration, .adaptiveReadAhead])
             let offsets = (0..<1000).map { UInt64($0 % 16 * 4096) }
             let readers = try Readers(scene.mounted, offsets: offsets)
             let outcomes = try #require(readers.wait(.seconds(60)))

@@ -62,15 +62,16 @@ extension EndToEnd {
             try Command.run("find", registry.dataDirectory, "-path", "*/\(digest)/data", "-delete")
         }
 
-        private func node(_ settings: [String] = [], on disk: LoopFileSystem? = nil, through host: String? = nil) throws
-            -> Node
-        {
+        private func node(
+            _ settings: [String] = [], on disk: LoopFileSystem? = nil, through host: String? = nil,
+            without features: [Feature] = []
+        ) throws -> Node {
             var options = Node.Options()
             options.settings = settings
             if let disk { options.stateParent = disk.path }
             options.plainRegistries = [host ?? registry.host]
             options.gateArguments = ["--indexers", authority + "/ca.crt"]
-            return try Node([], options)
+            return try Node([], options, without: features)
         }
 
         private func isRight(_ file: String, in mount: String) -> Bool {
@@ -107,7 +108,7 @@ extension EndToEnd {
 
         @Test("a layer is still read in parts when other images have it in other compressions")
         func recompressed() throws {
-            let node = try node()
+            let node = try node(without: [.hydration, .adaptiveReadAhead])
             let first = try push("first:1", megabytes: 24, by: "gzip -1")
             let early = try node.mount(first)
             let mount = try node.mount(try push("second:1", megabytes: 24, by: "gzip -9"))
@@ -120,7 +121,7 @@ extension EndToEnd {
 
         @Test("places that lead to other bytes cost one read of the layer, and the registry is not blamed")
         func shiftedPlaces() throws {
-            let node = try node()
+            let node = try node(without: [.hydration, .adaptiveReadAhead])
             let mount = try node.mount(try push("app:1", megabytes: 24, by: "gzip -1"))
             try node.killAgent()
             let path = try Command.run("find", node.stateDirectory + "/agent/content", "-name", "*.places").dropLast()
@@ -149,39 +150,24 @@ extension EndToEnd {
 
         @Test("after one wrong answer of the registry a layer is still read in parts")
         func oneWrongAnswer() throws {
-            let script = """
-                import http.server, sys, urllib.request
-                class Proxy(http.server.BaseHTTPRequestHandler):
-                    lies = 1
-                    def do_GET(self):
-                        request = urllib.request.Request(f"http://{sys.argv[2]}{self.path}", headers=dict(self.headers))
-                        try: answer = urllib.request.urlopen(request)
-                        except urllib.error.HTTPError as error: answer = error
-                        body = answer.read()
-                        if answer.status == 206 and len(body) > 100_000 and Proxy.lies:
-                            Proxy.lies, body = 0, body[:-70_000] + bytes(70_000)
-                            print("lied")
-                        self.send_response(answer.status)
-                        for name, value in answer.headers.items(): self.send_header(name, value)
-                        self.end_headers()
-                        self.wfile.write(body)
-                http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Proxy).serve_forever()
-                """
-            let proxy = try PythonServer.start(script, arguments: [registry.host])
+            let proxy = try PythonServer.start(module: "corrupting_proxy", arguments: [registry.host])
             defer { proxy.stop() }
             _ = try push("app:1", megabytes: 24, by: "gzip -1")
-            let node = try node(through: proxy.host)
+            let node = try node(through: proxy.host, without: [.hydration, .adaptiveReadAhead])
             let mount = try node.mount(proxy.host + "/app:1")
             for file in ["a/020", "a/023", "a/017"] { #expect(isRight(file, in: mount)) }
-            #expect(proxy.log.contains("lied"))
+            #expect(proxy.log.contains("corrupted"))
             #expect(try fetched(node) < 10 << 20)
         }
 
         @Test("a mounted image does not depend on the blob of an unused one in its repository")
         func neighbour() throws {
             let node = try node()
-            let mount = try node.mount(try push("app:1", megabytes: 4, by: "gzip"))
-            try node.unmount(try node.mount(try push("app:2", megabytes: 4, by: "zstd")))
+            let (used, unused) = (
+                try push("app:1", megabytes: 4, by: "gzip"), try push("app:2", megabytes: 4, by: "zstd")
+            )
+            let mount = try node.mount(used)
+            try node.unmount(try node.mount(unused))
             try loseLastLayer()
             #expect(isRight("a/002", in: mount))
         }

@@ -14,7 +14,7 @@ extension EndToEnd {
 
         @Test("a later node fetches what the first one read, without a reader or a command", arguments: [false, true])
         func laterNode(isNative: Bool) throws {
-            let cluster = try Cluster(nodes: 2, settings: ["readAhead: {windowMax: 0}"], hasPrivateRegistry: true)
+            let cluster = try Cluster(nodes: 2, without: [.hydration, .readAhead], hasPrivateRegistry: true)
             let image = try cluster.makeContainerImage("app", megabytes: 16)
             let reference = isNative ? image.converted : image.ordinary
             if !isNative { try cluster.index(reference, on: 1) }

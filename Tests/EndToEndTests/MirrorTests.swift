@@ -114,8 +114,7 @@ extension EndToEnd {
         func killed() async throws {
             let (cluster, runtimes) = try scene(nodes: 1)
             let image = try cluster.makeContainerImage("app", megabytes: 24)
-            // Three seconds at least.
-            try cluster.scenario("rate", "registry", "64mbit")
+            try cluster.throttleRegistry()
             let pulling = Task { try await runtimes[0].pull(image.ordinary) }
             let new = cluster.path(1, "state/agent/mirror/new")
             let isUnderWay = await Self.off {
@@ -128,8 +127,8 @@ extension EndToEnd {
             }
             #expect(isUnderWay, "the large layer does not go through the mirror")
             try cluster.scenario("kill", "1")
+            try cluster.releaseRegistry()
             _ = try await pulling.value
-            try cluster.scenario("rate", "registry", "off")
             try await runtimes[0].removeImage(image.ordinary)
             _ = try await runtimes[0].pull(image.ordinary)
             let pod = try await runtimes[0].runPod("pod")

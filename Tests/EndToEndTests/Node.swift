@@ -14,15 +14,12 @@ final class Node {
         var stateParent = "/var/tmp"
         /// Lines of the configuration file beside those the fixture writes.
         var settings: [String] = []
+        /// Options of chunkgate beside those that follow from the configuration.
         var gateArguments: [String] = []
         /// Variables of chunkd's environment.
         var agentEnvironment: [String: String] = [:]
         /// Further registries, `HOST:PORT`, over plain HTTP and without a password.
         var plainRegistries: [String] = []
-        /// Fetch the rest in the background. Off, so that counters say what a test did.
-        var hydrates = false
-        /// Look for access traces. Off for the same reason.
-        var replaysTraces = false
     }
 
     let scratch: ScratchDirectory
@@ -38,7 +35,7 @@ final class Node {
     private var mountCount = 0
 
     /// Makes a node that knows these registries, and starts it.
-    init(_ registries: [RegistryFixture], _ options: Options = Options()) throws {
+    init(_ registries: [RegistryFixture], _ options: Options = Options(), without features: [Feature] = []) throws {
         self.options = options
         scratch = try ScratchDirectory("node")
         state = try ScratchDirectory("state", in: options.stateParent)
@@ -46,7 +43,7 @@ final class Node {
         runDirectory = scratch.appending("run")
         configFile = scratch.appending("config.yaml")
         metricsPort = try Ports.free()
-        try writeConfiguration(registries)
+        try writeConfiguration(registries, features.map(\.optOut))
         try startGate()
         try startAgent()
     }
@@ -68,7 +65,8 @@ final class Node {
     var gateChildPid: pid_t? { ProcessStatus(gatePid)?.children.first }
 
     func startGate() throws {
-        let arguments = ["--state-dir", stateDirectory, "--run-dir", runDirectory, "--agent-user", "chunkd"]
+        let arguments = try Command.run(Programs.path("chunkctl"), "gate-options", "--config", configFile)
+            .split(whereSeparator: \.isWhitespace).map(String.init)
         let process = try ProcessFixture(
             [Programs.path("chunkgate")] + arguments + options.gateArguments, logFile: scratch.appending("gate.log"))
         gateProcess = process
@@ -177,12 +175,20 @@ final class Node {
         targets.removeAll { $0 == target }
     }
 
+    /// Makes the next read of each mount reach chunkgate and the disk.
+    func dropCaches() throws { try CachedPages.drop(beneath: stateDirectory + "/gate") }
+
     // MARK: Expectations
 
     /// Conditions that must hold at the end of every test: no self-events, no gap, and nothing of ours in the way of a
     /// reader.
     func expectHealthy(location: SourceLocation = #_sourceLocation) throws {
-        let stat = try stat()
+        var stat = try stat()
+        // With FUSE, the kernel's read-ahead may still wait when its reader has ended.
+        _ = try Wait.until(.seconds(20)) {
+            if stat.reads.blockedReaders > 0 { stat = try self.stat() }
+            return stat.reads.blockedReaders == 0
+        }
         #expect(stat.integrity.selfEvents == 0, "chunkgate raised events itself", sourceLocation: location)
         #expect(!stat.integrity.integrityGap, sourceLocation: location)
         #expect(stat.reads.blockedReaders == 0, sourceLocation: location)
@@ -216,20 +222,12 @@ final class Node {
         }
     }
 
-    private func writeConfiguration(_ registries: [RegistryFixture]) throws {
+    private func writeConfiguration(_ registries: [RegistryFixture], _ optOuts: [String]) throws {
         var lines = [
             "stateDir: \(stateDirectory)", "runDir: \(runDirectory)",
             "metrics: {address: \"127.0.0.1:\(metricsPort)\"}",
-            "hydrate: {enabled: \(options.hydrates), delay: 0s}", "trace: {replay: \(options.replaysTraces)}",
         ]
-        // Off unless a test says so: a full disk of this machine must not matter.
-        if !options.settings.contains(where: { $0.hasPrefix("quota:") }) { lines.append("quota: {minFree: 0}") }
-        if !options.settings.contains(where: { $0.hasPrefix("scrub:") }) { lines.append("scrub: {enabled: false}") }
-        // A loaded CPU looks like a distant registry, and would change what is downloaded.
-        if !options.settings.contains(where: { $0.hasPrefix("readAhead:") }) {
-            lines.append("readAhead: {adaptive: false}")
-        }
-        lines += options.settings
+        lines += optOuts + options.settings
         lines.append("registries:")
         for registry in registries {
             lines.append("  \"\(registry.host)\":")

@@ -122,7 +122,9 @@ extension EndToEnd {
             let node = try Node([images.registry])
             let output = try node.control(["doctor"])
             #expect(output.status == 0, "\(output.text)\(output.errors)")
-            for word in ["kernel", "fanotify", "EROFS", EngineChoice.isFuse ? "reads by fuse" : "reads by fanotify"] {
+            for word in [
+                "kernel", "fanotify", "EROFS", EngineChoice.isFuse ? "; fanotify is faster" : "fanotify: the fastest",
+            ] {
                 #expect(output.text.lowercased().contains(word.lowercased()), "no check of \(word)")
             }
         }

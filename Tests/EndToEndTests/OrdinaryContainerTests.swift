@@ -41,8 +41,7 @@ extension EndToEnd.Containers {
             func fetch(_ reference: String, on node: Int, from holder: Int) throws {
                 // The pieces of node 1's whole pull count as one more blob.
                 let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count + (holder == 1 ? 1 : 0)
-                let knows = try Wait.until(.seconds(30)) { try cluster.peer(holder, of: node)?.completeBlobs == blobs }
-                #expect(knows, "node \(node) does not hear what node \(holder) has")
+                try cluster.expectKnown(blobs: blobs, of: holder, to: node)
                 try cluster.exec(node, "prefetch", reference)
                 #expect(try cluster.stat(node).bytes(from: "peer") >= 16 << 20)
                 #expect(try cluster.stat(node).bytes(from: "registry") == 0)
@@ -61,8 +60,7 @@ extension EndToEnd.Containers {
             try cluster.exec(1, "image", "rm", image.ordinary)
             // The pieces of the whole pull count as one more blob.
             let blobs = try cluster.stat(1).images.flatMap(\.blobs).count + 1
-            let knows = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.completeBlobs == blobs }
-            #expect(knows, "node 2 does not hear what node 1 has")
+            try cluster.expectKnown(blobs: blobs, of: 1, to: 2)
             try cluster.exec(2, "prefetch", image.converted)
             #expect(try cluster.stat(2).bytes(from: "peer") >= 16 << 20)
         }
@@ -70,9 +68,10 @@ extension EndToEnd.Containers {
         @Test("a pull that takes longer than one progress interval is waited for")
         func slowly() async throws {
             let cluster = try Cluster(nodes: 1, settings: ["snapshotter: {enabled: true}"])
-            let image = try cluster.makeContainerImage("app", megabytes: 16)
+            let image = try cluster.makeContainerImage("app", megabytes: 4)
             let runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
-            try cluster.scenario("rate", "registry", "5mbit")
+            // 5 MB take more than the 20 s of the interval.
+            try cluster.scenario("rate", "registry", "1500kbit")
             try await runtime.pull(image.ordinary)
             #expect(try cluster.metric(1, "chunkd_container_images_total", ["result": "pulling"]) >= 1)
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 3, "containerd took layers")
@@ -123,10 +122,12 @@ extension EndToEnd.Containers {
 
         @Test("a container starts before the layers have come, and reads and writes what it should")
         func lazily() async throws {
+            try cluster.throttleRegistry()
             try await runtime.pull(image.ordinary)
             let container = try await start("first", of: image.ordinary)
             let fetched = try cluster.stat(1).sources.reduce(0) { $0 + $1.bytes }
             #expect(fetched < 8 << 20, "a shell was started, and \(fetched) bytes fetched")
+            try cluster.releaseRegistry()
             // Manifest and config.
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 3, "containerd took layers")
             try await expectFiles(image.sums, in: container)
@@ -185,10 +186,13 @@ extension EndToEnd.Containers {
 
         @Test("after a power cut, containers of an image that has not come whole start, and fetch the rest")
         func powerCut() async throws {
+            try cluster.throttleRegistry()
             try await runtime.pull(image.ordinary)
             _ = try await start("first", of: image.ordinary)
+            try cluster.pauseRegistry()
             try cluster.script("containerd", ["stop", "1"])
             try cluster.scenario("reboot", "1")
+            try cluster.releaseRegistry()
             try cluster.scenario("restart", "1")
             let runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
             let pod = try await runtime.runPod("later")

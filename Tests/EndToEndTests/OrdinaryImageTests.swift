@@ -20,8 +20,8 @@ extension EndToEnd {
 
             /// - Parameter files: names and sizes; none for a tree with all that a file system can have.
             init(_ files: [(name: String, bytes: Int)] = []) throws {
-                images = try Images()
-                registry = try RegistryFixture.start()
+                images = try Images(registry: try RegistryFixture.start())
+                registry = images.registry
                 tree = files.isEmpty ? try images.sampleTree("tree") : try images.plainTree("tree", files)
                 reference = "\(registry.host)/test/ordinary:1"
                 authority = images.scratch.appending("pki")
@@ -37,13 +37,13 @@ extension EndToEnd {
             }
 
             func node(
-                trusting authority: String? = nil, registry other: RegistryFixture? = nil, replayingTraces: Bool = false
+                trusting authority: String? = nil, registry other: RegistryFixture? = nil,
+                without features: [Feature] = []
             ) throws -> Node {
                 var options = Node.Options()
-                options.replaysTraces = replayingTraces
                 options.plainRegistries = [(other ?? registry).host]
                 options.gateArguments = ["--indexers", (authority ?? self.authority) + "/ca.crt"]
-                return try Node([], options)
+                return try Node([], options, without: features)
             }
 
             func index() throws {
@@ -81,6 +81,14 @@ extension EndToEnd {
             }
             guard case .reply(let errno, _, _) = last else { return nil }
             return errno
+        }
+
+        /// Waits until the largest layer is complete and matches its digest. No reader needs the one beneath the whiteout.
+        private static func expectProven(_ node: Node, location: SourceLocation = #_sourceLocation) throws {
+            let isProven = try Wait.until(.seconds(30)) {
+                try node.stat().images.flatMap(\.blobs).max { $0.rawBytes < $1.rawBytes }?.graduated == true
+            }
+            #expect(isProven, "\(node.gateLog.suffix(2000))", sourceLocation: location)
         }
 
         @Test("a reload preheats it, and it can then be read without the registry", arguments: [false, true])
@@ -131,7 +139,7 @@ extension EndToEnd {
 
             try node.killAgent()
             try node.startAgent()
-            try Files.dropCaches()
+            try node.dropCaches()
             try source.compare(mount)
 
             try node.unmount(mount)
@@ -147,7 +155,7 @@ extension EndToEnd {
             }
             let found = try node.control(["verify", source.reference])
             #expect(found.status == 1, "damage was not found: \(found.text)")
-            try Files.dropCaches()
+            try node.dropCaches()
             try source.compare(mount)
             try node.expectHealthy()
         }
@@ -164,11 +172,8 @@ extension EndToEnd {
             let explained = try node.control(["explain", source.reference])
             #expect(explained.text.contains("\"/data/"), "no file is named: \(explained.text)\(explained.errors)")
             try source.compare(mount)
-            // No file of the layer beneath the whiteout is read, so that layer does not become complete.
-            #expect(
-                try Wait.until(.seconds(20)) { try node.stat().graduatedBlobs == 1 },
-                "the layer was not proven: \(node.gateLog.suffix(2000))")
-            try Files.dropCaches()
+            try Self.expectProven(node)
+            try node.dropCaches()
             try source.compare(mount)
             try node.expectHealthy()
         }
@@ -184,7 +189,7 @@ extension EndToEnd {
             if [.lazyFirst, .builtThenLazy].contains(order) { try source.index() }
             var references = [source.reference, built]
             if [.builtThenWhole, .builtThenLazy].contains(order) { references.reverse() }
-            let node = try source.node()
+            let node = try source.node(without: [.hydration])
             let first = try node.mount(references[0])
             try source.compare(first)
             let fetched = try node.registryChunks()
@@ -197,7 +202,7 @@ extension EndToEnd {
             #expect(try node.control(["image", "rm", references[0]]).status == 0)
             try node.killAgent()
             try node.startAgent()
-            try Files.dropCaches()
+            try node.dropCaches()
             try source.compare(second)
             #expect(try node.registryChunks() == 0)
             try node.unmount(second)
@@ -220,8 +225,7 @@ extension EndToEnd {
             try node.unmount(other)
             #expect(try node.control(["image", "rm", gone]).status == 0)
             try source.compare(mount)
-            #expect(
-                try Wait.until(.seconds(20)) { try node.stat().graduatedBlobs == 1 }, "\(node.gateLog.suffix(2000))")
+            try Self.expectProven(node)
             try node.expectHealthy()
         }
 
@@ -286,7 +290,7 @@ extension EndToEnd {
         @Test("a digest that stands for an image and its index mounts lazily, from a registry that lists no index")
         func pinned() throws {
             struct Made: Decodable { var imageIndexDigest: Digest }
-            let source = try Source()
+            let source = try Source([("file", 1 << 20)])
             let text = try source.control([
                 "image", "index", source.reference, "--in-index", "--plain-http", "--cert",
                 source.authority + "/pipeline.crt",
@@ -314,7 +318,7 @@ extension EndToEnd {
             }
             let source = try Source([("read", 3 << 20), ("unread", 24 << 20)])
             try source.index()
-            let node = try source.node(replayingTraces: true)
+            let node = try source.node(without: [.hydration, .adaptiveReadAhead])
             let file = node.scratch.appending("app.trace")
             let target = try node.scratch.makeDirectory("recorded")
             let mount = "\(Programs.path("chunkctl")) mount --config \(node.configFile) \(source.reference) \(target)"
@@ -386,7 +390,7 @@ extension EndToEnd {
 
         @Test("an index of an unknown authority is not believed: the image comes as a whole")
         func untrusted() throws {
-            let source = try Source()
+            let source = try Source([("file", 1 << 20)])
             try source.index()
             let other = source.images.scratch.appending("other")
             try source.control(["pki", "init", other, "--trust-domain", "test.local"])

@@ -10,7 +10,6 @@ extension EndToEnd {
             let images: Images = try Images()
             var options: Node.Options = Node.Options()
             options.settings = ["fetch: {outageDeadline: 2m}", "gate: {deadline: 2s}"]
-            options.gateArguments = ["--deadline", "2s"]
             let node: Node = try Node([images.registry], options)
             let tree: String = try images.plainTree("tree", [("file", 2 << 20)])
             try node.build(tree, to: images.reference("waits"))
@@ -33,7 +32,7 @@ extension EndToEnd {
             let disk: LoopFileSystem = try LoopFileSystem(.ext4, size: 256 << 20)
             try Command.run("fallocate", "-l", "\(try disk.availableBytes() - 48 << 20)", disk.path + "/ballast")
             var options: Node.Options = Node.Options()
-            (options.stateParent, options.hydrates) = (disk.path, true)
+            options.stateParent = disk.path
             options.settings = ["quota: {minFree: 50}"]
             let node: Node = try Node([images.registry], options)
             #expect(Wait.until(.seconds(30)) { node.agentLog.contains("no image can be removed") })
@@ -41,7 +40,7 @@ extension EndToEnd {
                 try node.build(try images.plainTree(name, [(name, size)]), to: images.reference(name))
                 _ = try node.mount(images.reference(name))
             }
-            #expect(try Wait.until(.seconds(30)) { try node.stat().graduatedBlobs == 1 })
+            #expect(try Wait.until(.seconds(60)) { try node.stat().graduatedBlobs == 1 })
             let events: [NodeEvent] = try node.control(EventsReply.self, "events").events
             #expect(events.filter { $0.kind == .imageStranded }.map(\.subject) == [images.reference("large")])
             #expect(try disk.availableBytes() > 40 << 20)

@@ -132,8 +132,7 @@ extension EndToEnd {
             let second = try RegistryFixture.start()
             var options = Node.Options()
             options.plainRegistries = [second.host]
-            options.settings = ["readAhead: {windowMax: 0}"]
-            let node = try Node([images.registry], options)
+            let node = try Node([images.registry], options, without: [.hydration, .readAhead])
             let tree = try images.plainTree("tree", [("file", 16 << 20)])
             try node.build(tree, to: images.reference("app"))
             try node.build(tree, to: "\(second.host)/copy/app:1")

@@ -48,9 +48,11 @@ extension EndToEnd.Containers {
             let node = try await Lazy(megabytes: 24)
             let (cluster, runtime) = (node.cluster, node.runtime)
             let empty = try cluster.stored(1)
+            try cluster.throttleRegistry()
             try await runtime.pull(node.image.converted)
             let container = try await node.start("first")
             #expect(try node.fetched() < 8 << 20, "a shell was started, and most of the image fetched")
+            try cluster.releaseRegistry()
 
             // The registry's word for it: containerd took the config, and no layer.
             let manifest = try JSONDecoder().decode(
@@ -174,10 +176,12 @@ extension EndToEnd.Containers {
             "containers run on over restarts, read what had not been fetched, and new ones start",
             arguments: Restart.allCases)
         func restarts(of what: Restart) async throws {
-            let node = try await Lazy(megabytes: 8)
+            let node = try await Lazy(megabytes: 12)
             let (cluster, runtime) = (node.cluster, node.runtime)
+            try cluster.throttleRegistry()
             try await runtime.pull(node.image.converted)
             let container = try await node.start("first")
+            try cluster.pauseRegistry()
             switch what {
             case .containerd: try cluster.restartContainerd(1, signal: "KILL")
             case .chunkd: try cluster.scenario("restart", "1")
@@ -195,6 +199,7 @@ extension EndToEnd.Containers {
                 try cluster.scenario("restart", "1")
             }
             #expect(try await runtime.state(container).isRunning)
+            try cluster.releaseRegistry()
             try await node.read(container)
             try await node.write(container)
             let other = try await node.start("second")

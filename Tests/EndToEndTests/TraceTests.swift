@@ -27,9 +27,7 @@ extension EndToEnd {
         )
         func roundTrip() throws {
             let images = try Images()
-            var options = Node.Options()
-            options.replaysTraces = true
-            let node = try Node([images.registry], options)
+            let node = try Node([images.registry], without: [.hydration, .adaptiveReadAhead])
             let tree = try images.plainTree("tree", [("first", 3 << 20), ("second", 5 << 20), ("unread", 24 << 20)])
             let reference = images.reference("traced")
             try node.build(tree, to: reference)
