@@ -14,8 +14,10 @@ struct ClockTests {
         var random = SeededGenerator(seed: 41)
         let (image, big) = try GateImage.random("image", chunks: 24, using: &random, in: scratch)
         let clock = try SteppedClock()
+        // The static chunkgate ignores LD_PRELOAD, and time namespaces do not cover the wall clock.
         let gate = try RunningGate(
-            scratch, arguments: ["--deadline", "3s", "--agent-away-deadline", "60s"], environment: clock.environment)
+            scratch, program: Programs.buildDirectory + "/dynamicgate",
+            arguments: ["--deadline", "3s", "--agent-away-deadline", "60s"], environment: clock.environment)
         defer { gate.killAndUnmount() }
         let client = try gate.connect()
         let info = try client.open(image)

@@ -43,7 +43,9 @@ struct CrowdTests {
         #expect(try client.ask(.closeImage(manifest: image.digest)) == .reply(errno: 0, value: 0, message: ""))
         let before = try client.counters()[.events]
         let backup = try File(path: image.blobDirectory(gate.state) + "/data", flags: O_RDONLY)
-        #expect(try backup.contents(limit: 1 << 30).allSatisfy { $0 == 0 })
+        #expect(
+            try Readers.Outcome.bytes(backup.contents(limit: 1 << 30))
+                == .bytes(Array(repeating: 0, count: image.blob.count)))
         #expect(try client.counters()[.events] == before)
         // The next mount is guarded again.
         let path = try client.open(image).path
@@ -82,7 +84,8 @@ struct CrowdTests {
         let file = try File(path: path, flags: O_RDONLY)
         posix_fadvise(file.descriptor, 0, 0, POSIX_FADV_RANDOM)
         let ended = Monitor<[Bool]>([])
-        let (first, crowd) = (2 * GateImage.chunkSize / Self.pageSize, 3000)
+        // Few more than the limit, since the kernel wakes every waiting reader for each denial.
+        let (first, crowd) = (2 * GateImage.chunkSize / Self.pageSize, 2100)
         for page in first..<first + crowd {
             try Thread.start("crowd", stackSize: 32 << 10) {
                 var byte: UInt8 = 0

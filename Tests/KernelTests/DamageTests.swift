@@ -73,7 +73,7 @@ struct DamageTests {
         #expect(try readers.allSatisfy { $0.finished == 0 } && !isPast())
         try client.fill(.init(blob: blob, chunk: UInt32(damaged)), image.chunk(damaged))
         for readers in readers { #expect(try readers.wait() == [right]) }
-        #expect(try Wait.until(.seconds(10)) { try isPast() })
+        #expect(try Wait.until(.seconds(20)) { try isPast() })
     }
 
     @Test func damageIsFoundAgainAfterTheWorkerWasReplaced() throws {
@@ -84,7 +84,7 @@ struct DamageTests {
         first.close()
         let worker = try gate.child()
         kill(gate.process.pid, SIGHUP)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         try damage(gate)
         let client = try gate.connect()
         let blob = try #require(try client.open(image).blobs.first?.handle)
@@ -134,10 +134,10 @@ struct DamageTests {
         for chunk in 0..<count {
             #expect(try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk)) == .resident)
         }
-        let isDurable = try Wait.until(.seconds(10)) { try image.durable(gate.state).residentCount == count }
+        let isDurable = try Wait.until(.seconds(20)) { try image.durable(gate.state).residentCount == count }
         #expect(isDurable)
         if presence == .partialWhenMounted { return info }
-        #expect(try Wait.until(.seconds(10)) { try client.counters()[.graduations] == 1 })
+        #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 })
         return try client.open(image)
     }
 

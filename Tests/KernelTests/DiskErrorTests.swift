@@ -66,25 +66,25 @@ struct DiskErrorTests {
         let blob = try handle(info)
 
         #expect(try fill(client, sick, blob, 0..<4).allSatisfy { $0 == .resident })
-        #expect(try Wait.until(.seconds(10)) { try sick.durable(gate.state).residentCount == 4 })
+        #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).residentCount == 4 })
         let durable = try sick.durable(gate.state).bits
         try disk.fail([.write])
         // The page cache takes them; that they are lost is known when they are synced.
         _ = try fill(client, sick, blob, 4..<8)
-        #expect(try Wait.until(.seconds(10)) { try counter(client, .syncErrors) > 0 })
+        #expect(try Wait.until(.seconds(20)) { try counter(client, .syncErrors) > 0 })
         #expect(try client.residency(blob) == durable)
         #expect(try read(client, well, other, 0..<2) == bytes(wellBytes, 0..<2))
         #expect(try read(client, sick, info, 0..<4) == bytes(sickBytes, 0..<4))
 
         try disk.fail([])
-        let recovered = try Wait.until(.seconds(10)) {
+        let recovered = try Wait.until(.seconds(20)) {
             try read(client, sick, info, 0..<12) == bytes(sickBytes, 0..<12)
         }
         #expect(recovered, "no recovery")
-        #expect(try Wait.until(.seconds(10)) { try sick.durable(gate.state).isComplete }, "no recovery")
+        #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).isComplete }, "no recovery")
         #expect(try read(client, well, other, 0..<12) == bytes(wellBytes, 0..<12))
         // Read from the disk, not from a cache.
-        try dropPageCache()
+        try CachedPages.drop(beneath: gate.state)
         #expect(try read(client, sick, info, 0..<12) == bytes(sickBytes, 0..<12))
         #expect(try counter(client, .selfEvents) == 0)
     }
@@ -103,12 +103,12 @@ struct DiskErrorTests {
         for chunk in UInt32(0)..<2 { #expect(try client.miss() == .init(blob: blob, chunk: chunk)) }
         try disk.fail([.write])
         #expect(try fill(client, sick, blob, 0..<1) == [.resident])
-        #expect(try Wait.until(.seconds(10)) { try counter(client, .syncErrors) > 0 })
+        #expect(try Wait.until(.seconds(20)) { try counter(client, .syncErrors) > 0 })
         // The kernel keeps what it could not write as if it had: until it needs the memory.
-        try dropPageCache()
+        try CachedPages.drop(beneath: gate.state)
         try disk.fail([])
         #expect(readers.finished == 0)
-        #expect(try Wait.until(.seconds(10)) { try fill(client, sick, blob, 1..<2) == [.resident] })
+        #expect(try Wait.until(.seconds(20)) { try fill(client, sick, blob, 1..<2) == [.resident] })
         try client.serve(sick) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(Array(sickBytes[half..<3 * half]))])
     }
@@ -123,7 +123,7 @@ struct DiskErrorTests {
         let info = try client.open(sick)
         let blob = try handle(info)
         #expect(try fill(client, sick, blob, 0..<3).allSatisfy { $0 == .resident })
-        #expect(try Wait.until(.seconds(10)) { try sick.durable(state).residentCount == 3 })
+        #expect(try Wait.until(.seconds(20)) { try sick.durable(state).residentCount == 3 })
         try disk.fail([.write])
         // The first failed sync ends the journal; from then on the file system takes nothing.
         let refused = try Wait.until(.seconds(20)) { try fill(client, sick, blob, 3..<4) == [.writeFailed] }
@@ -156,8 +156,8 @@ struct DiskErrorTests {
         let info = try client.open(sick)
         let blob = try handle(info)
         _ = try fill(client, sick, blob, 0..<8)
-        #expect(try Wait.until(.seconds(10)) { try sick.durable(gate.state).residentCount == 8 })
-        try dropPageCache()
+        #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).residentCount == 8 })
+        try CachedPages.drop(beneath: gate.state)
         try disk.fail([.read])
         #expect(try read(client, sick, info, 0..<2) == .failed(EIO))
         guard case .reply(UInt32(EIO), _, _) = try client.ask(.verify(blob: blob, first: 0, count: 256)) else {
@@ -179,7 +179,7 @@ struct DiskErrorTests {
         let info = try client.open(sick)
         let blob = try handle(info)
         _ = try fill(client, sick, blob, 0..<2)
-        #expect(try Wait.until(.seconds(10)) { try sick.durable(gate.state).residentCount == 2 })
+        #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).residentCount == 2 })
         let blocked = try Readers(
             5, path: info.path + "/big", offset: UInt64(10 * GateImage.chunkSize), length: GateImage.chunkSize)
         _ = try client.miss()

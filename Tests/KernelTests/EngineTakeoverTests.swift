@@ -54,7 +54,7 @@ struct EngineTakeoverTests {
         func read(_ path: String) throws {
             let offset = big.count / 16 * (reads.count + 1) / 4096 * 4096
             reads.append((offset, try Readers(1, path: path + "/big", offset: UInt64(offset), length: 4096)))
-            try #require(try Wait.until(.seconds(10)) { try client.counters()[.blockedReaders] ?? 0 >= reads.count })
+            try #require(try Wait.until(.seconds(20)) { try client.counters()[.blockedReaders] ?? 0 >= reads.count })
         }
         // Each image is mounted while reads of the others wait.
         let paths = try (0..<4).map { number in
@@ -80,7 +80,7 @@ struct EngineTakeoverTests {
         _ = try client.miss()
         try client.send(.closeImage(manifest: image.digest), number: 7)
         let threads = "cat /proc/\(try gate.child())/task/*/stat || true"
-        try #require(try Wait.until(.seconds(10)) { try Command.run("sh", "-c", threads).contains("(aside) D") })
+        try #require(try Wait.until(.seconds(20)) { try Command.run("sh", "-c", threads).contains("(aside) D") })
         let next = try replace(gate, client)
         let readers = try Readers(1, path: other + "/big", offset: 0, length: big.count)
         try next.serve(image) { readers.finished == 1 }

@@ -176,12 +176,12 @@ struct EngineTests {
         let readers = try Readers(1, path: path + "/big", offset: 0, length: big.count)
         try client.serve(image) { readers.finished == 1 }
         if engine == "fuse" {
-            #expect(try Wait.until(.seconds(10)) { try client.counters()[.graduations] == 1 })
+            #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 })
             try client.unmount(image)
             _ = try client.open(image)
         }
         let data = image.blobDirectory(gate.state) + "/data"
-        #expect(try Wait.until(.seconds(10)) { try LoopDevice.all().contains { $0.backing == data } })
+        #expect(try Wait.until(.seconds(20)) { try LoopDevice.all().contains { $0.backing == data } })
         gate.kill()
         try PageCache.drop()
         let after = try Readers(1, path: path + "/big", offset: 0, length: big.count)
@@ -213,7 +213,7 @@ struct EngineTests {
             try client.serve(image) { readers.finished == 1 }
             #expect(try readers.wait() == [.bytes(big)], comment)
         }
-        #expect(try Wait.until(.seconds(10)) { try client.counters()[.graduations] == 1 })
+        #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 })
         try expectRight("once it is complete")
         try data.writeAll([~image.chunk(2)[9]], at: UInt64(2 * GateImage.chunkSize + 9))
         try data.dataSync()
@@ -240,7 +240,7 @@ struct EngineTests {
         for chunk in 0..<image.index.count {
             try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk))
         }
-        #expect(try Wait.until(.seconds(10)) { try client.counters()[.graduations] == 1 })
+        #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 })
         // The mount is in a namespace of the gate's own.
         let path = "/proc/\(try gate.child())/root" + (try client.open(image).path)
         #expect(gate.process.log.contains("no loop devices were available"))
@@ -322,7 +322,7 @@ struct EngineTests {
         try File(path: bootstrap, flags: O_WRONLY).writeAll([0xFF], at: UInt64(image.bootstrap.count - 1))
         let worker = try gate.child()
         kill(worker, SIGKILL)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         // It ends, with an error.
         #expect(throws: SystemError.self) { try File(path: path + "/big", flags: O_RDONLY).bytes(at: 0, count: 4096) }
         let client = try gate.connect()

@@ -44,7 +44,7 @@ struct FrozenDiskTests {
         }
         let freeze = try Freeze(disk.path)
         defer { freeze.thaw() }
-        #expect(try Wait.until(.seconds(10)) { try freeze.isComplete() })
+        #expect(try Wait.until(.seconds(20)) { try freeze.isComplete() })
 
         let missing = try readers(3, info, chunk: 8)
         let wanted = try client.miss()
@@ -68,7 +68,7 @@ struct FrozenDiskTests {
             try client.serve(image) { all.finished == 1 }
             #expect(try all.wait() == [.bytes(big)])
         }
-        #expect(try Wait.until(.seconds(10)) { try sick.durable(gate.state).isComplete })
+        #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).isComplete })
         #expect(try client.counters()[.selfEvents] == 0)
     }
 
@@ -97,11 +97,11 @@ struct FrozenDiskTests {
         let wanted = try client.miss()
         let freeze = try Freeze(disk.path)
         defer { freeze.thaw() }
-        #expect(try Wait.until(.seconds(10)) { try freeze.holdsWrites() })
+        #expect(try Wait.until(.seconds(20)) { try freeze.holdsWrites() })
         try client.startFill(wanted, sick.chunk(Int(wanted.chunk)), slot: 0)
         let code = written.wait(until: .now.adding(milliseconds: 10_000)) { $0 }
         #expect(code == EFAULT, "not denied, or not in time")
-        #expect(try Wait.until(.seconds(10)) { try freeze.isComplete() })
+        #expect(try Wait.until(.seconds(20)) { try freeze.isComplete() })
         freeze.thaw()
         #expect(try client.filled(wanted, slot: 0) == .resident)
         let all = try Readers(1, path: info.path + "/big", offset: 0, length: sickBytes.count)

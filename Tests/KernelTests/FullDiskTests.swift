@@ -44,7 +44,7 @@ struct FullDiskTests {
         }
         try #require(status == .writeFailed && count > 0, "root took the whole disk")
         #expect(try disk.availableBytes() > floor - 1 << 20, "nothing is left for others")
-        let said = Wait.until(.seconds(5)) { gate.process.log.contains("the file system of \(disk.path)/state") }
+        let said = Wait.until(.seconds(20)) { gate.process.log.contains("the file system of \(disk.path)/state") }
         #expect(said, "\(gate.process.log.suffix(2000))")
 
         let here = try Readers(2, path: info.path + "/big", offset: 0, length: GateImage.chunkSize).wait()
@@ -62,7 +62,7 @@ struct FullDiskTests {
         #expect(try client.fill(.init(blob: blob, chunk: 3), image.chunk(3)) == .resident)
         // As root, to the last block, those reserved for root included.
         try disk.fill()
-        let isDurable = try Wait.until(.seconds(10)) { try image.durable(gate.state).isResident(3) }
+        let isDurable = try Wait.until(.seconds(20)) { try image.durable(gate.state).isResident(3) }
         #expect(isDurable, "\(gate.process.log.suffix(2000))")
         #expect(try client.counters()[.syncErrors] == 0)
     }

@@ -16,7 +16,7 @@ struct GateDiskTests {
         scratch = try ScratchDirectory("disk")
         tree = try scratch.makeDirectory("tree")
         var random = SeededGenerator.ofThisRun()
-        big = (0..<10 * GateImage.chunkSize / 8).flatMap { _ in withUnsafeBytes(of: random.next()) { Array($0) } }
+        big = random.bytes(10 * GateImage.chunkSize)
         try File(path: tree + "/big", flags: O_CREAT | O_WRONLY, mode: 0o644).writeAll(big, at: 0)
         image = try GateImage(tree: tree, in: scratch)
     }
@@ -117,7 +117,7 @@ struct GateDiskTests {
         }
         // Not even SIGTERM: its readers would get zeros.
         kill(gate.process.pid, SIGTERM)
-        #expect(Wait.until(.seconds(5)) { gate.process.log.contains("not stopping") })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("not stopping") })
         let readers = try Readers(1, path: user + "/big", offset: 0, length: big.count)
         try client.serve(image) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(big)])

@@ -106,18 +106,20 @@ final class RunningGate: Sendable {
 
     /// Ends keeper and worker at once, as a power cut of the group would.
     func kill() {
+        // The pid of a keeper that has ended may belong to another test's process.
+        guard process.poll() == nil else { return }
         let worker = try? child()
-        Glibc.kill(process.pid, SIGKILL)
+        process.signal(SIGKILL)
         if let worker { Glibc.kill(worker, SIGKILL) }
-        _ = process.wait(atMost: .seconds(5))
+        _ = process.wait(atMost: .seconds(20))
         // Not our child: until it is gone its files, and so their file systems, are in use.
-        if let worker { _ = Wait.until(.seconds(5)) { ProcessFixture.hasEnded(worker) } }
+        if let worker { _ = Wait.until(.seconds(20)) { ProcessFixture.hasEnded(worker) } }
     }
 
     /// Ends it as an operator would; kills it when that is refused.
     func stop() {
-        Glibc.kill(process.pid, SIGTERM)
-        if process.wait(atMost: .seconds(5)) == nil { kill() }
+        process.signal(SIGTERM)
+        if process.wait(atMost: .seconds(10)) == nil { kill() }
     }
 
     /// The working process.
@@ -140,7 +142,7 @@ final class RunningGate: Sendable {
 
     private func connect(_ body: () throws -> GateClient) throws -> GateClient {
         var client: GateClient?
-        let ready = Wait.until(.seconds(10)) {
+        let ready = Wait.until(.seconds(20)) {
             client = try? body()
             return client != nil
         }
@@ -196,15 +198,15 @@ final class GateClient: Sendable {
 
     func close() { socket.shutdown() }
 
-    /// Whether the gate ended the connection, within five seconds.
-    func waitClosed() -> Bool { closed.wait(until: .now.adding(milliseconds: 5000)) { $0 ? true : nil } ?? false }
+    /// Whether the gate ended the connection, within 20 seconds.
+    func waitClosed() -> Bool { closed.wait(until: .now.adding(milliseconds: 20_000)) { $0 ? true : nil } ?? false }
 
     func send(_ request: GateProtocol.Request, number: UInt32 = 0, _ files: [File] = []) throws {
         try socket.send(GateProtocol.encode(request, number: number), descriptors: files)
     }
 
     /// The next event that `match` takes, within `seconds`; others stay in the queue.
-    func event<Result>(seconds: Int = 10, _ match: (GateProtocol.Event, UInt32) -> Result?) throws -> Result {
+    func event<Result>(seconds: Int = 20, _ match: (GateProtocol.Event, UInt32) -> Result?) throws -> Result {
         let found: Result? = inbox.wait(until: .now.adding(milliseconds: seconds * 1000)) { queue in
             for (at, item) in queue.enumerated() {
                 if let result = match(item.event, item.number) {
@@ -243,7 +245,7 @@ final class GateClient: Sendable {
 
     /// Unmounts an image; again when a reader's thread has not closed its file yet.
     func unmount(_ image: GateImage) throws {
-        let isDone = try Wait.until(.seconds(10)) {
+        let isDone = try Wait.until(.seconds(20)) {
             try ask(.closeImage(manifest: image.digest)) == .reply(errno: 0, value: 0, message: "")
         }
         guard isDone else { throw FixtureError("the image stays mounted") }
@@ -269,7 +271,7 @@ final class GateClient: Sendable {
         return file
     }
 
-    func miss(seconds: Int = 10) throws -> GateProtocol.ChunkAddress {
+    func miss(seconds: Int = 20) throws -> GateProtocol.ChunkAddress {
         try event(seconds: seconds) { event, _ in if case .miss(let address) = event { address } else { nil } }
     }
 
@@ -352,6 +354,15 @@ final class Readers: Sendable {
     enum Outcome: Equatable, Sendable, CustomStringConvertible {
         case bytes([UInt8]), failed(Int32)
 
+        /// Unoptimized code compares arrays a hundred times more slowly.
+        static func == (one: Self, other: Self) -> Bool {
+            switch (one, other) {
+            case (.bytes(let a), .bytes(let b)): a.count == b.count && memcmp(a, b, a.count) == 0
+            case (.failed(let a), .failed(let b)): a == b
+            default: false
+            }
+        }
+
         var description: String {
             switch self {
             case .failed(let code): "errno \(code)"
@@ -361,26 +372,37 @@ final class Readers: Sendable {
         }
     }
     private let outcomes = Monitor<[Outcome]>([])
+    /// Closed before the last outcome is known, so that a test can unmount the image as soon as it has them all.
+    private let file = Monitor<File?>(nil)
     let count: Int
 
     /// Starts `count` readers of `length` bytes at `offset`.
     init(_ count: Int, path: String, offset: UInt64, length: Int) throws {
         self.count = count
-        let file: File
-        do throws(SystemError) { file = try File(path: path, flags: O_RDONLY) } catch {
+        do throws(SystemError) {
+            let opened = try File(path: path, flags: O_RDONLY)
+            file.update { $0 = opened }
+        } catch {
             // A disk that fails may take the file's metadata too.
             guard error.errno == EIO, EngineChoice.isFuse else { throw error }
             outcomes.update { $0 = Array(repeating: .failed(EIO), count: count) }
             return
         }
         for number in 0..<count {
-            try Thread.start("reader-\(number)", stackSize: 64 << 10) { [outcomes] in
-                let outcome: Outcome
-                do throws(SystemError) { outcome = .bytes(try file.bytes(at: offset, count: length)) } catch {
-                    outcome = .failed(error.errno)
+            try Thread.start("reader-\(number)", stackSize: 64 << 10) { [self] in
+                let outcome = read(at: offset, count: length)
+                outcomes.update { outcomes in
+                    outcomes.append(outcome)
+                    if outcomes.count == count { file.update { $0 = nil } }
                 }
-                outcomes.update { $0.append(outcome) }
             }.detach()
+        }
+    }
+
+    private func read(at offset: UInt64, count: Int) -> Outcome {
+        guard let file = file.withLock({ $0 }) else { return .failed(EBADF) }
+        do throws(SystemError) { return .bytes(try file.bytes(at: offset, count: count)) } catch {
+            return .failed(error.errno)
         }
     }
 

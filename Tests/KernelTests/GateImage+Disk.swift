@@ -48,9 +48,6 @@ extension GateClient {
     }
 }
 
-/// Drops every clean page of the machine, so that the next read reaches the disk.
-func dropPageCache() throws { try Command.run("sh", "-c", "echo 1 >/proc/sys/vm/drop_caches") }
-
 extension RunningGate {
     /// A gate whose own files are on the machine's disk and the blob of one image on another, mounted at `disk`.
     convenience init(

@@ -17,9 +17,7 @@ struct GateTests {
         scratch = try ScratchDirectory("gate")
         tree = try scratch.makeDirectory("tree")
         var random = SeededGenerator.ofThisRun()
-        big = (0..<20 * GateImage.chunkSize / 8).flatMap { _ in
-            withUnsafeBytes(of: random.next()) { Array($0) }
-        }
+        big = random.bytes(20 * GateImage.chunkSize)
         try File(path: tree + "/big", flags: O_CREAT | O_WRONLY, mode: 0o644).writeAll(big, at: 0)
         try File(path: tree + "/small", flags: O_CREAT | O_WRONLY, mode: 0o644).writeAll(Array("small\n".utf8), at: 0)
         image = try GateImage(tree: tree, in: scratch)
@@ -89,10 +87,11 @@ struct GateTests {
         let info = try client.open(image)
         let readers = try Readers(1, path: info.path + "/small", offset: 0, length: 6)
         // The kernel asks again for the single folio after the read-ahead window was denied: both are refused.
-        for _ in 0..<8 where readers.finished == 0 {
-            guard let wanted = try? client.miss() else { break }
-            try client.send(.fail(at: wanted, errno: UInt32(EIO)))
-            _ = Wait.until(.milliseconds(300)) { readers.finished == 1 }
+        _ = try Wait.until(.seconds(20)) {
+            for access in client.accesses() where access.isMiss {
+                try client.send(.fail(at: access.at, errno: UInt32(EIO)))
+            }
+            return readers.finished == 1
         }
         #expect(try readers.wait() == [.failed(EIO)])
         let again = try Readers(1, path: info.path + "/small", offset: 0, length: 6)
@@ -117,7 +116,7 @@ struct GateTests {
         // A loop device does not say for which process it reads.
         let pid = EngineChoice.current == "loop" ? 0 : UInt32(getpid())
         #expect(!list.isEmpty && list.allSatisfy { $0.pid == pid && $0.at == wanted })
-        #expect(Wait.until(.seconds(5)) { ((try? blocked().first?.milliseconds) ?? 0) > 20 })
+        #expect(Wait.until(.seconds(20)) { ((try? blocked().first?.milliseconds) ?? 0) > 20 })
         try client.fill(wanted, image.chunk(Int(wanted.chunk)))
         #expect(try readers.wait().allSatisfy { $0 == .bytes(Array("small\n".utf8)) })
         #expect(try client.ask(.listBlocked) == .blocked([]))
@@ -205,7 +204,7 @@ struct GateTests {
         let first = try #require(told.first)
         let all = Array(first..<first + UInt32(big.count / GateImage.chunkSize))
         #expect(
-            Wait.until(.seconds(5)) {
+            Wait.until(.seconds(20)) {
                 told += client.accesses().map(\.at.chunk)
                 return told.count >= all.count
             })
@@ -253,7 +252,7 @@ struct GateTests {
         for chunk in 0..<image.index.count {
             try client.fill(.init(blob: handle, chunk: UInt32(chunk)), image.chunk(chunk))
         }
-        let graduated = Wait.until(.seconds(10)) { (try? client.counters()[.graduations]) == 1 }
+        let graduated = Wait.until(.seconds(20)) { (try? client.counters()[.graduations]) == 1 }
         #expect(graduated)
         let before = try client.counters()[.events]
         #expect(

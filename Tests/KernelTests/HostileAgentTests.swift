@@ -57,10 +57,7 @@ struct HostileAgentTests {
         /// Calls the snapshots service as containerd does.
         func call<Reply>(_ body: (SnapshotsClient) async throws -> Reply) async throws -> Reply {
             let path = gate.scratch.appending("run/snapshotter.sock")
-            for _ in 0..<500 {
-                if (try? connectStream(path: path)) != nil { break }
-                try await Task.sleep(for: .milliseconds(20))  // tried again until chunksnap listens
-            }
+            _ = await Wait.eventually(.seconds(20)) { (try? connectStream(path: path)) != nil }
             return try await body(SnapshotsClient(socket: path))
         }
 

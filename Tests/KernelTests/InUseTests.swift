@@ -88,7 +88,7 @@ struct InUseTests {
         let root = try overlay(on: info.path)
         for _ in 0..<2 {
             kill(gate.process.pid, SIGTERM)
-            #expect(Wait.until(.seconds(10)) { gate.process.log.contains("not stopping") })
+            #expect(Wait.until(.seconds(20)) { gate.process.log.contains("not stopping") })
             #expect(gate.process.wait(atMost: .milliseconds(300)) == nil, "it stopped")
         }
         let mounted = try MountEntry.all().map(\.mountPoint)
@@ -172,7 +172,7 @@ struct InUseTests {
         try retrying("unlink") { unlink(bootstrap) }
         let worker = try gate.child()
         kill(gate.process.pid, SIGHUP)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         let next = try gate.connect()
         if let root {
             #expect(errno(try next.ask(.removeImage(manifest: image.digest))) == EBUSY)

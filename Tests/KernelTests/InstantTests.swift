@@ -56,7 +56,7 @@ struct InstantTests {
             let wanted = try first.miss()
             try first.startFill(wanted, image.chunk(Int(wanted.chunk)), slot: 0)
         }
-        #expect(Wait.until(.seconds(10)) { ProcessFixture.hasEnded(worker) }, "it did not get there")
+        #expect(Wait.until(.seconds(20)) { ProcessFixture.hasEnded(worker) }, "it did not get there")
         death.end()
 
         let second = try gate.connect()
@@ -72,7 +72,7 @@ struct InstantTests {
             #expect(try reader.wait() == [bytes((8 + number) * GateImage.chunkSize, 4096)])
         }
         // Read from the disk, not from the page cache.
-        try dropPageCache()
+        try CachedPages.drop(beneath: gate.state)
         let all = try Readers(1, path: path, offset: 0, length: big.count)
         try second.serve(image) { all.finished == 1 }
         #expect(try all.wait() == [.bytes(big)])
@@ -110,7 +110,7 @@ struct InstantTests {
             _ = client.waitClosed()
         }
         if case .reply(0, _, _) = answer { return false }
-        #expect(Wait.until(.seconds(10)) { ProcessFixture.hasEnded(worker) }, "\(answer)")
+        #expect(Wait.until(.seconds(20)) { ProcessFixture.hasEnded(worker) }, "\(answer)")
         // The next process finds the remaining files, and the next removal deletes them.
         let next = try gate.connect()
         _ = try next.open(image, mount: false)

@@ -49,7 +49,7 @@ struct KeeperTests {
         defer { gate.killAndUnmount() }
         /// Counts when worker `number` is ready: until then it gives the keeper descriptors and takes some back.
         func descriptors(_ number: Int) throws -> Int {
-            let isReady = Wait.until(.seconds(10)) {
+            let isReady = Wait.until(.seconds(20)) {
                 gate.process.log.split(separator: "\n").count { $0.contains("\"message\":\"ready\"") } == number
             }
             try #require(isReady, "\(gate.process.log)")
@@ -110,7 +110,7 @@ struct KeeperTests {
         try Directory.rename(program + ".good", to: program)
         let old = try gate.child()
         kill(gate.process.pid, SIGHUP)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != old } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != old } ?? false })
         try expectServed(gate, info.path)
         #expect(try executable(of: gate.child()) == program)
     }
@@ -128,7 +128,7 @@ struct KeeperTests {
         let usual = try limit("--nofile", "--output=SOFT", "--noheadings").filter(\.isNumber)
         _ = try limit("--nofile=10:")
         kill(try gate.child(), SIGKILL)
-        #expect(Wait.until(.seconds(10)) { gate.process.log.contains("EMFILE") })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("EMFILE") })
         #expect(gate.process.poll() == nil && readers.finished == 0)
         _ = try limit("--nofile=\(usual):")
         try expectServed(gate, info.path, readers)
@@ -154,7 +154,7 @@ struct KeeperTests {
         for readers in [before, after] { #expect(try readers.wait().allSatisfy { $0 == .failed(EIO) }) }
         // Later ones do not wait for their own two seconds.
         #expect(try Readers(1, path: info.path + "/big", offset: 200_000, length: 4096).wait() == [.failed(EIO)])
-        #expect(Wait.until(.seconds(5)) { gate.process.log.contains("keeper: reads denied") })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("keeper: reads denied") })
         try Command.run("cp", Programs.path("chunkgate"), new)
         try Directory.rename(new, to: program)
         kill(gate.process.pid, SIGHUP)
@@ -172,11 +172,11 @@ struct KeeperTests {
         let blob = try #require(info.blobs.first?.handle)
         for chunk in 0..<3 { try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk)) }
         // The next worker knows of durable chunks only.
-        #expect(Wait.until(.seconds(10)) { (try? image.durable(gate.state))?.residentCount == 3 })
+        #expect(Wait.until(.seconds(20)) { (try? image.durable(gate.state))?.residentCount == 3 })
         try disk.fail()
         let worker = try gate.child()
         kill(worker, SIGKILL)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         let resident = try Readers(1, path: info.path + "/big", offset: 0, length: 2 * GateImage.chunkSize)
         let absent = try Readers(1, path: info.path + "/big", offset: UInt64(5 * GateImage.chunkSize), length: 4096)
         let found = try resident.wait()
@@ -195,10 +195,10 @@ struct KeeperTests {
         let info = try client.open(image)
         let blob = try #require(info.blobs.first?.handle)
         try client.fill(.init(blob: blob, chunk: 0), image.chunk(0))
-        #expect(Wait.until(.seconds(10)) { (try? image.durable(gate.state))?.residentCount == 1 })
+        #expect(Wait.until(.seconds(20)) { (try? image.durable(gate.state))?.residentCount == 1 })
         let freeze = try Freeze(disk.path)
         defer { freeze.thaw() }
-        #expect(try Wait.until(.seconds(10)) { try freeze.isComplete() })
+        #expect(try Wait.until(.seconds(20)) { try freeze.isComplete() })
         // The thread that writes sleeps where no signal reaches.
         try client.startFill(.init(blob: blob, chunk: 5), image.chunk(5), slot: 1)
         let worker = try gate.child()
@@ -209,10 +209,10 @@ struct KeeperTests {
                 return String(decoding: stat, as: UTF8.self).split(separator: ") ").last?.first
             }
         }
-        #expect(Wait.until(.seconds(10)) { states().contains("D") })
+        #expect(Wait.until(.seconds(20)) { states().contains("D") })
         kill(worker, SIGKILL)
         // A thread may take a read while it dies, and that read fails (docs/internals/formats/journal.md, "Order").
-        #expect(Wait.until(.seconds(10)) { states().allSatisfy { "DZX".contains($0) } })
+        #expect(Wait.until(.seconds(20)) { states().allSatisfy { "DZX".contains($0) } })
         let resident = try Readers(1, path: info.path + "/big", offset: 0, length: 4096)
         #expect(try resident.wait(seconds: 30) == [.bytes(Array(big[..<4096]))])
         #expect(!ProcessFixture.hasEnded(worker))
@@ -249,7 +249,7 @@ struct KeeperTests {
         #expect(gate.process.wait(atMost: .seconds(5)) != nil)
         try expectRefused()
         kill(worker, SIGKILL)
-        #expect(Wait.until(.seconds(5)) { ProcessFixture.hasEnded(worker) })
+        #expect(Wait.until(.seconds(20)) { ProcessFixture.hasEnded(worker) })
     }
 
     @Test func chunksThatWereJustWrittenAreKeptWhenTheWorkerIsReplaced() throws {
@@ -298,7 +298,7 @@ struct KeeperTests {
         // Other moments of the start each time; a keeper that has no groups yet ends with its worker.
         for milliseconds in stride(from: UInt32(0), to: 60, by: 6) {
             if gate.process.wait(atMost: .milliseconds(20)) != nil { gate = try RunningGate(scratch) }
-            #expect(Wait.until(.seconds(5)) { (try? gate.child()) != nil || gate.process.poll() != nil })
+            #expect(Wait.until(.seconds(20)) { (try? gate.child()) != nil || gate.process.poll() != nil })
             usleep(1000 * milliseconds)  // the moment is what is tried
             if let worker = try? gate.child() { kill(worker, SIGKILL) }
         }

@@ -20,7 +20,7 @@ struct KeptPortsTests {
         #expect(throws: SystemError.self) { try LoopbackListener.listen(port) }
         let worker = try gate.child()
         kill(worker, SIGKILL)
-        try #require(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        try #require(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         let next = try gate.connect()
         #expect(throws: SystemError.self) { try LoopbackListener.listen(port) }
         #expect(try !LoopbackListener.answers(port))

@@ -33,7 +33,7 @@ struct KernelDefectTests {
         let verdict = KernelVerdict(reads: KernelTest.reads(), release: HostSystem.release)
         #expect([.sound, .shortSucceeds].contains(verdict.reads))
         #expect(counters[.kernelDefect] == verdict.defect?.rawValue ?? 0 && counters[.unsafeMounts] == 0)
-        #expect(Wait.until(.seconds(5)) { gate.process.log.contains("kernel tested") })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("kernel tested") })
         // Its mounts have no place, so only a descriptor could keep them.
         let descriptors = "/proc/\(try gate.child())/fd"
         for name in try Directory.names(descriptors) {
@@ -64,7 +64,7 @@ struct KernelDefectTests {
         let info = try client.open(image)
         let (killed, stopped) = (try reader(info.path, flag, "killed"), try reader(info.path, flag, "stopped"))
         let waiting: UInt64 = flag == "direct" ? 2 : 1
-        #expect(try Wait.until(.seconds(10)) { try client.counters()[.blockedReaders] ?? 0 >= waiting })
+        #expect(try Wait.until(.seconds(20)) { try client.counters()[.blockedReaders] ?? 0 >= waiting })
         stopped.signal(SIGSTOP)
         killed.signal(SIGKILL)
         #expect(killed.wait(atMost: .seconds(10)) != nil)

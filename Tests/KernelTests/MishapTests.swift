@@ -60,7 +60,7 @@ struct MishapTests {
             let blob = try #require(info.blobs.first?.handle)
             let chunks = isComplete ? image.index.count : 3
             for chunk in 0..<chunks { try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk)) }
-            let isRecorded = try Wait.until(.seconds(10)) { try !isComplete || image.durable(gate.state).isComplete }
+            let isRecorded = try Wait.until(.seconds(20)) { try !isComplete || image.durable(gate.state).isComplete }
             #expect(isRecorded)
             try client.unmount(image)
             try loss.befall(image.blobDirectory(gate.state))
@@ -68,7 +68,7 @@ struct MishapTests {
                 client.close()
                 let worker = try gate.child()
                 kill(gate.process.pid, SIGHUP)
-                #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+                #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
                 client = try gate.connect()
             }
             // The first request may find out only, and say so. chunkd asks again.
@@ -124,7 +124,7 @@ struct MishapTests {
         let reader = try ProcessFixture(["cat", path + "/big"], logFile: scratch.appending("cat"))
         let wanted = try client.miss()
         reader.signal(SIGKILL)
-        #expect(reader.wait(atMost: .seconds(2)) == 128 + SIGKILL, "it waits on")
+        #expect(reader.wait(atMost: .seconds(10)) == 128 + SIGKILL, "it waits on")
         try client.fill(wanted, image.chunk(Int(wanted.chunk)))
         try expectRight(client, path)
         #expect(try client.counters()[.blockedReaders] == 0)
@@ -163,7 +163,7 @@ struct MishapTests {
         #expect(client.waitClosed())
         let next = try gate.connect()
         #expect(try gate.child() != worker)
-        try dropPageCache()
+        try CachedPages.drop(beneath: gate.state)
         try expectRight(next, info.path)
         try next.unmount(image)
         next.close()

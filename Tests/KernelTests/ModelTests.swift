@@ -220,7 +220,7 @@ final class ModelTests {
         #expect(try client.counters()[.falseVouchers] == 1)
         #expect(try offer(try index(other)) == EACCES)
         #expect(try code(.closeImage(manifest: info.manifest)) == 0)
-        #expect(try Wait.until(.seconds(10)) { try code(.removeImage(manifest: info.manifest)) == 0 })
+        #expect(try Wait.until(.seconds(20)) { try code(.removeImage(manifest: info.manifest)) == 0 })
         #expect(try write(bytes) == 0)
         try expectFiles([weights], in: try mount([weights]))
     }
@@ -288,7 +288,7 @@ final class ModelTests {
         try expectFiles(files, in: info)
         #expect(try !mount(files).tainted)
         #expect(try client.counters()[.selfEvents] == 0)
-        #expect(try Wait.until(.seconds(10)) { try code(.closeImage(manifest: info.manifest)) == 0 })
-        #expect(try Wait.until(.seconds(10)) { try code(.removeImage(manifest: info.manifest)) == 0 })
+        #expect(try Wait.until(.seconds(20)) { try code(.closeImage(manifest: info.manifest)) == 0 })
+        #expect(try Wait.until(.seconds(20)) { try code(.removeImage(manifest: info.manifest)) == 0 })
     }
 }

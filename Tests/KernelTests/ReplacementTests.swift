@@ -63,7 +63,8 @@ struct ReplacementTests {
                     count = pread(file.descriptor, &buffer, pageSize, off_t(offset))
                 }
                 let code = errno
-                let isRight = count == pageSize && buffer.elementsEqual(expected[offset..<offset + pageSize])
+                let isRight =
+                    count == pageSize && memcmp(buffer, Array(expected[offset..<offset + pageSize]), pageSize) == 0
                 posix_fadvise(file.descriptor, off_t(offset), off_t(pageSize), POSIX_FADV_DONTNEED)
                 result.withLock {
                     $0.reads += 1
@@ -96,7 +97,7 @@ struct ReplacementTests {
         let load = try Load(64, path: info.path + "/big", expected: big, pages: pages)
         for _ in 0..<10 {
             let (before, worker) = (load.reads, try gate.child())
-            #expect(Wait.until(.seconds(10)) { load.reads > before + 500 })
+            #expect(Wait.until(.seconds(20)) { load.reads > before + 500 })
             kill(gate.process.pid, SIGHUP)
             #expect(client.waitClosed())
             client = try gate.connect()

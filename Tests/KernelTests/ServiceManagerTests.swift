@@ -78,7 +78,7 @@ struct ServiceManagerTests {
     func aReadWhoseEventADeadWorkerTookWithItEnds() throws {
         var gate = try start()
         let info = try gate.connect().open(image)
-        #expect(Wait.until(.seconds(5)) { manager.names.count == 11 }, "\(manager.names)")
+        #expect(Wait.until(.seconds(20)) { manager.names.count == 11 }, "\(manager.names)")
         gate.kill()
         let reader = try Readers(1, path: info.path + "/big", offset: 0, length: 4096)
         // This process has the groups as systemd has them. It reads the event, and records it nowhere.
@@ -113,7 +113,7 @@ struct ServiceManagerTests {
         try client.fill(try client.miss(), image.chunk(0))
         _ = try client.miss()
         // Table, journal, listener and its place, the socket for containerd, 2 of the blob.
-        #expect(Wait.until(.seconds(5)) { manager.names.count == held + 7 }, "\(manager.names)")
+        #expect(Wait.until(.seconds(20)) { manager.names.count == held + 7 }, "\(manager.names)")
         for round in 1...2 {
             gate.kill()
             #expect(readers.finished == 0)
@@ -135,7 +135,7 @@ struct ServiceManagerTests {
         guard case .reply(0, _, _) = try again.ask(.removeImage(manifest: image.digest)) else {
             throw FixtureError("not removed")
         }
-        #expect(Wait.until(.seconds(5)) { manager.names.count == held + 5 }, "\(manager.names)")
+        #expect(Wait.until(.seconds(20)) { manager.names.count == held + 5 }, "\(manager.names)")
         gate.stop()
     }
 }

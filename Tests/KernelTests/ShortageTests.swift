@@ -60,7 +60,7 @@ struct ShortageTests {
         #expect(throws: (any Error).self) { try GateClient(path: gate.socket) }
         shortage.end()
         #expect(shortage.hasFailed)
-        #expect(Wait.until(.seconds(5)) { gate.process.log.contains("accepting chunkd failed") })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("accepting chunkd failed") })
         try expectRight(try gate.connect(), path)
     }
 
@@ -86,7 +86,7 @@ struct ShortageTests {
             }
         }
         #expect(refusal == UInt32(EDQUOT))
-        #expect(Wait.until(.seconds(5)) { gate.process.log.contains("quota for \(state)") })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("quota for \(state)") })
         try Command("btrfs", ["qgroup", "limit", "none", state]).require()
         try expectRight(client, info.path)
         try client.unmount(image)

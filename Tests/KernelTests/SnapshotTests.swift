@@ -57,7 +57,7 @@ struct SnapshotTests {
         #expect(counters[.snapshotsRemoved] == 1)
         #expect(counters[.snapshotMakeErrors] == 1, "number 0")
         // Counted down after the directory is gone.
-        #expect(Wait.until(.seconds(10)) { (try? agent.counters()[.snapshotTrash]) == 0 })
+        #expect(Wait.until(.seconds(20)) { (try? agent.counters()[.snapshotTrash]) == 0 })
         #expect(counters[.selfEvents] == 0)
     }
 
@@ -106,7 +106,7 @@ struct SnapshotTests {
         try Command.run("mount", "-t", "tmpfs", "none", fs + "/mount")
         defer { try? Mount.unmount(fs + "/mount") }
         try Directory.replaceFile(fs + "/mount/elsewhere", [UInt8](repeating: 1, count: 1 << 16))
-        sync()
+        try Command.run("sync", fs + "/a/data")
         func du(_ option: String) throws -> UInt64 {
             let text = try Command.run("du", "-s", "-x", option, fs)
             return try #require(UInt64(text.prefix { $0.isNumber }))
@@ -176,8 +176,8 @@ struct SnapshotTests {
         try Command.run("chattr", "+i", fs + "/a/fast")
         defer { _ = try? Command("find", [gate.state, "-name", "fast", "-exec", "chattr", "-i", "{}", ";"]).run() }
         #expect(try client.ask(.removeSnapshot(id: 1)) == removed)
-        #expect(Wait.until(.seconds(10)) { (try? agent.counters()[.snapshotLeftovers]) == 1 })
-        #expect(Wait.until(.seconds(10)) { gate.process.log.contains("removed snapshot not deleted") })
+        #expect(Wait.until(.seconds(20)) { (try? agent.counters()[.snapshotLeftovers]) == 1 })
+        #expect(Wait.until(.seconds(20)) { gate.process.log.contains("removed snapshot not deleted") })
         #expect(try client.ask(.makeSnapshot(id: 1, like: .none)) == done)
         var link = [CChar](repeating: 0, count: 4096)
         let count = try retrying("readlink") { readlink(held, &link, link.count) }

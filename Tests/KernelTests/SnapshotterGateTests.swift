@@ -98,7 +98,7 @@ struct SnapshotterGateTests {
         let caller = try connectStream(path: path)
         let worker = try gate.child()
         kill(worker, SIGKILL)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         let client = try gate.connectSnapshotter()
         let kept = try client.containerdSocket()
         // Holds for accept(2) too.

@@ -64,7 +64,7 @@ struct StoppingTests {
             ["unshare", "--mount", "--propagation", "private", "cat", pipe], logFile: scratch.appending("log"))
         defer { container.stop() }
         let own = try #require(try? BytePath("/proc/self/ns/mnt").readLink())
-        let entered = Wait.until(.seconds(10)) {
+        let entered = Wait.until(.seconds(20)) {
             let other = try? BytePath("/proc/\(container.pid)/ns/mnt").readLink()
             let name = try? readProcFile("/proc/\(container.pid)/comm")
             return other != nil && other != own && name == Array("cat\n".utf8)

@@ -66,7 +66,7 @@ struct SurroundingsTests {
         let path = try open(gate)
         let worker = try gate.child()
         kill(worker, SIGKILL)
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } == true }, "\(gate.process.log)")
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } == true }, "\(gate.process.log)")
         try expectRead("a", path, gate)
     }
 

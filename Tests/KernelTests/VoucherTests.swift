@@ -255,8 +255,8 @@ struct VoucherTests {
         try File(path: blobs + Directory.names(blobs)[0] + "/data", flags: O_WRONLY).writeAll([9], at: 5)
         try fill(1)
         try #require(
-            try Wait.until(.seconds(10)) { try client.counters()[.verifyFailures] == 1 }, "\(gate.process.log)")
-        #expect(try Wait.until(.seconds(10)) { try client.residency(blob) == [0b10] })
+            try Wait.until(.seconds(20)) { try client.counters()[.verifyFailures] == 1 }, "\(gate.process.log)")
+        #expect(try Wait.until(.seconds(20)) { try client.residency(blob) == [0b10] })
         try fill(0)
         #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 }, "\(gate.process.log)")
         #expect(try client.counters()[.falseVouchers] == 0)

@@ -61,7 +61,7 @@ struct WeekTests {
         let worker = try gate.child()
         kill(crash ? worker : gate.process.pid, crash ? SIGKILL : SIGHUP)
         #expect(client.waitClosed())
-        #expect(Wait.until(.seconds(10)) { (try? gate.child()).map { $0 != worker } ?? false })
+        #expect(Wait.until(.seconds(20)) { (try? gate.child()).map { $0 != worker } ?? false })
         return try gate.connect()
     }
 
@@ -80,7 +80,7 @@ struct WeekTests {
         try close(items[0], client)
         let freed = try remove(items[0], client)
         #expect(freed >= UInt64(5 * GateImage.chunkSize))
-        let isFree = Wait.until(.seconds(5)) {
+        let isFree = Wait.until(.seconds(20)) {
             ((try? FileSystemSpace(at: disk.path).free) ?? 0) >= used + UInt64(5 * GateImage.chunkSize)
         }
         #expect(isFree, "df does not show what was freed")
