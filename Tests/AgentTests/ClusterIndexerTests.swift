@@ -289,12 +289,7 @@ struct ClusterIndexerTests {
     @Test("an indexer that accepts connections and never answers delays one request of a pull")
     func silent() async throws {
         let authority: TestAuthority = try await TestAuthority.make()
-        let server: PythonServer = try PythonServer.start(
-            """
-            import signal, socket, sys
-            listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
-            signal.pause()
-            """)
+        let server: PythonServer = try PythonServer.start(module: "other_service")
         defer { server.stop() }
         let http: IndexerHTTP = IndexerHTTP(
             try #require(PeerAddress(server.host)), store: try await authority.store("node"))

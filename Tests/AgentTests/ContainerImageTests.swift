@@ -108,27 +108,10 @@ struct ContainerImageTests {
         }
     }
 
-    /// A registry that gives no manifest (429, to be asked again in half a minute), and layers of two bytes.
-    private static let limited = """
-        import http.server, sys
-        class Handler(http.server.BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-            def log_message(self, *a): pass
-            def do_GET(self):
-                print(self.path, flush=True)
-                if "/manifests/" in self.path:
-                    self.send_response(429); self.send_header("Retry-After", "30")
-                    self.send_header("Content-Length", "0"); self.end_headers(); return
-                self.send_response(206); self.send_header("Content-Range", "bytes 0-0/2")
-                self.send_header("Content-Length", "1"); self.end_headers()
-                self.wfile.write(b"\\x1f" if "/ordinary/" in self.path else b"\\0")
-        http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
-        """
-
     @Test("while a registry gives no manifests, an image that may be chunkd's is put off, and an ordinary one is not")
     func badMinute() async throws {
         let workshop = try Workshop()
-        let registry = try PythonServer.start(Self.limited)
+        let registry = try PythonServer.start(module: "limited_registry")
         try await workshop.run(others: [registry.host]) { agent in
             func ask(_ name: String, _ seed: UInt8) async -> ControlError? {
                 await #expect(throws: ControlError.self) {

@@ -209,13 +209,7 @@ import Testing
     @Test("an absurd length from a registry is refused", arguments: ["9223372036854775808", "18446744073709551615"])
     func absurdLength(length: String) async throws {
         let registry = try PythonServer.start(
-            """
-            import http.server, sys
-            class Handler(http.server.BaseHTTPRequestHandler):
-                def do_HEAD(self):
-                    self.send_response(200); self.send_header("Content-Length", "\(length)"); self.end_headers()
-            http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
-            """)
+            module: "fixed_response", arguments: ["200", "Content-Length: \(length)"])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             let target = "/v2/app/blobs/\(SHA256.hash([1]))?ns=\(registry.host)"
             let head = try await rig.ask(target, .head)

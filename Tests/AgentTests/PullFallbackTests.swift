@@ -103,23 +103,6 @@ struct PullFallbackTests {
         }
     }
 
-    /// A registry that answers requests for manifests with the status that is the repository's name, or closes the
-    /// connection for 0. Its layers begin like gzip.
-    private static let failing: String = """
-        import http.server, sys
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def log_message(self, *a): pass
-            def do_GET(self):
-                print(self.path, flush=True)
-                if "/manifests/" in self.path:
-                    status = int(self.path.split("/v2/")[1].split("/")[0])
-                    if status: self.send_response(status); self.send_header("Content-Length", "0"); self.end_headers()
-                    return
-                self.send_response(206); self.send_header("Content-Range", "bytes 0-0/2")
-                self.send_header("Content-Length", "1"); self.end_headers(); self.wfile.write(b"\\x1f")
-        http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
-        """
-
     private func request(_ reference: String) -> ContainerImageRequest {
         ContainerImageRequest(
             manifestDigest: SHA256.hash(Array(reference.utf8)), reference: reference, firstLayer: SHA256.hash([1]))
@@ -128,7 +111,7 @@ struct PullFallbackTests {
     @Test("without a manifest, the first layer shows that containerd can pull an image")
     func withoutManifest() async throws {
         let workshop: Workshop = try Workshop()
-        let registry: PythonServer = try PythonServer.start(Self.failing)
+        let registry: PythonServer = try PythonServer.start(module: "failing_registry")
         workshop.gate.setIndexerAuthorities(1)
         try await workshop.run(others: [registry.host]) { agent in
             for status in [503, 429, 0] {
@@ -141,7 +124,7 @@ struct PullFallbackTests {
     @Test("Docker Hub is asked for a manifest once the node trusts an indexer, and not after a 429")
     func dockerHub() async throws {
         let workshop: Workshop = try Workshop()
-        let registry: PythonServer = try PythonServer.start(Self.failing)
+        let registry: PythonServer = try PythonServer.start(module: "failing_registry")
         try await workshop.run(dockerHub: registry.host) { agent in
             func asksForManifest(_ name: String) async -> Bool {
                 #expect(await refusal(agent, request("docker.io/429/\(name):1"))?.code.httpStatus == 422)

@@ -19,7 +19,9 @@ import Testing
         // The same bytes in another image: a copy.
         let other = try await TestImage.push(
             raw, to: "\(workshop.host)/test/other:1", compressed: false, host: workshop.host)
-        let settings = workshop.settings { ($0.fetch.deadline, $0.fetch.outageDeadline) = (.seconds(5), .zero) }
+        let settings = workshop.settings(without: [.hydration, .adaptiveReadAhead]) {
+            ($0.fetch.deadline, $0.fetch.outageDeadline) = (.seconds(5), .zero)
+        }
         try await workshop.run(settings, attempts: 1) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let read = { (image: TestImage, chunk: Int) in
@@ -55,7 +57,9 @@ import Testing
             // A registry that asks for a pause is asked after each quarter of the deadline. So no request is under way at
             // its end, as one could be with random pauses.
             workshop.registry.stop()
-            let overloaded = try PythonServer.start(Self.overloaded, port: workshop.registry.port)
+            let overloaded = try PythonServer.start(
+                module: "fixed_response", arguments: ["503", "Retry-After: 30", "Content-Length: 0"],
+                port: workshop.registry.port)
             defer { overloaded.stop() }
             #expect(await read(image, 6) == .failed(errno: UInt32(EIO)))
             let failed = try #require(try await traces(agent, 3).last)
@@ -70,15 +74,6 @@ import Testing
             #expect(try await agent.service.spans(SpansRequest(slowest: 2)).traces.count == 2)
         }
     }
-
-    private static let overloaded = """
-        import http.server, sys
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_GET(self):
-                self.send_response(503); self.send_header("Retry-After", "30")
-                self.send_header("Content-Length", "0"); self.end_headers()
-        http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
-        """
 
     /// All traces, once there are `count`.
     private func traces(_ agent: AgentRuntime, _ count: Int) async throws -> [TraceRecord] {

@@ -170,42 +170,12 @@ struct ImageIndexTests {
         #expect(index["artifactDigest"] as? String == (try good.json()["artifactDigest"] as? String))
     }
 
-    /// Passes requests on to the registry in argument 2. Tag 1 becomes tag 2 after its first reader.
-    private static let movingTag = """
-        import http.server, sys, urllib.error, urllib.request
-        class Front(http.server.BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-            reads = 0
-            def answer(self):
-                path = self.path
-                if self.command == "GET" and path.endswith("/manifests/1"):
-                    Front.reads += 1
-                    path = path[:-1] + ("1" if Front.reads == 1 else "2")
-                body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-                request = urllib.request.Request("http://" + sys.argv[2] + path, body or None, self.headers, method=self.command)
-                try:
-                    found = urllib.request.urlopen(request)
-                except urllib.error.HTTPError as error:
-                    found = error
-                content = found.read()
-                self.send_response(found.status)
-                for name, value in found.headers.items():
-                    if name != "Content-Length" or self.command == "HEAD":
-                        self.send_header(name, value)
-                if self.command != "HEAD":
-                    self.send_header("Content-Length", str(len(content)))
-                self.end_headers()
-                self.wfile.write(content)
-            do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = answer
-        http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Front).serve_forever()
-        """
-
     @Test("a tag that moves while the index is made does not get another image's index")
     func movedTag() async throws {
         let work = try await Work()
         try work.files.write("other/file", "another image")
         try work.registry.pushOrdinaryImage(of: work.files.path + "/other", to: "\(work.registry.host)/team/app:2")
-        let front = try PythonServer.start(Self.movingTag, arguments: [work.registry.host])
+        let front = try PythonServer.start(module: "moving_tag", arguments: [work.registry.host])
         let moved = try await ChunkctlRun.run(
             ["image", "index", "\(front.host)/team/app:1", "--plain-http", "--in-index"] + work.signing)
         #expect(moved.status == 1 && moved.errors.contains("changed during indexing"), "\(moved.errors)\(front.log)")

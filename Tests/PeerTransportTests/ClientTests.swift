@@ -78,9 +78,7 @@ import Testing
 
     @Test func anAddressWhereNobodyShakesHandsIsGivenUpSoon() async throws {
         // Accepts and says nothing: a node that hangs.
-        let silent = try PythonServer.start(
-            "import socket,sys,time\ns=socket.create_server(('127.0.0.1',int(sys.argv[1])),backlog=64)\nk=[]\nwhile True: k.append(s.accept())"
-        )
+        let silent = try PythonServer.start(module: "other_service")
         let address = try #require(PeerAddress("127.0.0.1:\(silent.port)"))
         let client = PeerHTTP(store: try await pki.store("a"))
         let clock = ContinuousClock()
@@ -109,15 +107,7 @@ import Testing
         limits.handshakes = 0
         let full = try await TestServer(try await pki.store("b"), limits: limits)
         // Answers, but not with TLS.
-        let stranger = try PythonServer.start(
-            """
-            import socket,sys
-            s=socket.create_server(('127.0.0.1',int(sys.argv[1])),backlog=64)
-            while True:
-                c,_=s.accept()
-                if c.recv(65536): c.sendall(b'220 some other service')
-                c.close()
-            """)
+        let stranger = try PythonServer.start(module: "other_service", arguments: ["220 some other service"])
         let client = PeerHTTP(store: try await pki.store("a"))
         func code(_ address: PeerAddress) async throws -> PeerError.Code? {
             let endpoint = PeerEndpoint(name: try TestAuthority.name("b"), address: address)

@@ -176,7 +176,7 @@ import Testing
 
     @Test func httpsGoesThroughATunnelAndIsVerifiedEndToEnd() async throws {
         let secure = try RegistryFixture.start(tls: true, auth: .password)
-        let proxy = try PythonServer.start(connectProxyScript, arguments: ["\(secure.port)"])
+        let proxy = try PythonServer.start(module: "connect_proxy", arguments: ["\(secure.port)"])
         let name = "registry.test"
         let settings = ProxySettings(https: "http://\(proxy.host)")
         let configuration = HostConfiguration(
@@ -195,33 +195,3 @@ import Testing
         }
     }
 }
-
-/// Tunnels every CONNECT to one local port and prints the request.
-private let connectProxyScript = """
-    import socket, sys, threading
-    listener = socket.create_server(("127.0.0.1", int(sys.argv[1])))
-    def pump(a, b):
-        try:
-            while True:
-                data = a.recv(65536)
-                if not data: break
-                b.sendall(data)
-        except OSError: pass
-        finally:
-            try: b.shutdown(socket.SHUT_WR)
-            except OSError: pass
-    def serve(c):
-        head = b""
-        while b"\\r\\n\\r\\n" not in head:
-            data = c.recv(4096)
-            if not data: return
-            head += data
-        print(head.decode("latin1"), flush=True)
-        upstream = socket.create_connection(("127.0.0.1", int(sys.argv[2])))
-        c.sendall(b"HTTP/1.1 200 Connection established\\r\\nX-Proxy: 1\\r\\n\\r\\n")
-        threading.Thread(target=pump, args=(upstream, c), daemon=True).start()
-        pump(c, upstream)
-    while True:
-        c, _ = listener.accept()
-        threading.Thread(target=serve, args=(c,), daemon=True).start()
-    """

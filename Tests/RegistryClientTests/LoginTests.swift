@@ -110,7 +110,7 @@ extension CredentialStore {
 
     init() throws {
         directory = try TemporaryDirectory()
-        server = try PythonServer.start(Self.registry, arguments: [try directory.write("server", "one")])
+        server = try PythonServer.start(module: "password_registry", arguments: [try directory.write("server", "one")])
     }
 
     private func setServer(_ password: String) throws { try directory.write("server", password) }
@@ -237,7 +237,8 @@ extension CredentialStore {
 
     @Test("a mirror of a registry is not shown the registry's login, nor what it redirects to")
     func mirror() async throws {
-        let mirror = try PythonServer.start(Self.registry, arguments: [try directory.write("mirror", "one")])
+        let mirror = try PythonServer.start(
+            module: "password_registry", arguments: [try directory.write("mirror", "one")])
         try setNode(.directory, "one")
         let client = try client(mirrors: ["http://" + mirror.host])
         try await read(client)
@@ -256,27 +257,4 @@ extension CredentialStore {
         while ContinuousClock.now < end { try await read(client) }
         await client.shutDown()
     }
-
-    /// Gives every blob to who knows the password that is in a file, and prints of each request what it was shown.
-    private static let registry = """
-        import base64, http.server, sys
-        class Handler(http.server.BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-            def log_message(self, *a): pass
-            def do_GET(self):
-                given = self.headers.get("Authorization")
-                password = open(sys.argv[2]).read().strip()
-                good = given == "Basic " + base64.b64encode(("u:" + password).encode()).decode()
-                print("LOGIN", "good" if good else "bad" if given else "none", flush=True)
-                self.send_response(206 if good else 401)
-                if good: self.send_header("Content-Range", "bytes 0-3/4")
-                else: self.send_header("WWW-Authenticate", 'Basic realm="test"')
-                self.send_header("Content-Length", "4" if good else "0")
-                self.end_headers()
-                if good: self.wfile.write(b"good")
-        class Server(http.server.ThreadingHTTPServer):
-            daemon_threads = True
-            def handle_error(self, *a): pass
-        Server(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
-        """
 }

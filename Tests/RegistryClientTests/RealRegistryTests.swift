@@ -39,20 +39,6 @@ final class Bytes: Sendable {
     }
 }
 
-/// Refuses everything and prints one line per request.
-private let alwaysUnauthorizedScript = """
-    import http.server, sys
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def log_message(self, *a): pass
-        def do_GET(self):
-            print(self.path, flush=True)
-            self.send_response(401)
-            self.send_header("WWW-Authenticate", 'Basic realm="x"')
-            self.send_header("Content-Length", "0")
-            self.end_headers()
-    http.server.ThreadingHTTPServer(("127.0.0.1", int(sys.argv[1])), Handler).serve_forever()
-    """
-
 /// One blob, config and manifest, made from a seed.
 struct SampleImage {
     let blob: [UInt8]
@@ -205,7 +191,9 @@ struct SampleImage {
         let known = client(registry) { $0.registriesDirectory = directory.path }
         try await known.ping(registry: registry.host)
         registry.stop()
-        let stricter = try PythonServer.start(alwaysUnauthorizedScript, port: registry.port)
+        let stricter = try PythonServer.start(
+            module: "fixed_response", arguments: ["401", #"WWW-Authenticate: Basic realm="x""#, "Content-Length: 0"],
+            port: registry.port)
         #expect(await code { try await known.ping(registry: registry.host) } == .unauthorized)
         #expect(stricter.log.split(separator: "\n").count == 1)
         let tokens = try RegistryFixture.start(auth: .token(lifetimeSeconds: 60))

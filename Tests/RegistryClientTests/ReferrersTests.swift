@@ -151,7 +151,7 @@ import Testing
 
     @Test func aRegistryThatKeepsAListIsAskedForItPageByPage() async throws {
         let registry = try RegistryFixture.start()
-        let front = try PythonServer.start(listingFront, arguments: ["\(registry.port)"])
+        let front = try PythonServer.start(module: "referrers_front", arguments: ["\(registry.port)"])
         let client = client(front.host)
         let reference = try Reference("\(front.host)/team/app:1")
         let (subject, image) = try await push(client, reference)
@@ -169,52 +169,3 @@ import Testing
         #expect(front.log.contains("page=1"))
     }
 }
-
-/// A registry's front that keeps a list of referrers in memory, one entry a page.
-private let listingFront = """
-    import hashlib, http.client, http.server, json, sys
-    from urllib.parse import urlparse, parse_qs
-    port, behind = int(sys.argv[1]), int(sys.argv[2])
-    known = {}
-    class Handler(http.server.BaseHTTPRequestHandler):
-        protocol_version = "HTTP/1.1"
-        def log_message(self, *a): pass
-        def reply(self, status, headers, body):
-            self.send_response(status)
-            for k, v in headers:
-                if k.lower() not in ("content-length", "transfer-encoding", "connection", "date", "server"):
-                    self.send_header(k, v)
-            if self.command != "HEAD": self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            if self.command != "HEAD": self.wfile.write(body)
-        def handle_any(self):
-            print(self.command, self.path, flush=True)
-            sent = self.rfile.read(int(self.headers.get("Content-Length", "0")))
-            url = urlparse(self.path)
-            if "/referrers/" in url.path:
-                subject, query = url.path.split("/")[-1], parse_qs(url.query)
-                page = int(query.get("page", ["0"])[0])
-                entries = known.get(subject, [])
-                index = {"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json",
-                         "manifests": entries[page:page + 1]}
-                more = [("Link", '<%s?page=%d>; rel="next"' % (url.path, page + 1))] if page + 1 < len(entries) else []
-                kind = [("Content-Type", "application/vnd.oci.image.index.v1+json")]
-                return self.reply(200, kind + more, json.dumps(index).encode())
-            connection = http.client.HTTPConnection("127.0.0.1", behind)
-            headers = {k: v for k, v in self.headers.items() if k.lower() not in ("connection",)}
-            connection.request(self.command, self.path, body=sent or None, headers=headers)
-            answer = connection.getresponse()
-            body, more = answer.read(), []
-            if self.command == "PUT" and "/manifests/" in url.path and answer.status == 201:
-                manifest = json.loads(sent)
-                if "subject" in manifest:
-                    subject = manifest["subject"]["digest"]
-                    more = [("OCI-Subject", subject)]
-                    known.setdefault(subject, []).append({
-                        "mediaType": manifest["mediaType"], "size": len(sent),
-                        "digest": "sha256:" + hashlib.sha256(sent).hexdigest(),
-                        "artifactType": manifest["artifactType"], "annotations": manifest.get("annotations", {})})
-            self.reply(answer.status, answer.getheaders() + more, body)
-        do_GET = do_HEAD = do_PUT = do_POST = do_PATCH = handle_any
-    http.server.ThreadingHTTPServer(("127.0.0.1", port), Handler).serve_forever()
-    """

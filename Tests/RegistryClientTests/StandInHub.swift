@@ -25,10 +25,7 @@ final class StandInHub: Sendable {
 
     init(_ access: String = "public") async throws {
         directory = try TemporaryDirectory()
-        let tests = "/" + #filePath.split(separator: "/").dropLast(2).joined(separator: "/")
-        server = try PythonServer.start(
-            "import os, sys; os.execvp('python3', ['python3', sys.argv[2], '--port', sys.argv[1]])",
-            arguments: [tests + "/Rig/stand_ins/hub.py"])
+        server = try PythonServer.start(module: "hub")
         try await commit(Self.files, as: "main")
         try await restrict(access)
     }

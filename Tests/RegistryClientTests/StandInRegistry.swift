@@ -27,7 +27,7 @@ final class StandInRegistry: Sendable {
         directory = try TemporaryDirectory()
         try directory.write("manifest", Self.manifest)
         let files: [String] = tls.map { [$0.certificateFile, $0.keyFile, $0.caFile] } ?? []
-        server = try PythonServer.start(Self.script, arguments: [directory.path] + files)
+        server = try PythonServer.start(module: "login_registry", arguments: [directory.path] + files)
         try accept(passwords)
     }
 
@@ -38,50 +38,6 @@ final class StandInRegistry: Sendable {
 
     func count(_ text: String) -> Int { requests.count { $0.contains(text) } }
     func stop() { server.stop() }
-
-    private static let script: String = """
-        import base64, http.server, json, ssl, sys
-        class Handler(http.server.BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-            def log_message(self, *a): pass
-            def send(self, status, headers={}, body=b""):
-                self.send_response(status)
-                for k, v in headers.items(): self.send_header(k, v)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                if self.command != "HEAD": self.wfile.write(body)
-            def do_HEAD(self): self.do_GET()
-            def do_GET(self):
-                status, realm, *accepted = open(sys.argv[2] + "/rules").read().split()
-                scheme, value = self.headers.get("Authorization", "Bearer none").split()
-                password = base64.b64decode(value).decode().split(":")[1] if scheme == "Basic" else value
-                client = len(sys.argv) > 3 and bool(self.connection.getpeercert())
-                sys.stdout.write("REQUEST %s password=%s header=%s client=%s\\n"
-                                 % (self.path, password, self.headers.get("X-Test"), client))
-                if self.path.startswith("/token"):
-                    if password != "none" and password not in accepted: return self.send(401)
-                    return self.send(200, {}, json.dumps({"token": password}).encode())
-                if password not in accepted and not ("manifests" in accepted and "/manifests/" in self.path):
-                    if password != "none" and status != "401": return self.send(int(status))
-                    challenge = 'Basic realm="test"' if realm == "-" else 'Bearer realm="%s"' % realm
-                    return self.send(401, {"WWW-Authenticate": challenge})
-                if "/manifests/" in self.path:
-                    kind = {"Content-Type": "application/vnd.oci.image.manifest.v1+json"}
-                    return self.send(200, kind, open(sys.argv[2] + "/manifest", "rb").read())
-                if self.headers["Range"] == "bytes=0-0": return self.send(206, {"Content-Range": "bytes 0-0/4"}, b"g")
-                self.send(206, {"Content-Range": "bytes 0-3/4"}, b"good")
-        class Server(http.server.ThreadingHTTPServer):
-            daemon_threads = True
-            def handle_error(self, *a): pass
-        server = Server(("127.0.0.1", int(sys.argv[1])), Handler)
-        if len(sys.argv) > 3:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            context.load_cert_chain(sys.argv[3], sys.argv[4])
-            context.load_verify_locations(sys.argv[5])
-            context.verify_mode = ssl.CERT_OPTIONAL
-            server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
-        server.serve_forever()
-        """
 }
 
 extension RegistryClient {
