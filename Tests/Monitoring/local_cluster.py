@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).resolve().parents[2]
-CLUSTER = Path(os.environ["CHUNKD_CLUSTER_DIR"])
-PROGRAMS = Path(os.environ["CHUNKD_PROGRAMS"])
+import rig
+
+ROOT, CLUSTER, PROGRAMS = map(Path, (rig.TOP, rig.CLUSTER, rig.PROGRAMS))
 WORK = CLUSTER.parent
 REGISTRY = "10.77.0.2:5000"
 # The programs read CHUNKD_ variables as settings, and no request may go to a proxy.

@@ -91,19 +91,20 @@ class PageTests(unittest.TestCase):
     def test_follows_a_real_cluster(self) -> None:
         page, ui = self.browser, self.enterContext(start_ui())
         image = native_image("apps/web", 8)
-        data = mount(1, image)
         page.open(ui.url)
         page.wait_for("#overview", "All 3 nodes are healthy")
         page.tab_to("#images input")
         page.call("Input.insertText", text="apps/web")
-        page.wait_for("#images tbody", "(0%)")
-        absent = page.each(".map .track", "e.getAttribute('d')")
 
+        data = mount(1, image)
+        # Keeps the image empty, and its reader waiting.
         registry = int((CLUSTER / "registry.pid").read_text())
         os.kill(registry, signal.SIGSTOP)
         try:
             reader = self.enterContext(running("cat", data, stdout=subprocess.DEVNULL))
             page.wait_for("#reads tbody", f"({reader.pid})")
+            page.wait_for("#images tbody", "(0%)")
+            absent = page.each(".map .track", "e.getAttribute('d')")
         finally:
             os.kill(registry, signal.SIGCONT)
         self.assertEqual(reader.wait(TIMEOUT), 0)
