@@ -138,15 +138,18 @@ in_namespace "$PREFIX-reg" "$PROGRAMS/chunkctl" image index "$image" --config "$
 [ "$(registry_digest)" = "$digest" ] || fail "indexing changed the image's digest"
 say "the image's digest is unchanged: $digest"
 
-step "Node 1 starts a container before the image is downloaded"
+step "Node 1 starts a container before the image is downloaded, over a link of 8 Mbit/s"
+limit_link "$PREFIX-reg" 8mbit
 pull 1
 run 1 hello | show
-until_true 10 "the registry's log lacks downloads of node 1" log_is_current 1
-say "node 1: the registry sent $(mib "$(served 1)") of $(mib "$size")"
-[ "$(served 1)" -lt $((size / 4)) ] || fail "the start was not lazy"
+# Not from the registry's log, which lacks the responses that are under way.
+received=$(ip -n "$PREFIX-n1" -s -j link show eth0 | jq '.[0].stats64.rx.bytes')
+say "node 1: received $(mib "$received") of $(mib "$size"), and downloads the rest in the background"
+[ "$received" -lt $((size / 4)) ] || fail "the start was not lazy"
 control 1 images | show
+limit_link "$PREFIX-reg" off
 
-step "A second container on node 1 reads every file, which downloads the rest"
+step "At full speed, a second container on node 1 reads every file"
 check_files 1
 
 step "Nodes 2 and 3 run the same containers, and download from peers"
