@@ -11,12 +11,16 @@ import subprocess
 import time
 
 import rig
+from kinds import HUB_MODEL, KINDS, Route
+from machines import RATE
+from reading import Deck
+from residency import backing_files
 
 DAY = 86_400
 STEPS = (-400 * DAY, -DAY, -3600, 40, DAY, 400 * DAY)
 LIE = b"a lie"
 # Places of faults in which images are mounted: nothing else may be in the way.
-ALL = ("gate", "agent", "disk", "registry", "link", "image")
+ALL = ("gate", "agent", "disk", "registry", "link", "image", "runtime", "hub")
 FAULTS = []
 
 
@@ -36,6 +40,7 @@ class Scene:
     def __init__(self, cluster, readings, pool, seed):
         self.cluster, self.readings, self.pool = cluster, readings, pool
         self.random = random.Random(f"{seed} faults")
+        self.kinds = Deck(KINDS, self.random)
 
     def reading(self, node):
         return self.readings[node.number - 1]
@@ -103,6 +108,20 @@ def chunkd_replaced(scene, node):
     yield
 
 
+@fault("runtime")
+def chunksnap_killed(_scene, node):
+    node.snapshotter.kill()
+    yield
+    node.begin_snapshotter()
+
+
+@fault("runtime")
+def containerd_killed(_scene, node):
+    node.kill_containerd()
+    yield
+    node.restart_containerd()
+
+
 @fault("registry")
 def registry_stopped(scene, _node):
     with stopped(scene.cluster.registry_pid()):
@@ -118,10 +137,22 @@ def registry_killed(scene, _node):
         scene.cluster.scenario("start-registry")
 
 
+@fault("hub")
+def hub_unavailable(scene, node):
+    """Its CDN answers 503 for the whole of a new model's files, or after their first mebibyte."""
+    hub = scene.pool.hub
+    hub.options.outage_from = scene.random.choice((0, 1 << 20))
+    try:
+        scene.reading(node).hasten((scene.pool.make(HUB_MODEL, 6), Route(HUB_MODEL)))
+        yield
+    finally:
+        hub.options.outage_from = None
+
+
 # Disks and power
 
 # A process that waits for the disk ends only when the disk answers, and so a fault that waits for chunkd's end comes at other times.
-@fault("disk", "agent")
+@fault("disk", "agent", "runtime")
 def disk_frozen(_scene, node):
     rig.run("fsfreeze", "--freeze", node.state)
     try:
@@ -130,7 +161,7 @@ def disk_frozen(_scene, node):
         rig.run("fsfreeze", "--unfreeze", node.state)
 
 
-@fault("disk", "agent")
+@fault("disk", "agent", "runtime")
 def disk_silent(_scene, node):
     """The device answers nothing for a while."""
     with stopped(node.disk.process.pid):
@@ -140,7 +171,7 @@ def disk_silent(_scene, node):
 @fault("disk")
 def disk_full(scene, node):
     """Reads of absent data fail meanwhile, with their reason in the log."""
-    began, ballast = time.time(), f"{node.state}/ballast"
+    began, ballast = time.monotonic(), f"{node.state}/ballast"
     node.disk.fill(ballast)
     try:
         yield
@@ -152,36 +183,40 @@ def disk_full(scene, node):
 @fault(*ALL)
 def disk_failed(scene, node):
     """Every request fails with EIO. File systems give up then, so the node is started again with a disk that works."""
-    reading = scene.reading(node)
-    with reading.lock:
-        began = time.time()
-        node.disk.fail("read", "write")
-        yield
-        reading.excuse(began)
-        start_again(node, reading)
+    reading, began = scene.reading(node), time.monotonic()
+    reading.is_down = True
+    node.disk.fail("read", "write")
+    yield
+    start_again(node, reading, began)
 
 
 @fault(*ALL)
 def power_cut(scene, node):
-    reading = scene.reading(node)
-    with reading.lock:
-        start_again(node, reading)
+    """Also in the middle of a mount or a download."""
+    reading, began = scene.reading(node), time.monotonic()
+    reading.is_down = True
+    reading.kill_readers()
+    node.disk.cut_power()
+    start_again(node, reading, began)
     yield
 
 
-def start_again(node, reading):
+def start_again(node, reading, began):
     """Readers and containers end with their node."""
-    reading.kill_readers()
-    reading.trees = []
-    node.lose_power()
-    node.power_on()
-    reading.begin()
+    with reading.lock:
+        reading.kill_readers()
+        reading.excuse(began, aftermath=0)
+        node.lose_power()
+        node.power_on()
+        reading.resume()
 
 
 @fault("disk")
-def memory_reclaimed(_scene, _node):
-    """Not while a disk is silent: sync(2) waits for every disk of the machine, and the disk for the end of its fault."""
-    rig.settle()
+def memory_reclaimed(_scene, node):
+    """Not while a disk is silent: the sync waits for the disk, and the disk for the end of its fault."""
+    rig.run("sync", "-f", node.state)
+    with open("/proc/sys/vm/drop_caches", "w") as file:
+        file.write("3")
     yield
 
 
@@ -218,7 +253,7 @@ def link_slow(scene, node):
     try:
         yield
     finally:
-        scene.cluster.scenario("rate", place, "off")
+        scene.cluster.scenario("rate", place, "off" if place == "registry" else RATE)
 
 
 @fault("link")
@@ -235,8 +270,8 @@ def frames_lost(scene, _node):
 @fault("registry")
 def registry_lies(scene, _node):
     """One byte is another in all that it holds, manifests included; lengths are right."""
-    began = time.time()
-    places = [(path, scene.random.randrange(os.path.getsize(path))) for image in scene.pool.images for path in image.blobs]
+    began = time.monotonic()
+    places = [(path, scene.random.randrange(os.path.getsize(path))) for image in scene.pool.images for path in image.registry_files]
     flip(places)
     try:
         yield
@@ -256,45 +291,75 @@ def flip(places):
 
 
 @fault(*ALL)
-def peer_lies(scene, node):
-    """A node that has an image whole gives wrong bytes of it; the others mount it and read. It reads nothing of it itself."""
-    image = scene.pool.make(2)
+def hub_lies(scene, node):
+    """One byte of each file of a new model is wrong. Its mount must fail, and succeed afterwards."""
+    image, reading, hub = scene.pool.make(HUB_MODEL, 2), scene.reading(node), scene.pool.hub
     target = f"{node.mounts}/lies-{scene.pool.made}"
     os.makedirs(target)
-    with scene.reading(node).lock:
-        before = data_files(node)
-        scene.reading(node).patiently(target, image)
-        node.control("prefetch", image.reference)
-        for path in data_files(node) - before:
-            with open(path, "r+b") as file:
-                for offset in range(100, os.path.getsize(path) - len(LIE), 65536):
+
+    def is_refused():
+        try:
+            node.control("mount", image.reference, target, timeout=60)
+        except rig.Failed:
+            return any(entry["file"] and entry["bytes"] for entry in hub.log)
+        raise rig.Failed(f"{image.reference} was mounted although the Hub sent wrong bytes")
+
+    with contextlib.ExitStack() as locks:
+        # The Hub lies about the files of these names in every model.
+        for each in scene.readings:
+            locks.enter_context(each.lock)
+        hub.log.clear()
+        hub.options.corrupt = os.listdir(image.source)
+        try:
+            rig.until(60, "the Hub sends wrong bytes", is_refused)
+        finally:
+            hub.options.corrupt = ()
+    reading.turn(wanted=(image, Route(HUB_MODEL)))
+    yield
+
+
+@fault(*ALL)
+def peer_lies(scene, node):
+    """A node that has an image whole gives wrong bytes of it; the others mount it and read. It reads nothing of it itself."""
+    route, liar = Route(scene.kinds.draw(bool)), scene.reading(node)
+    image = scene.pool.make(route.kind, 2)
+    with liar.lock:
+        tree = liar.mount(image, route)
+        liar.patiently(lambda: node.control("prefetch", image.reference))
+        for size in image.blob_sizes:
+            with open(backing_files(node.state)[size], "r+b") as file:
+                for offset in range(100, size - len(LIE), 65536):
                     file.seek(offset)
                     file.write(LIE)
     for reading in scene.others(node):
         with reading.lock:
-            reading.add(image)
+            reading.add(image, route)
+            reading.verify(reading.trees[-1])
             reading.let_go()
     yield
-    rig.until(60, f"{target} is left", lambda: scene.reading(node).released(target))
-
-
-def data_files(node):
-    return {f"{folder}/data" for folder, _, names in os.walk(f"{node.state}/gate/blobs") if "data" in names}
+    with liar.lock:
+        liar.remove(tree)
 
 
 @fault(*ALL)
 def image_evicted(scene, node):
     """Pulled, read in part, unmounted, collected, pulled again and read whole."""
-    image, reading = scene.pool.make(2), scene.reading(node)
-    for part in (0.3, 1):
-        target = f"{node.mounts}/evicted-{scene.pool.made}-{part}"
-        os.makedirs(target)
-        reading.patiently(target, image)
-        names = sorted(os.listdir(image.source))
-        for name in names[:max(1, int(len(names) * part))]:
-            with open(f"{target}/{name}", "rb") as found, open(f"{image.source}/{name}", "rb") as expected:
-                if found.read() != expected.read():
-                    raise rig.Failed(f"{target}/{name} differs from its source after an eviction")
-        rig.until(60, f"{target} is left", lambda target=target: reading.released(target))
-        node.control("gc")
+    route, reading = Route(scene.kinds.draw(bool)), scene.reading(node)
+    image = scene.pool.make(route.kind, 2)
+    name = max(os.listdir(image.source))
+    with reading.lock:
+        tree = reading.mount(image, route)
+        with open(f"{tree.top}/{name}", "rb") as found, open(f"{image.source}/{name}", "rb") as expected:
+            if found.read() != expected.read():
+                raise rig.Failed(f"{tree.top}/{name} differs from its source")
+        reading.remove(tree)
+        rig.until(60, f"{image.reference} is collected", lambda: is_collected(node, image))
+        tree = reading.mount(image, route)
+        reading.verify(tree)
+        reading.remove(tree)
     yield
+
+
+def is_collected(node, image):
+    node.control("gc")
+    return not set(image.blob_sizes) & set(backing_files(node.state))

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
 """Reads mounted images in every way a program can, and compares each read with the source.
 
-    reader.py SEED REPORT TREES [REST]
+    reader.py SEED REPORT TREES STATE REST
 
-Runs until it is killed, and rests REST milliseconds after each read. TREES is a file with a line for each image: where it is mounted, and its source.
-The file may be replaced at any time; a tree that it no longer names may go while it is read. REPORT is a file of one line per finding; its first 64
-bytes are the heartbeat: when the read under way began (0 between reads), reads, bytes, the longest read so far and killed readers, as 8-byte numbers,
-times in microseconds of CLOCK_MONOTONIC.
+Runs until it is killed, and rests REST milliseconds after each read. STATE is the node's state directory. TREES is a file with a line for each
+image: where it is mounted, its source, and its number in kinds.TITLES. The file may be replaced at any time; a tree that it no longer names may go
+while it is read. REPORT is a file of one line per finding or cold read, after the heartbeat: when the read under way began (0 between reads), the
+longest read so far, killed readers, and then reads and bytes for each title, as 8-byte numbers, times in microseconds of CLOCK_MONOTONIC.
 """
 
 import errno
@@ -19,8 +19,11 @@ import subprocess
 import sys
 import time
 
+from kinds import TITLES
+from residency import is_cold
+
 PAGE = 4096
-HEARTBEAT = struct.Struct("<5Q")
+HEARTBEAT = struct.Struct(f"<{3 + 2 * len(TITLES)}Q")
 # Statuses of a child that compared a mapped page, beside numbers of errors.
 WRONG, ZEROS = 200, 201
 
@@ -30,46 +33,67 @@ def now():
 
 
 class Reader:
-    def __init__(self, seed, report, trees, rest):
+    def __init__(self, seed, report, trees, state):
         self.random = random.Random(seed)
-        self.trees = trees
-        self.rest = rest
-        self.report = os.open(report, os.O_RDWR)
-        os.lseek(self.report, 64, os.SEEK_SET)
-        self.heart = mmap.mmap(self.report, 64)
-        self.reads = self.bytes = self.longest = self.kills = 0
+        self.trees, self.state = trees, state
+        self.report = os.open(report, os.O_RDWR | os.O_APPEND)
+        self.heart = mmap.mmap(self.report, HEARTBEAT.size)
+        self.longest = self.kills = 0
+        self.reads, self.bytes = [0] * len(TITLES), [0] * len(TITLES)
+        # When the read under way found a part of its data missing from the disk.
+        self.cold_since = None
 
     def beat(self, since):
-        self.heart[:HEARTBEAT.size] = HEARTBEAT.pack(since, self.reads, self.bytes, self.longest, self.kills)
+        self.heart[:] = HEARTBEAT.pack(since, self.longest, self.kills, *self.reads, *self.bytes)
 
     def pairs(self):
         with open(self.trees, encoding="utf-8") as file:
             return [tuple(line.split()) for line in file]
 
-    def find(self, what, tree, name, offset, count, began):
-        line = f"{time.time():.3f} {what} {tree}/{name} {offset} {count} {(now() - began) / 1e6:.3f}\n"
-        os.write(self.report, line.encode())
+    def note(self, what, title, path, began):
+        os.write(self.report, f"{now() / 1e6:.6f} {what} {title} {began / 1e6:.6f} {path}\n".encode())
 
     def once(self):
-        tree, source = self.random.choice(self.pairs())
-        name = self.random.choice(sorted(os.listdir(source)))
-        size = os.stat(f"{source}/{name}").st_size
-        way = self.random.choice((self.page, self.page, self.stretch, self.whole, self.mapped, self.program, self.after_kill))
-        began = now()
+        # Most reads are of the newest image, which is the least complete.
+        pairs = self.pairs()
+        tree, source, title = self.random.choice(self.random.choice((pairs, pairs[-1:])))
+        ways = [self.page, self.page, self.stretch, self.whole, self.mapped, self.after_kill]
+        names = sorted(os.listdir(source))
+        way = self.random.choice(ways + [self.program] * ("busybox" in names))
+        # An image that is unmounted just then is an empty directory.
+        self.attempt(way, tree, source, int(title), self.random.choice(names), lambda: tree in [pair[0] for pair in self.pairs()])
+
+    def everything(self, tree, source, title):
+        """Compares the names and every byte of an image that stays mounted meanwhile."""
+        self.attempt(self.listing, tree, source, title, ".", lambda: True)
+        for name in sorted(os.listdir(source)):
+            self.attempt(self.whole, tree, source, title, name, lambda: True)
+
+    def attempt(self, way, tree, source, title, name, is_mounted):
+        began, self.cold_since, what = now(), None, f"{way.__name__}:{tree}/{name}"
         self.beat(began)
-        offset = count = 0
         try:
-            offset, count = way(tree, source, name, size)
-            self.reads += 1
-            self.bytes += count
+            count = way(tree, source, name, os.stat(f"{source}/{name}").st_size)
+            self.reads[title] += count > 0
+            self.bytes[title] += count
+            if self.cold_since:
+                self.note("cold", title, what, self.cold_since)
         except OSError as error:
-            # An image that is unmounted just then is an empty directory.
-            if tree in [pair[0] for pair in self.pairs()]:
-                self.find(errno.errorcode.get(error.errno, str(error.errno)), tree, name, offset, count, began)
+            if is_mounted():
+                self.note(errno.errorcode.get(error.errno, str(error.errno)), title, what, began)
         except ValueError as difference:
-            self.find(str(difference), tree, name, offset, count, began)
+            self.note(str(difference), title, what, began)
         self.longest = max(self.longest, now() - began)
         self.beat(0)
+
+    def probe(self, source, name, start, end):
+        if is_cold(self.state, source, name, start, min(end, os.stat(f"{source}/{name}").st_size)):
+            self.cold_since = now()
+
+    def listing(self, tree, source, _name, _size):
+        if sorted(os.listdir(tree)) != sorted(os.listdir(source)):
+            raise ValueError("wrong")
+        return 0
 
     @staticmethod
     def compare(found, expected):
@@ -95,8 +119,10 @@ class Reader:
             os.close(file)
 
     def read(self, tree, source, name, offset, count):
-        self.compare(self.part(f"{tree}/{name}", offset, count), self.part(f"{source}/{name}", offset, count, False))
-        return offset, count
+        expected = self.part(f"{source}/{name}", offset, count, False)
+        self.probe(source, name, offset, offset + count)
+        self.compare(self.part(f"{tree}/{name}", offset, count), expected)
+        return len(expected)
 
     def page(self, tree, source, name, size):
         return self.read(tree, source, name, self.random.randrange(max(1, size // PAGE)) * PAGE, PAGE)
@@ -105,11 +131,12 @@ class Reader:
         return self.read(tree, source, name, self.random.randrange(max(1, size)), self.random.randrange(1, 1 << 20))
 
     def whole(self, tree, source, name, size):
-        return self.read(tree, source, name, 0, size)
+        return self.read(tree, source, name, 0, size + 1)
 
     def mapped(self, tree, source, name, size):
         """In a child: a page that cannot be had is a SIGBUS."""
         offset = self.random.randrange(max(1, size // PAGE)) * PAGE
+        self.probe(source, name, offset, offset + PAGE)
         child = os.fork()
         if child == 0:
             status = errno.EIO
@@ -128,7 +155,7 @@ class Reader:
             raise ValueError("zeros" if status == ZEROS else "wrong")
         if status != 0:
             raise OSError(errno.EFAULT if status == -signal.SIGBUS else abs(status), "in a mapping")
-        return offset, PAGE
+        return PAGE
 
     def after_kill(self, tree, source, name, size):
         """Kills a child while it reads a file that is not in memory, then reads the pages that the child has left."""
@@ -146,25 +173,27 @@ class Reader:
         time.sleep(self.random.uniform(0.001, 0.03))
         os.kill(child, signal.SIGKILL)
         self.kills += os.WIFSIGNALED(os.waitpid(child, 0)[1])
+        self.probe(source, name, 0, size)
         self.compare(self.part(f"{tree}/{name}", 0, size, False), self.part(f"{source}/{name}", 0, size, False))
-        return 0, size
+        return size
 
     def program(self, tree, source, _name, _size):
         """Runs the image's own program."""
+        self.probe(source, "busybox", 0, PAGE)
         done = subprocess.run([f"{tree}/busybox", "echo", "hello"], check=False, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         if done.returncode in (-signal.SIGBUS, -signal.SIGSEGV):
             raise OSError(errno.EFAULT, "SIGBUS")
         if done.stdout != b"hello\n":
             raise ValueError("wrong")
-        return 0, os.stat(f"{source}/busybox").st_size
+        return len(done.stdout)
 
 
 def main():
-    seed, report, trees, *rest = sys.argv[1:]
-    reader = Reader(int(seed), report, trees, int(rest[0]) / 1000 if rest else 0)
+    seed, report, trees, state, rest = sys.argv[1:]
+    reader = Reader(int(seed), report, trees, state)
     while True:
         reader.once()
-        time.sleep(reader.rest)
+        time.sleep(int(rest) / 1000)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """Images that come and go on a node while golden readers compare their bytes, and what the readers found."""
 
 import collections
-import glob
+import contextlib
 import os
 import random
 import shutil
@@ -10,14 +10,21 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import rig
-from reader import HEARTBEAT, now
+from kinds import TITLES, UNPACKED
+from reader import HEARTBEAT, Reader, now
+from residency import backing_files, is_complete
+from tally import Tally, overlapping
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 # Images mounted on a node at once. They are replaced one by one, so that something is always absent.
 MOUNTED = 3
-FILES = 8
+# Readers of a node, and the milliseconds that each rests after a read, so that images are incomplete for much of their time.
+READERS, REST = 2, 100
+# Seconds that an image without readers gets for its hydration.
+HYDRATION = 25
 # No read may take longer than both of its deadlines together; the rest is for a busy machine.
 HUNG = 200
 # A mount that fails is repeated for so long: its chunkd may be killed again and again.
@@ -26,88 +33,118 @@ PATIENCE = 120
 AFTERMATH = 10
 
 
-class Image:
-    def __init__(self, reference, source, blobs):
-        """`blobs`: files of the registry that hold it."""
-        self.reference, self.source, self.blobs = reference, source, blobs
-
-
-class Pool:
-    """Images in a registry, and the trees that they were made of."""
-
-    def __init__(self, node, registry, storage, seed):
-        """`node` builds them; `storage` is the registry's directory."""
-        self.node, self.registry, self.storage, self.seed = node, registry, storage, seed
-        self.images, self.made = [], 0
-
-    def fill(self, count, mebibytes):
-        self.images += [self.make(mebibytes) for _ in range(count)]
-
-    def make(self, mebibytes):
-        """A new image, which is not among those that come and go."""
-        self.made += 1
-        chance = random.Random(f"{self.seed} image {self.made}")
-        source, reference = f"{rig.WORK}/sources/{self.made}", f"{self.registry}/chaos/{self.made}:1"
-        os.makedirs(source)
-        for name in range(FILES):
-            with open(f"{source}/{name}", "wb") as file:
-                file.write(chance.randbytes(chance.randrange(1, 2 * (mebibytes << 20) // FILES)))
-        shutil.copy("/bin/busybox", source)
-        before = self.files()
-        self.node.control("image", "build", source, reference)
-        return Image(reference, source, sorted(self.files() - before))
-
-    def files(self):
-        return set(glob.glob(f"{self.storage}/docker/registry/v2/blobs/sha256/*/*/data"))
-
-
 class Tree:
-    """An image that is mounted; `top` is what readers are given: the mount, or a container's root on it."""
+    """An image that is mounted; `top` is what readers are given: the mount, or an overlay on it."""
 
-    def __init__(self, image, mount, container):
-        self.image, self.mount, self.container = image, mount, container
-        self.top = container or mount
+    def __init__(self, image, route, mount):
+        self.image, self.route, self.mount, self.top = image, route, mount, mount
+        self.title, self.since = route.title, time.monotonic()
+        # Keys of containerd's snapshots. A request that fails may have made one too.
+        self.snapshots = []
+        self.was_incomplete = False
+
+
+class Down(Exception):
+    """The node has lost its disk, so nothing is tried again before its reboot."""
+
+
+class Deck:
+    """Each card comes once before any comes again, so that short runs see all."""
+
+    def __init__(self, cards, chance):
+        self.cards, self.random, self.left = cards, chance, []
+
+    def draw(self, fits):
+        """The next card that fits, from the next round if none is left in this one."""
+        if not any(map(fits, self.left)):
+            self.left += self.random.sample(self.cards, len(self.cards))
+        card = next(filter(fits, self.left))
+        self.left.remove(card)
+        return card
 
 
 class Reading:
-    def __init__(self, node, pool, seed, readers=3, rest=50):
-        """`rest`: milliseconds between two reads of a reader, so that images are here in part for most of their time."""
-        self.node, self.pool, self.readers, self.rest = node, pool, readers, rest
+    def __init__(self, node, pool, routes, seed):
+        self.node, self.pool = node, pool
         self.random = random.Random(seed)
+        self.routes = Deck(routes, self.random)
+        self.lazy_routes = Deck([route for route in routes if route.is_lazy], self.random)
+        self.unread_routes = Deck(self.lazy_routes.cards, self.random)
         self.directory = f"{node.directory}/reading"
         os.makedirs(self.directory, exist_ok=True)
         self.names = f"{self.directory}/trees"
         # Held while mounts change, or must not.
         self.lock = threading.Lock()
-        self.trees, self.mounts, self.repeated = [], 0, 0
+        # Nobody reads `unread`, which leaves it to hydration.
+        self.trees, self.unread, self.mounts, self.counts = [], None, 0, collections.Counter()
+        # `moving` is being mounted or removed. It stays there when the node goes down meanwhile.
+        self.moving, self.moving_since, self.is_down = None, 0, False
         self.reports, self.running = [], []
-        self.excuses = []
+        self.own_report = self.new_report()
+        self.own_reader = Reader(0, self.own_report, self.names, node.state)
+        # When faults acted on this node or on its sources, and those that explain errors.
+        self.faults, self.excuses = [], []
         self.end, self.thread, self.failure = threading.Event(), None, None
+        self.due, self.wanted = threading.Event(), None
 
     # Images
 
-    def add(self, image=None):
-        """Mounts an image, every second one with a container on it."""
+    def choose(self, deck):
+        """An image that is not mounted here, and its route."""
         here = [tree.image for tree in self.trees]
-        image = image or self.random.choice([image for image in self.pool.images if image not in here])
-        self.mounts += 1
-        target = f"{self.node.mounts}/{self.mounts}"
-        os.makedirs(target)
-        self.patiently(target, image)
-        self.trees.append(Tree(image, target, self.overlay(target) if self.mounts % 2 else None))
+
+        def free(route):
+            return [image for image in self.pool.images if image.kind == route.kind and image not in here]
+        route = deck.draw(free)
+        return self.random.choice(free(route)), route
+
+    def add(self, image, route):
+        """Mounts an image for the readers, with an overlay on every second mount by chunkctl."""
+        tree = self.mount(image, route)
+        if not route.is_container and self.random.random() < 0.5:
+            tree.top = self.overlay(tree.mount)
+        self.trees.append(tree)
         self.publish()
 
-    def patiently(self, target, image):
-        """Mounts, and again when a fault was in the way."""
+    def mount(self, image, route):
+        self.mounts += 1
+        tree = Tree(image, route, f"{self.node.mounts}/{self.mounts}")
+        self.moving_since, self.moving = time.monotonic(), tree
+        os.makedirs(tree.mount)
+        is_new = image.blob_sizes[-1] not in backing_files(self.node.state)
+        self.patiently(lambda: self.try_mount(tree), is_mount=True)
+        self.moving = None
+        tree.since, tree.was_incomplete = time.monotonic(), not is_complete(self.node.state, image.blob_sizes)
+        self.counts[tree.title, "mounts"] += 1
+        self.counts[tree.title, "downloads"] += is_new
+        return tree
+
+    def try_mount(self, tree):
+        unmounted(tree.mount)
+        if not tree.route.is_container:
+            self.node.control("mount", tree.image.reference, tree.mount, timeout=60)
+            return
+        self.node.containerd.call("PullImage", tree.image.reference)
+        tree.snapshots.append(f"container-{self.mounts}-{len(tree.snapshots)}")
+        if self.node.containerd.mount(tree.snapshots[-1], tree.image.chain_id, tree.mount):
+            tree.title = UNPACKED
+            # What containerd unpacks survives a power cut only with its setting image_pull_with_sync_fs, which 1.6 lacks.
+            rig.run("sync", "-f", self.node.state)
+
+    def patiently(self, action, is_mount=False):
+        """Acts, and again when a fault was in the way, as the kubelet does."""
         end = time.monotonic() + PATIENCE
         while True:
             try:
-                return self.node.control("mount", image.reference, target, timeout=60)
-            except rig.Failed:
-                if time.monotonic() > end or self.end.is_set():
+                return action()
+            except rig.Failed as failure:
+                with open(f"{self.node.directory}/attempts.log", "a") as file:
+                    print(time.strftime("%T"), str(failure).strip(), file=file)
+                if self.is_down:
+                    raise Down from None
+                if time.monotonic() > end:
                     raise
-                self.repeated += 1
-                unmounted(target)
+                self.counts["repeated"] += is_mount
                 time.sleep(0.2)
 
     def overlay(self, lower):
@@ -121,27 +158,41 @@ class Reading:
 
     def publish(self):
         with open(self.names + ".new", "w") as file:
-            file.writelines(f"{tree.top} {tree.image.source}\n" for tree in self.trees)
+            file.writelines(f"{tree.top} {tree.image.source} {TITLES.index(tree.title)}\n" for tree in self.trees)
         os.rename(self.names + ".new", self.names)
 
+    def verify(self, tree):
+        self.own_reader.everything(tree.top, tree.image.source, TITLES.index(tree.title))
+
     def let_go(self):
-        """The oldest image leaves the node, once its readers have ended."""
+        """The oldest image leaves the node, once its readers have ended. A lazy one leaves as incomplete as it is."""
+        if not self.trees[0].route.is_lazy:
+            self.verify(self.trees[0])
         tree = self.trees.pop(0)
         self.publish()
-        if tree.container:
-            rig.until(HUNG, f"{tree.container} is left", lambda: unmounted(tree.container))
-            shutil.rmtree(os.path.dirname(tree.container), ignore_errors=True)
         self.remove(tree)
 
     def remove(self, tree):
         """Unmounts an image and has chunkd delete it."""
-        rig.until(HUNG, f"{tree.mount} is left", lambda: self.released(tree.mount))
+        self.moving_since, self.moving = time.monotonic(), tree
+        if tree.top != tree.mount or tree.route.is_container:
+            rig.until(HUNG, f"{tree.top} is left", lambda: unmounted(tree.top))
+        if tree.top != tree.mount:
+            shutil.rmtree(os.path.dirname(tree.top), ignore_errors=True)
+        if tree.route.is_container:
+            self.remove_snapshots(tree)
+            self.patiently(lambda: self.node.containerd.call("RemoveImage", tree.image.reference))
+        else:
+            rig.until(HUNG, f"{tree.mount} is left", lambda: self.released(tree.mount))
         os.rmdir(tree.mount)
-        try:
-            self.node.control("gc")
-        except rig.Failed:
-            # chunkd is away. The next one deletes it.
-            pass
+        self.moving = None
+        # If chunkd is unavailable, the next collection deletes it.
+        with contextlib.suppress(rig.Failed):
+            self.node.call("POST", "/v1/gc", {"dryRun": False})
+
+    def remove_snapshots(self, tree):
+        for key in tree.snapshots:
+            self.patiently(lambda: self.node.containerd.remove(key))
 
     def released(self, target):
         """Unmounts as users do, by way of chunkd, which then lets the image go."""
@@ -151,21 +202,52 @@ class Reading:
             return target not in rig.mounts_beneath(target)
         return True
 
-    def turn(self):
+    def turn(self, wanted=None):
         """Another image takes the place of the oldest."""
-        with self.lock:
-            self.add()
-            self.let_go()
+        with self.lock, contextlib.suppress(Down):
+            if self.is_down:
+                return
+            self.add(*(wanted or self.choose(self.routes)))
+            if self.trees[-1].title == UNPACKED:
+                self.routes.left.append(self.trees[-1].route)
+            while len(self.trees) > MOUNTED:
+                self.let_go()
+            self.node.observe()
+
+    def tend_hydration(self):
+        """Verifies the image that nobody reads once it is complete, and mounts the next."""
+        with self.lock, contextlib.suppress(Down):
+            if self.is_down:
+                return
+            if tree := self.unread:
+                is_done = is_complete(self.node.state, tree.image.blob_sizes)
+                if tree.was_incomplete and tree.title != UNPACKED and not is_done and time.monotonic() < tree.since + HYDRATION:
+                    return
+                self.verify(tree)
+                self.counts["hydrated"] += tree.was_incomplete and is_done and self.node.has_hydrated()
+                self.unread = None
+                self.remove(tree)
+            route = self.unread_routes.draw(bool)
+            self.unread = self.mount(next(image for image in self.pool.unread if image.kind == route.kind), route)
+
+    def hasten(self, wanted=None):
+        """Begins the next turn now, with this image and route if they are given."""
+        self.wanted = wanted or self.wanted
+        self.due.set()
 
     def keep_turning(self, shortest, longest):
         """Has images come and go in a thread of its own, every so many seconds."""
         def work():
             try:
-                while not self.end.wait(self.random.uniform(shortest, longest)):
-                    self.turn()
-            except rig.Failed as failure:
-                if not self.end.is_set():
-                    self.failure = failure
+                while not self.end.is_set():
+                    self.tend_hydration()
+                    self.due.wait(self.random.uniform(shortest, longest))
+                    self.due.clear()
+                    wanted, self.wanted = self.wanted, None
+                    if not self.end.is_set():
+                        self.turn(wanted=wanted)
+            except Exception as failure:
+                self.failure = failure
         self.thread = threading.Thread(target=work, daemon=True)
         self.thread.start()
 
@@ -174,18 +256,34 @@ class Reading:
     def begin(self):
         """Mounts the first images and starts the readers."""
         while len(self.trees) < MOUNTED:
-            self.add()
+            self.add(*self.choose(self.routes))
         self.start_readers()
 
+    def resume(self):
+        """After a reboot, mounts the same images again, and verifies all that the disk has kept of them."""
+        others, read = [tree for tree in (self.moving, self.unread) if tree], self.trees
+        self.trees, self.unread, self.is_down = [], None, False
+        for tree in read:
+            self.remove_snapshots(tree)
+            self.add(tree.image, tree.route)
+            self.verify(self.trees[-1])
+        for tree in others:
+            self.remove_snapshots(tree)
+            self.verify(again := self.mount(tree.image, tree.route))
+            self.remove(again)
+        self.start_readers()
+
+    def new_report(self):
+        self.reports.append(f"{self.directory}/report-{len(self.reports)}")
+        with open(self.reports[-1], "wb") as file:
+            file.write(bytes(HEARTBEAT.size))
+        return self.reports[-1]
+
     def start_readers(self):
-        for _ in range(self.readers):
-            report = f"{self.directory}/report-{len(self.reports)}"
-            with open(report, "wb") as file:
-                file.write(bytes(64))
-            seed = self.random.randrange(1 << 32)
-            self.reports.append(report)
+        for _ in range(READERS):
+            report, seed = self.new_report(), self.random.randrange(1 << 32)
             self.running.append((report, rig.Process(
-                [sys.executable, f"{HERE}/reader.py", str(seed), report, self.names, str(self.rest)], report + ".log")))
+                [sys.executable, f"{HERE}/reader.py", str(seed), report, self.names, self.node.state, str(REST)], report + ".log")))
 
     def kill_readers(self):
         for _, process in self.running:
@@ -194,11 +292,25 @@ class Reading:
             process.kill()
         self.running = []
 
+    def finish(self):
+        """Once all faults are over, waits for the last turn and for the reads under way."""
+        self.end.set()
+        self.due.set()
+        self.thread.join(HUNG)
+        began = time.monotonic()
+        rig.until(HUNG, "the last reads end", lambda: all(wait < time.monotonic() - began for wait in self.waits()))
+        if self.thread.is_alive():
+            raise rig.Failed(f"the last turn did not end within {HUNG} seconds")
+        self.check()
+        rig.until(60, "chunkd reaches chunkgate", self.node.is_connected)
+
     def stop(self):
         self.end.set()
-        if self.thread:
-            self.thread.join(PATIENCE)
+        self.is_down = True
+        self.due.set()
         self.kill_readers()
+        if self.thread:
+            self.thread.join(10)
 
     def check(self):
         """Raises when a reader or the thread that turns images has ended."""
@@ -211,36 +323,42 @@ class Reading:
 
     # Findings
 
-    def excuse(self, began):
+    def excuse(self, began, aftermath=AFTERMATH):
         """Reads that failed between `began` and now have their reason."""
-        self.excuses.append((began, time.time() + AFTERMATH))
+        self.excuses.append((began, time.monotonic() + aftermath))
 
     def waits(self):
         """Seconds that the reads under way have taken so far."""
-        return [(now() - since) / 1e6 for report, _ in self.running if (since := beat(report)[0])]
+        reports = [self.own_report, *(report for report, _ in self.running)]
+        return [(now() - since) / 1e6 for report in reports if (since := beat(report)[0])]
 
-    def findings(self, say=lambda line: None):
-        """Counts of reads, bytes and killed readers, of findings by kind, and the longest wait in seconds."""
-        found = collections.Counter()
+    def count(self, tally):
+        """Adds what has happened on this node."""
+        counts, cold, waits = tally.counts, [], self.waits()
+        counts.update(dict(self.counts))
+        counts.update(self.node.health())
+        counts["hung"] += sum(wait > HUNG for wait in waits)
         for report in self.reports:
-            _, reads, size, longest, kills = beat(report)
-            found["reads"] += reads
-            found["bytes"] += size
-            found["killed readers"] += kills
-            found["longest"] = max(found["longest"], longest / 1e6)
+            _, longest, kills, *numbers = beat(report)
+            counts["killed readers"] += kills
+            tally.longest_seconds = max([tally.longest_seconds, longest / 1e6, *waits])
+            for title, reads, size in zip(TITLES, numbers, numbers[len(TITLES):]):
+                counts.update({(title, "reads"): reads, (title, "bytes"): size})
             with open(report, "rb") as file:
-                lines = file.read()[64:].decode().splitlines()
+                lines = file.read()[HEARTBEAT.size:].decode().split("\n")[:-1]
             for line in lines:
-                at, what, *_ = line.split()
-                kind = what if what in ("wrong", "zeros") else \
-                    "excused" if any(a <= float(at) <= b for a, b in self.excuses) else "unexplained"
-                found[kind] += 1
-                if kind != "excused":
-                    say(f"{kind}: {line}")
-        waits = self.waits()
-        found["longest"] = max([found["longest"], *waits])
-        found["hung"] = sum(1 for wait in waits if wait > HUNG)
-        return found
+                at, what, number, began, path = line.split()
+                at, began, title = float(at), float(began), TITLES[int(number)]
+                if what == "cold":
+                    counts[title, "coldReads"] += 1
+                    cold.append((began, at))
+                elif what not in ("wrong", "zeros") and any(a <= at <= b for a, b in self.excuses):
+                    counts["excused"] += 1
+                else:
+                    counts[what if what in ("wrong", "zeros") else "unexplained"] += 1
+                    clock = time.strftime("%T", time.localtime(time.time() - time.monotonic() + at))
+                    tally.findings.append(f"{clock} {what} after {at - began:.3f} s, {title}, {path}")
+        counts["disturbed"] += overlapping(cold, list(self.faults))
 
 
 def beat(report):
@@ -254,17 +372,16 @@ def unmounted(target):
     return target not in rig.mounts_beneath(target)
 
 
-def has_gap(stat):
-    """Whether readers may have seen zeros, as chunkgate itself says."""
-    return stat["integrity"]["integrityGap"] or stat["integrity"]["integrityGaps"] > 0
-
-
-def total(readings, say=lambda line: None):
-    """The findings of several nodes together."""
-    found = collections.Counter()
+def begin_all(readings, turns):
+    with ThreadPoolExecutor(len(readings)) as threads:
+        list(threads.map(Reading.begin, readings))
     for reading in readings:
-        part = reading.findings(say)
-        longest = max(found["longest"], part["longest"])
-        found.update(part)
-        found["longest"] = longest
-    return found
+        reading.keep_turning(*turns)
+
+
+def total(readings):
+    """The findings of several nodes together."""
+    tally = Tally()
+    for reading in readings:
+        reading.count(tally)
+    return tally

@@ -5,13 +5,16 @@ import glob
 import os
 import shutil
 import signal
-import subprocess
 import sys
 import threading
 
 import rig
 
-HERE = os.path.dirname(os.path.abspath(__file__))
+KEPT = f"{rig.TOP}/.build/chaos-failed/{os.getpid()}"
+
+
+class Terminated(Exception):
+    """SIGTERM, which may have ended the registry and containerd too."""
 
 
 def compile_tool(source, *options):
@@ -22,52 +25,50 @@ def compile_tool(source, *options):
     rig.run("cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", target, source, *options)
 
 
-def clean():
-    rig.Process.stop_all()
-    for point in rig.mounts_beneath(rig.WORK):
-        subprocess.run(["umount", "-l", point], check=False)
-    shutil.rmtree(rig.WORK, ignore_errors=True)
-
-
 @contextlib.contextmanager
-def stage(name, hint, logs=()):
-    """A work folder of its own, beside the results of others; what is to be closed at the end; and an event that an interrupt sets:
-    then a program ends with what it has. A second interrupt ends it at once. `logs`: patterns of what is kept when something failed."""
+def stage(name, hint):
+    """A work folder of its own; what is to be closed at the end; and an event that an interrupt sets:
+    then a program ends with what it has. A second interrupt ends it at once."""
     if os.geteuid() != 0:
-        sys.exit(f"{sys.argv[0]}: needs root: it mounts and marks")
-    rig.WORK = f"{rig.TOP}/Benchmarks/.work/{name}"
-    rig.BIN = f"{rig.WORK}/bin"
+        rig.skip("needs root")
+    os.umask(0o022)
+    # No token or endpoint of the caller reaches chunkd or chunkctl.
+    for variable in [name for name in os.environ if name.startswith(("HF_", "HUGGING_FACE_"))]:
+        del os.environ[variable]
+    os.environ["HF_HOME"] = f"{rig.WORK}/hf"
     interrupted = threading.Event()
 
     def interrupt(*_):
         if interrupted.is_set():
             sys.exit(130)
         interrupted.set()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, interrupt)
-    clean()
-    os.makedirs(rig.BIN)
-    with contextlib.ExitStack() as ending:
-        ending.callback(clean)
-        try:
+
+    def terminate(*_):
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        raise Terminated("terminated")
+    signal.signal(signal.SIGINT, interrupt)
+    signal.signal(signal.SIGTERM, terminate)
+    try:
+        with rig.workspace(), contextlib.ExitStack() as ending, logs_kept([f"{rig.WORK}/*.log", f"{rig.WORK}/node-*/*.log"]):
             yield interrupted, ending
-        except rig.Failed as failure:
-            kept = keep_logs(name, logs)
-            sys.exit(f"{name}: {failure}; {hint}; logs are in {kept}")
+    except (rig.Failed, Terminated) as failure:
+        sys.exit(f"{name}: {failure}; {hint}; logs are in {KEPT}")
 
 
-def keep_logs(name, patterns):
+@contextlib.contextmanager
+def logs_kept(patterns):
+    try:
+        yield
+    except Exception:
+        keep_logs(patterns)
+        raise
+
+
+def keep_logs(patterns):
     """Copies logs out of folders that are removed at the end; the last lines of text logs are shown."""
-    kept = f"{rig.TOP}/Benchmarks/.work/{name}-failed"
-    shutil.rmtree(kept, ignore_errors=True)
-    os.makedirs(kept)
-    for log in sorted(path for pattern in [*logs_of_work(), *patterns] for path in glob.glob(pattern)):
-        shutil.copy(log, f"{kept}/{'-'.join(log.split('/')[-2:])}")
+    os.makedirs(KEPT, exist_ok=True)
+    for log in sorted(path for pattern in patterns for path in glob.glob(pattern)):
+        shutil.copy(log, f"{KEPT}/{'-'.join(log.split('/')[-3:])}")
         if log.endswith(".log") and os.path.getsize(log):
             with open(log, encoding="utf-8", errors="replace") as file:
-                rig.say(f"--- the end of {log}\n" + "".join(line[:400] + "\n" for line in file.read().splitlines()[-6:]))
-    return kept
-
-
-def logs_of_work():
-    return f"{rig.WORK}/*.log", f"{rig.WORK}/node-*/*.log"
+                rig.say(f"--- the end of {log}\n" + "".join(line[:400] + "\n" for line in file.read().splitlines()[-4:]))

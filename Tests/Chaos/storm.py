@@ -1,5 +1,7 @@
-"""Kills a process of several nodes over and over while golden readers read their images."""
+"""Kills processes of several nodes over and over while golden readers read their images."""
 
+import collections
+import contextlib
 import os
 import random
 import signal
@@ -7,172 +9,127 @@ import threading
 import time
 
 import rig
-from reading import Reading, total
+from reading import begin_all, total
 
 # Seconds between two images that come to a node.
-TURNS = (1, 4)
-# Readers of a node, and the milliseconds that each rests after a read: the processors are for the killed.
-READERS, REST = 2, 100
+TURNS = (1, 3)
+# Seconds after which a mount or a removal is left to finish. A full pull would otherwise begin again for ever.
+TRUCE = 1
 LOOK_EVERY = 10
-
-
-class StormyReading(Reading):
-    """Images leave the node in a pause of the storm: the gate keeps one whose unmount it was not told of, so no more would be absent."""
-
-    def __init__(self, *arguments):
-        super().__init__(*arguments)
-        self.pause = threading.Lock()
-
-    def remove(self, tree):
-        with self.pause:
-            rig.until(60, "chunkd is back", self.node.is_connected)
-            super().remove(tree)
+# Seconds that a storm may take longer than it was asked to, until the minimums of tally.py are reached.
+OVERTIME = 180
 
 
 class Storm:
-    def __init__(self, kill, wanted, pool, machines, seed):
-        """`kill` waits a while, and kills a process of a node while it holds the lock that it is given."""
-        self.kill, self.wanted, self.seed = kill, wanted, seed
-        self.readings = [StormyReading(node, pool, f"{seed} {at}", READERS, REST) for at, node in enumerate(machines)]
-        self.lock, self.done, self.failure = threading.Lock(), 0, None
+    def __init__(self, killers, readings, routes, seed):
+        """`killers`: by the name of a process, a function that waits a while and one that kills it on a node.
+        The second returns when it did, or None."""
+        self.killers, self.readings, self.routes, self.seed = killers, readings, routes, seed
+        self.lock, self.kills, self.failure = threading.Lock(), collections.Counter(), None
         self.over = threading.Event()
 
-    def work(self, reading, chance):
+    def work(self, name, reading, chance):
+        wait, strike = self.killers[name]
         try:
             while not self.over.is_set():
-                self.kill(reading.node, chance, reading.pause)
-                with self.lock:
-                    self.done += 1
-                    if self.done >= self.wanted:
-                        self.over.set()
-        except (rig.Failed, OSError) as failure:
+                wait(reading.node, chance)
+                if reading.moving and time.monotonic() > reading.moving_since + TRUCE:
+                    continue
+                if moment := strike(reading.node):
+                    with self.lock:
+                        self.kills[name] += 1
+                        reading.faults.append((moment, moment))
+        except Exception as failure:
             self.failure = failure
             self.over.set()
 
-    def run(self, interrupted, look):
-        """Until all are killed, or something is wrong, or an interrupt; `look` is given the findings every ten seconds and at the end."""
-        for reading in self.readings:
-            reading.begin()
-            reading.keep_turning(*TURNS)
-        threads = [threading.Thread(target=self.work, args=(reading, random.Random(f"{self.seed} kills {at}")), daemon=True)
-                   for at, reading in enumerate(self.readings)]
+    def problems(self, found, seconds):
+        spared = [f"no kill of {name}" for name in self.killers if not self.kills[name]]
+        return found.harm() + spared + found.shortfalls(self.routes, seconds, len(self.readings) > 1)
+
+    def run(self, seconds, interrupted):
+        """Until the time is over, or something is wrong, or an interrupt. Prints a table, and returns what is saved."""
+        begin_all(self.readings, TURNS)
+        threads = [threading.Thread(target=self.work, args=(name, reading, random.Random(f"{self.seed} {name} {at}")), daemon=True)
+                   for at, reading in enumerate(self.readings) for name in self.killers]
         for thread in threads:
             thread.start()
         began = time.monotonic()
         try:
-            while not self.over.wait(1):
-                if interrupted.is_set():
+            while not self.over.wait(LOOK_EVERY) and not interrupted.is_set():
+                found, elapsed = total(self.readings), time.monotonic() - began
+                rig.say(f"   {elapsed:.0f} s: {sum(self.kills.values()):,} kills, {found.total('mounts'):,} mounts, "
+                        f"{found.total('reads'):,} reads, {found.total('coldReads'):,} cold")
+                for reading in self.readings:
+                    reading.check()
+                if found.harm() or elapsed > seconds + OVERTIME or elapsed > seconds and not self.problems(found, seconds):
                     break
-                if time.monotonic() - began > LOOK_EVERY:
-                    began = time.monotonic()
-                    look(self.findings())
-                    if self.findings()["hung"]:
-                        break
-                    for reading in self.readings:
-                        reading.check()
         finally:
             self.over.set()
-        for thread in threads:
-            thread.join(60)
-        if self.failure and not interrupted.is_set():
-            raise rig.Failed(f"after {self.done} kills: {self.failure}")
-        for reading in self.readings:
-            reading.end.set()
-        # All killing is over: a read that still waits hangs.
-        waiting = []
-        for _ in range(600):
-            waiting = [wait for reading in self.readings for wait in reading.waits() if wait > 5]
-            if not waiting:
-                break
-            time.sleep(0.1)
-        found = self.findings(rig.say)
-        found["hung"] = max(found["hung"], len(waiting))
-        look(found)
-        for reading in self.readings:
-            reading.stop()
-        return found
-
-    def findings(self, say=lambda line: None):
-        found = total(self.readings, say)
-        found["kills"] = self.done
-        found["mounts"] = sum(reading.mounts for reading in self.readings)
-        return found
-
-
-def kill_chunkd(node, chance, pause):
-    """At any moment of its life: while it starts, connects, or fetches. One in five lives long enough for a mount."""
-    time.sleep(chance.uniform(0, 0.4) if chance.random() < 0.8 else chance.uniform(1, 3))
-    with pause:
-        node.agent.kill()
-        node.begin_agent()
-
-
-def kill_worker(node, chance, pause):
-    """Not so often that the keeper makes pauses."""
-    time.sleep(chance.uniform(2.5, 4.5))
-    with pause:
-        for worker in node.gate.children():
-            os.kill(worker, signal.SIGKILL)
-
-
-def summary(found):
-    """One line of what a storm has found so far."""
-    return (f"{found['kills']:,} kills, {found['mounts']:,} mounts, {found['reads']:,} reads, {found['bytes'] >> 20:,} MiB; "
-            f"{found['wrong']} wrong, {found['zeros']} zeros, {found['hung']} hung, {found['unexplained']} errors; "
-            f"longest wait {found['longest']:.1f} s")
-
-
-class Crowd:
-    """Readers of one page each, all at once. Each notes when it ended, and whether it got its bytes."""
-
-    def __init__(self, path, source, count):
-        self.path, self.source = path, source
-        size = os.path.getsize(source)
-        self.ends, self.failed = [], 0
-        self.threads = [threading.Thread(target=self.read, args=(size // count * at // 4096 * 4096,), daemon=True)
-                        for at in range(count)]
-        for thread in self.threads:
-            thread.start()
-
-    def read(self, offset):
+            for thread in threads:
+                thread.join(120)
+        elapsed = time.monotonic() - began
         try:
-            file = os.open(self.path, os.O_RDONLY)
-            os.posix_fadvise(file, 0, 0, os.POSIX_FADV_RANDOM)
-            found = os.pread(file, 4096, offset)
-            ended = time.monotonic()
-            os.close(file)
-        except OSError:
-            found, ended = None, time.monotonic()
-        with open(self.source, "rb") as file:
-            file.seek(offset)
-            self.failed += found != file.read(4096)
-        self.ends.append(ended)
-
-    def wait(self, seconds):
-        rig.until(seconds, f"{len(self.threads)} readers end", lambda: len(self.ends) == len(self.threads))
+            if self.failure:
+                raise self.failure
+            for reading in self.readings:
+                reading.finish()
+        finally:
+            found = total(self.readings)
+            print("".join(f"{'kills of ' + name:44}{count:14,}\n" for name, count in self.kills.items()) + found.table(), flush=True)
+        node = self.readings[0].node
+        return {"commit": node.call("GET", "/v1/version").get("commit"), "nodes": len(self.readings), "engine": node.engine,
+                "seconds": round(elapsed), "kills": dict(self.kills), **found.record(), "problems": self.problems(found, seconds)}
 
 
-class Steady:
-    """One reader of pages that are here, each by way of chunkgate; its longest wait in seconds."""
+def kill(process):
+    """When it was killed. It must not have ended by itself."""
+    moment = time.monotonic()
+    process.kill()
+    if process.child.returncode != -signal.SIGKILL:
+        raise rig.Failed(f"the process that writes {process.log} ended by itself, with status {process.child.returncode}")
+    return moment
 
-    def __init__(self, path):
-        self.longest, self.reads, self.over = 0.0, 0, threading.Event()
-        self.thread = threading.Thread(target=self.read, args=(path,), daemon=True)
-        self.thread.start()
 
-    def read(self, path):
-        file, chance = os.open(path, os.O_RDONLY), random.Random(1)
-        os.posix_fadvise(file, 0, 0, os.POSIX_FADV_RANDOM)
-        pages = os.fstat(file).st_size // 4096
-        while not self.over.is_set():
-            offset = chance.randrange(pages) * 4096
-            os.posix_fadvise(file, offset, 4096, os.POSIX_FADV_DONTNEED)
-            began = time.monotonic()
-            os.pread(file, 4096, offset)
-            self.longest = max(self.longest, time.monotonic() - began)
-            self.reads += 1
-        os.close(file)
+def await_chunkd(node, chance):
+    """Any moment of its life: while it starts, mounts or fetches. One in twelve lives long enough to hydrate an image."""
+    if chance.random() < 0.25:
+        time.sleep(chance.uniform(0, 0.1))
+    else:
+        rig.until(60, "chunkd reaches chunkgate", lambda: node.agent.child.poll() is not None or node.is_connected())
+        time.sleep(chance.uniform(1.5, 3) if chance.random() < 1 / 9 else chance.uniform(0, 0.3))
+        node.observe()
 
-    def stop(self):
-        self.over.set()
-        self.thread.join()
+
+def kill_chunkd(node):
+    moment = kill(node.agent)
+    node.begin_agent()
+    return moment
+
+
+def kill_worker(node):
+    for worker in node.gate.children():
+        with contextlib.suppress(ProcessLookupError):
+            moment = time.monotonic()
+            os.kill(worker, signal.SIGKILL)
+            return moment
+    return None
+
+
+def kill_snapshotter(node):
+    moment = kill(node.snapshotter)
+    node.begin_snapshotter()
+    return moment
+
+
+def pause(shortest, longest):
+    return lambda _node, chance: time.sleep(chance.uniform(shortest, longest))
+
+
+KILLERS = {
+    "chunkd": (await_chunkd, kill_chunkd),
+    # After more than three ends in ten seconds the keeper makes pauses, which are short at this rate.
+    "chunkgate's worker": (pause(0.5, 3.5), kill_worker),
+    # containerd takes a second to connect again.
+    "chunksnap": (pause(1, 6), kill_snapshotter),
+}
