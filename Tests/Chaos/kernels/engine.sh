@@ -1,6 +1,6 @@
 # shellcheck shell=sh disable=SC2154  # variables of node.sh and expected.sh
-# The faults that every engine must survive on every kernel. The image has the files 1 to 6, and each step knows which of
-# them are still absent.
+# The faults that every engine must survive on every kernel. The image has the files 1 to 6. The first steps must know
+# which of them are still absent, so they download on demand. The others have the default settings.
 
 tried=
 
@@ -22,6 +22,13 @@ try_setting() {
         try_killed_readers
         try_outage
         [ "$engine" = fanotify ] || try_losing_the_gate
+        compare || fail "the image is not read correctly"
+        unmount_image
+        reset
+
+        configure "gate: {engine: $1}"
+        start
+        try_hydration
         try_complete_image
         try_removal
         try_long_read
@@ -79,6 +86,14 @@ try_losing_the_gate() {
     fi
     compare 5 || fail "a file cannot be read after all was killed"
 }
+
+try_hydration() {
+    step "default settings: readers are killed while the image is downloaded, and it becomes complete"
+    mount_image
+    end_readers "$engine, default settings" kill $((KILLS / 4 + 1)) /mnt 3 4
+    until_true 120 "the image does not become complete" is_complete
+}
+is_complete() { chunkctl images -o json | tr -d ' \n' | grep '"graduated":true'; }
 
 try_complete_image() {
     step "a program runs in a container's file system, and readers of the complete image are killed there"

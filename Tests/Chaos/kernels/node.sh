@@ -26,18 +26,15 @@ bounded() { timeout 180 "$@"; }
 
 # ---------------------------------------------------------------------------------------------------------- processes
 start_registry() {
-    echo 'version: 0.1
-log: {level: warn, accesslog: {disabled: true}}
-storage: {filesystem: {rootdirectory: /t/registry}}
-http: {addr: "127.0.0.1:5000", secret: try}' >/t/registry.yml
     docker-registry serve /t/registry.yml >/t/registry.log 2>&1 &
     registry=$!
+    until_true 120 "the registry does not answer" wget -q -O /dev/null http://127.0.0.1:5000/v2/
 }
 
 # configure [LINE…]: default settings, but for these lines.
 configure() { printf '%s\n' 'registries: {"localhost:5000": {plainHTTP: true}}' "$@" >/etc/chunkd/config.yaml; }
 # The same, and only what is read is downloaded, so that the scenario decides which data is absent.
-configure_on_demand() { configure 'hydrate: {enabled: false}' 'readAhead: {windowMax: 0, adaptive: false}' 'trace: {replay: false}' "$@"; }
+configure_on_demand() { configure "$(cat /t/on-demand.yaml)" 'readAhead.windowMax: 0' 'trace.replay: false' "$@"; }
 
 start() {
     start_gate
