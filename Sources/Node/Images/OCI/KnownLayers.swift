@@ -107,6 +107,9 @@ package final class KnownLayers: Sendable {
         return places
     }
 
+    /// Whether the places will survive a restart. Those in memory outlive their file when the layer's image is removed.
+    func hasStoredPlaces(of layer: LayerPair) async -> Bool { await readPlaces(of: layer) != nil }
+
     private func readPlaces(of layer: LayerPair) async -> Places? {
         await disk.run { [content] in
             guard let file = content.places(of: layer),
@@ -126,8 +129,9 @@ package final class KnownLayers: Sendable {
 
     /// Keeps the places from a lazy index, unless the layer has some. They are not signed, so none replace others.
     func add(places: [UInt8], of layer: LayerPair) async throws {
-        guard await self.places(of: layer) == nil else { return }
+        if await hasStoredPlaces(of: layer) { return }
         try await disk.run { [content] in try content.write(.places, layer.id, places) }
+        state.withLock { $0.places[layer] = nil }
     }
 
     /// Keeps the places that were noted while a layer was fetched.

@@ -150,7 +150,7 @@ struct LazyIndexLoader: Sendable {
     func findPlaces(for manifest: ImageManifest) async {
         var lacking: [OrdinaryImage.Layer] = []
         for (layer, _) in manifest.devices where layer.compression != .zstd && !layer.isFile {
-            if await layers.places(of: layer.pair) == nil { lacking.append(layer) }
+            if await !layers.hasStoredPlaces(of: layer.pair) { lacking.append(layer) }
         }
         guard !lacking.isEmpty else { return }
         sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)

@@ -1,0 +1,35 @@
+import ChunkModel
+import ImageFormat
+import Integrity
+import Logging
+import TestSupport
+import Testing
+
+@testable import Concurrency
+@testable import Fetching
+@testable import Images
+
+@Suite("Checkpoints of known layers") struct KnownLayersTests {
+    /// Without its checkpoints, every read of a layer downloads it from the start.
+    @Test func aLayerThatWasRemovedAndPulledAgainHasThemAfterARestart() async throws {
+        let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")
+        defer { withExtendedLifetime(directory) {} }
+        let content = try ContentStore(directory: directory.path + "/content")
+        let gate = try GateClient(
+            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
+            pipeline: FetchPipeline(), logger: Logger(label: "test"))
+        let disk = try WorkQueue("test", threads: 1)
+        let pair = LayerPair(stored: SHA256.hash([1]), content: SHA256.hash([2]))
+        let checkpoints = try #require(LayerPlaces.file(.init(), chunks: [0..<4096], files: [], size: 2048))
+
+        let layers = KnownLayers(gate: gate, content: content, disk: disk)
+        try await layers.add(places: checkpoints, of: pair)
+        #expect(await layers.places(of: pair) != nil)
+        content.removePlaces(of: pair)
+        #expect(await !layers.hasStoredPlaces(of: pair))
+        try await layers.add(places: checkpoints, of: pair)
+
+        let restarted = KnownLayers(gate: gate, content: content, disk: disk)
+        #expect(await restarted.places(of: pair) != nil)
+    }
+}
