@@ -62,7 +62,7 @@ class Variant:
     def set_layer(self, position: int, tar: Path) -> None:
         """Replaces a layer, or appends one."""
         self.config["rootfs"]["diff_ids"][position:position + 1] = [images.digest(tar)]
-        rig.run("gzip", "--no-name", tar, timeout=3600)
+        rig.run("pigz", "--no-name", tar, timeout=3600)
         self.manifest["layers"][position:position + 1] = [self.builder.add_blob(tar.with_suffix(".gz"), "layer.v1.tar+gzip")]
 
     def write(self) -> Path:

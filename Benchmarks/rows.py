@@ -12,13 +12,10 @@ IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
 
 
 @functools.cache
-def load(path: Path) -> dict[str, Any]:
-    """Empty if the benchmark has not been run."""
-    return dict(json.loads(path.read_text(encoding="utf-8"))) if path.exists() else {}
-
-
 def section(name: str) -> dict[str, Any]:
-    return load(RESULTS / f"{name}.json")
+    """Empty if it has not been run."""
+    path = RESULTS / f"{name}.json"
+    return dict(json.loads(path.read_text(encoding="utf-8"))) if path.exists() else {}
 
 
 @dataclass(frozen=True)
