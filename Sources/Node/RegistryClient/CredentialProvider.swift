@@ -28,7 +28,7 @@ struct CredentialProvider: Equatable, Sendable {
             "[{".utf8.contains(unit) || "-?".utf8.contains(unit) && next <= 32
         }
         guard openers <= maxOpeners else { throw invalid("more than \(maxOpeners) collections and list items") }
-        guard let text = String(validating: bytes, as: UTF8.self), let root = try? Yams.compose(yaml: text) else {
+        guard let text = String(validating: bytes, as: UTF8.self), let root = try? BoundedYAML.compose(text) else {
             throw invalid("neither YAML nor JSON")
         }
         guard string(root, "kind") == "CredentialProviderConfig",

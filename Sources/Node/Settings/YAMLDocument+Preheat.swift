@@ -1,4 +1,5 @@
 import OCISpec
+import RegistryClient
 import Yams
 
 /// The preheat list, whose items are references or sections.
@@ -8,7 +9,7 @@ extension YAMLDocument {
     /// Parses the contents of `preheat.file`. An empty file is an error, since it may be in the middle of a write.
     static func preheatList(_ text: String, file: String) throws(SettingsError) -> [PreheatEntry] {
         let root: Node?
-        do { root = try Yams.compose(yaml: text) } catch { throw YAMLSyntax.error(error, in: text, file: file) }
+        do { root = try BoundedYAML.compose(text) } catch { throw YAMLSyntax.error(error, in: text, file: file) }
         guard let root else { throw SettingsError(.syntax, origin: file, "the file is empty; write [] for no images") }
         var document: YAMLDocument = try YAMLDocument("", file: file)
         return try document.preheatList(root, line: 1)

@@ -1,3 +1,4 @@
+import RegistryClient
 import Yams
 
 /// A configuration file as checked keys: every key is known and every value has the right type. Lines are kept for
@@ -28,7 +29,7 @@ struct YAMLDocument {
     init(_ text: String, file: String) throws(SettingsError) {
         self.file = file
         let root: Node?
-        do { root = try Yams.compose(yaml: text) } catch { throw YAMLSyntax.error(error, in: text, file: file) }
+        do { root = try BoundedYAML.compose(text) } catch { throw YAMLSyntax.error(error, in: text, file: file) }
         guard let root, !Self.isNull(root) else { return }
         guard case .mapping(let top) = root else {
             throw SettingsError(.syntax, origin: file, "expected keys and values at the top level")
