@@ -130,7 +130,7 @@ class Variant:
         if stamp.exists() and stamp.read_text() == digest.hexdigest():
             return
         stamp.unlink(missing_ok=True)
-        print(f"compiling {name}", flush=True)
+        print(f"compiling {name}\n", end="", flush=True)
         run(command, f"compile {name}")
         stamp.write_text(digest.hexdigest())
 
