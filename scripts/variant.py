@@ -109,12 +109,15 @@ class Variant:
                 jobs[imported].result()
             self.compile_module(name, options[name], sources.get(name, modules()[name].sources))
 
-        with ThreadPoolExecutor(CORES) as pool:
+        pool = ThreadPoolExecutor(CORES)
+        try:
             for name in modules():
                 if name in options:
                     jobs[name] = pool.submit(job, name)
             for finished in jobs.values():
                 finished.result()
+        finally:
+            pool.shutdown(cancel_futures=True)
 
     def compile_module(self, name: str, options: list[str], sources: list[Path]) -> None:
         module, stem = modules()[name], self.objects / name
