@@ -100,4 +100,21 @@ import Testing
         #expect(same.sources.isEmpty && same.again == nil)
         #expect(other.sources == [.peer(parent, fetch: true)])
     }
+
+    @Test mutating func aParentGetsItsSegmentBackWhenItIsReady() {
+        _ = index.apply(parent, blob, boot: 1, version: 2, ContentRecord(.registered), now: .zero)
+        end(.disowned, fetch: true)
+        let before = plan(at: 0)
+        selector.noteReady(parent, for: blob)
+        let after = plan(at: 0)
+        #expect(before.sources.isEmpty && after.sources == [.peer(parent, fetch: true)])
+    }
+
+    @Test mutating func aParentThatWasBusyForTooLongDoesNot() {
+        _ = index.apply(parent, blob, boot: 1, version: 2, ContentRecord(.registered), now: .zero)
+        for time in [0.0, 3] { end(.busy(retryAfter: .zero, holders: []), fetch: true, at: time) }
+        selector.noteReady(parent, for: blob)
+        let after = plan(at: 3)
+        #expect(after.sources.isEmpty)
+    }
 }

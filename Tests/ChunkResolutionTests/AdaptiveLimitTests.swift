@@ -32,11 +32,12 @@ import Testing
         }
 
         /// The open requests answer after `latency`, and stream at `rate` in all for `time`.
-        mutating func stream(latency: Int, rate: Double, time: Int = 10) {
+        mutating func stream(latency: Int, rate: Double, time: Int = 10, lag: Int = 0) {
             let first = now + .milliseconds(latency)
             now = first + .milliseconds(time)
             let bytes = Int(rate * Double(time) / 1000) / open.count
-            send(.progress(open.map { RangeSample(id: $0.id, firstByte: first, bytes: bytes) }))
+            let samples = open.map { RangeSample(id: $0.id, firstByte: first, bytes: bytes, lag: .milliseconds(lag)) }
+            send(.progress(samples))
         }
 
         mutating func finish() {
@@ -46,10 +47,18 @@ import Testing
             }
         }
 
-        /// Lets one request show the link, and end.
-        mutating func measure(latency: Int, rate: Double) {
-            want(8191..<8192)
-            stream(latency: latency, rate: rate)
+        /// Lets requests show the link, one after the other.
+        mutating func measure(latency: Int, rate: Double, lag: Int = 0, times: Int = 1) {
+            for _ in 0..<times {
+                want(8191..<8192)
+                stream(latency: latency, rate: rate, lag: lag)
+                finish()
+            }
+        }
+
+        /// Lets another node ask this one to fetch a chunk.
+        mutating func share() {
+            want(8190..<8191, .relayed)
             finish()
         }
     }
@@ -99,9 +108,65 @@ import Testing
         }
     }
 
+    @Test(arguments: [false, true])
+    func aLatencyIsDistanceOnceItHasRepeated(isShared: Bool) {
+        var rig = Rig()
+        if isShared { rig.share() }
+        rig.measure(latency: 50, rate: 125e6, times: 3)
+        #expect(!rig.estimate.isFar && rig.estimate.requests == 11)
+        rig.measure(latency: 53, rate: 125e6)
+        #expect(rig.estimate.isFar && rig.estimate.distance == .milliseconds(50))
+        rig.measure(latency: 3, rate: 125e6)
+        #expect(!rig.estimate.isFar)
+    }
+
+    @Test func requestsThatWaitedTogetherCountOnce() {
+        var rig = Rig()
+        for chunk in 0..<8 { rig.want(chunk * 10..<chunk * 10 + 1, .demand) }
+        rig.stream(latency: 80, rate: 125e6)
+        #expect(rig.open.count == 8 && !rig.estimate.isFar)
+    }
+
+    @Test(arguments: ["object store", "other nodes", "busy CPU", "peer"])
+    func unevenResponsesAreDistanceOnlyIfNoQueueExplainsThem(cause: String) throws {
+        var rig = Rig()
+        if cause == "other nodes" { rig.share() }
+        if cause == "peer" { rig.source = .peer(try #require(NodeName("a")), fetch: false) }
+        var verdicts: [Bool] = []
+        for latency in [90, 45, 30, 120, 60, 38, 75, 52, 41, 150, 33, 64] {
+            rig.measure(latency: latency, rate: 125e6, lag: cause == "busy CPU" ? 10 : 0)
+            verdicts.append(rig.estimate.isFar)
+        }
+        #expect(verdicts.firstIndex(of: true) == (cause == "object store" ? 7 : nil))
+    }
+
+    @Test func theShortestWaitInALongQueueIsNotDistance() {
+        var rig = Rig()
+        for latency in [90, 45, 21, 160, 60, 28, 75, 112] { rig.measure(latency: latency, rate: 125e6) }
+        #expect(!rig.estimate.isFar)
+    }
+
+    @Test func aBurstOfLoadDoesNotMakeANearSourceDistant() {
+        var rig = Rig()
+        for latency in [3, 4, 3, 3, 70, 45, 110, 38, 90, 55] {
+            rig.measure(latency: latency, rate: 125e6)
+            #expect(!rig.estimate.isFar)
+        }
+    }
+
+    @Test(arguments: [(15, 0), (50, 11)])
+    func aClusterGuessesOnlyForAClearlyDistantRegistry(latency: Int, chunks: Int) throws {
+        var rig = Rig()
+        rig.measure(latency: latency, rate: 125e6, times: 4)
+        #expect(rig.scheduler.roundTrip(for: rig.blob) != .negligible)
+        rig.source = .peer(try #require(NodeName("a")), fetch: true)
+        rig.want(0..<1)
+        #expect(rig.scheduler.roundTrip(for: rig.blob).chunks == chunks)
+    }
+
     @Test func aNearbyCacheThatMissesIsDistant() {
         var rig = Rig()
-        for latency in [5, 7, 65, 60, 80, 62] { rig.measure(latency: latency, rate: 125e6) }
+        for latency in [5, 7, 65, 60, 80, 62, 70, 61, 75, 66] { rig.measure(latency: latency, rate: 125e6) }
         #expect(rig.estimate.isFar && rig.estimate.latency == .milliseconds(60))
     }
 
@@ -109,7 +174,7 @@ import Testing
     func aShapersBurstDoesNotMakeASlowNearLinkDistant(latency: Int, rate: Double, isFar: Bool) {
         var rig = Rig()
         // 256 KiB arrive at once, within the first sample of 10 ms.
-        rig.measure(latency: latency, rate: rate + Double(256 << 10) / 0.01)
+        rig.measure(latency: latency, rate: rate + Double(256 << 10) / 0.01, times: 4)
         #expect(rig.estimate.isFar == isFar)
     }
 
@@ -172,7 +237,7 @@ import Testing
     @Test(arguments: [(1, 0), (50, 5)])
     func backgroundWorkGoesOnBesideAReaderOnlyOnADistantLink(latency: Int, requests: Int) {
         var rig = Rig()
-        rig.measure(latency: latency, rate: 125e6)
+        rig.measure(latency: latency, rate: 125e6, times: 4)
         rig.want(5000..<5001, .demand)
         rig.want(0..<4096)
         #expect(rig.open.count { $0.rank == .background && !$0.yieldsToReaders } == requests)
@@ -213,7 +278,7 @@ import Testing
         var rig = Rig()
         let peer = try #require(NodeName("a"))
         rig.source = .peer(peer, fetch: false)
-        rig.measure(latency: 700, rate: 1e9)
+        rig.measure(latency: 700, rate: 1e9, times: 4)
         #expect(rig.estimate.isFar)
         #expect(16 * rig.estimate.bandwidthDelayBytes <= ReadAheadDetector.Limits().maxWindowBytes)
         rig.source = .peer(peer, fetch: true)
@@ -258,7 +323,7 @@ import Testing
 
     @Test func aDownloadLimitBoundsTheEstimate() {
         var rig = Rig()
-        rig.measure(latency: 50, rate: 1e9)
+        rig.measure(latency: 50, rate: 1e9, times: 4)
         rig.scheduler.setRates(DownloadLimits(registry: 2 << 20))
         #expect(rig.estimate.bandwidth == Double(2 << 20) && !rig.estimate.isFar)
     }

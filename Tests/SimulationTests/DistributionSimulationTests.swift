@@ -139,6 +139,38 @@ import Testing
         #expect(refused > 0 && refused < 30, "\(report.text)")
     }
 
+    // MARK: - The first start on new nodes
+
+    /// A program that reads 50 small files of an image of 320 MiB, from a registry at 1 Gbit/s.
+    private func start(on nodes: Int, latency: Int, seed: UInt64 = 1) -> DistributionOptions {
+        var options = options(nodes, mebibytes: 320)
+        (options.files, options.seed) = (50, seed)
+        (options.registryLatency, options.registryRate) = (.milliseconds(latency), 125e6)
+        return options
+    }
+
+    @Test(arguments: ["load", "late mounts", "slow mounts", "all"], 1...4 as ClosedRange<UInt64>)
+    func eightNewNodesDownloadWhatTheyReadOnce(trouble: String, seed: UInt64) throws {
+        var options = start(on: 8, latency: 3, seed: seed)
+        if ["load", "all"].contains(trouble) {
+            (options.registryQueue, options.cpuWait) = (.milliseconds(40), .milliseconds(20))
+        }
+        if ["late mounts", "all"].contains(trouble) { options.spread = 1 }
+        if ["slow mounts", "all"].contains(trouble) { options.loading = .milliseconds(500) }
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        #expect(try #require(report["registry copies"]) <= 1.1, "\(report.text)")
+    }
+
+    @Test(arguments: [(1, 0, 0.7), (8, 0, 0.85), (1, 30, 0.7)])
+    func guessingShortensAStartFromADistantRegistry(nodes: Int, queue: Int, share: Double) throws {
+        var options = start(on: nodes, latency: 50)
+        options.registryQueue = .milliseconds(queue)
+        let guessing = try #require(DistributionSimulation.run(options)["time, slowest node"])
+        options.fetching.adapts = false
+        #expect(guessing < share * (try #require(DistributionSimulation.run(options)["time, slowest node"])))
+    }
+
     // MARK: - Metadata and whole layers
 
     @Test(arguments: [PeerSearch.Kind.blob, .piece])

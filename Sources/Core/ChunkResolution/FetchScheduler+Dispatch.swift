@@ -154,6 +154,7 @@ extension FetchScheduler {
         let run = key.chunk..<key.chunk + run(from: key, state, source, layout, link, places: max(1, places))
         let chunks = source.peer == nil ? layout.comingAlong(with: run) : run
         routes[key.blob, default: BlobRoute()].noteRequest(to: source, now: now)
+        if source.isParent { sharedUntil = now + Self.sharedTime }
         if lane == .peer { for chunk in chunks { startPatience(ChunkKey(key.blob, chunk), now) } }
         let id = emitRange(key, states[key] ?? state, source, chunks, layout, now)
         for chunk in chunks {

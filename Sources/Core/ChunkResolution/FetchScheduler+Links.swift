@@ -7,11 +7,14 @@ package struct RangeSample: Equatable, Sendable {
     package let firstByte: Duration
     /// Bytes on the wire since then.
     package let bytes: Int
+    /// The time that it waited for a CPU of this node before it could start.
+    package let lag: Duration
 
-    package init(id: UInt64, firstByte: Duration, bytes: Int) {
+    package init(id: UInt64, firstByte: Duration, bytes: Int, lag: Duration = .zero) {
         self.id = id
         self.firstByte = firstByte
         self.bytes = bytes
+        self.lag = lag
     }
 }
 
@@ -70,6 +73,10 @@ extension FetchScheduler {
     /// read-ahead window of a near source.
     private static var maxPeerBandwidth: Double { 200e6 }
     private static var maxPeerLatency: Duration { .milliseconds(40) }
+    /// The least distance of a registry that makes a whole cluster guess, and the most that counts.
+    private static var sharedDistances: ClosedRange<Duration> { .milliseconds(25) ... .milliseconds(100) }
+    /// How long other nodes count as downloading along with this one after a request to a parent or from a child.
+    static var sharedTime: Duration { .seconds(10) }
 
     /// The link over which a blob's chunks come, within the download limits.
     ///
@@ -83,19 +90,37 @@ extension FetchScheduler {
             let number: Int = route.registry?.number ?? (origins.ordered(blob).first ?? .own).registry
             link = estimate(of: MeteredLink.registry(number))
         } else if let number: Int = route.registry?.number {
-            let latency: Duration = min(estimate(of: MeteredLink.registry(number)).latency, .milliseconds(100))
-            link = LinkEstimate(latency: latency, bandwidth: route.rate, limits: limits)
+            link = estimate(of: MeteredLink.registry(number))
+            let latency: Duration = min(link.latency, .milliseconds(100))
+            link = LinkEstimate(latency: latency, distance: link.distance, bandwidth: route.rate, limits: limits)
         } else {
             link = estimate(of: MeteredLink.peers)
             var narrow: FetchLimits = limits
             narrow.maxRanges = limits.speculativeRanges
             // While the cluster downloads, a peer's first byte may have waited for the registry. That is not distance.
             let latency: Duration = route.parent == nil ? min(link.latency, Self.maxPeerLatency) : .zero
-            link = LinkEstimate(latency: latency, bandwidth: min(link.bandwidth, Self.maxPeerBandwidth), limits: narrow)
+            let bandwidth: Double = min(link.bandwidth, Self.maxPeerBandwidth)
+            link = LinkEstimate(latency: latency, distance: link.distance, bandwidth: bandwidth, limits: narrow)
         }
         let kind: DownloadRates.Kind = DownloadRates.Kind(rank: .readAhead, isRegistry: route.peers == nil)
         guard let rate: UInt64 = rates.bytesPerSecond(kind), Double(rate) < link.bandwidth else { return link }
-        return LinkEstimate(latency: link.latency, bandwidth: Double(rate), limits: limits)
+        return LinkEstimate(latency: link.latency, distance: link.distance, bandwidth: Double(rate), limits: limits)
+    }
+
+    /// The unit in which a blob's chunks are fetched before they are read.
+    ///
+    /// While the cluster downloads the blob, a miss waits for the registry whichever node asks it, and the nodes' guesses
+    /// are mostly the same chunks. So a clearly distant registry counts as it does for a node alone.
+    package func roundTrip(for blob: BlobID) -> RoundTrip {
+        guard let layout: BlobLayout = layouts[blob] else { return .negligible }
+        guard routes[blob]?.parent != nil else { return RoundTrip(estimate(for: blob), layout) }
+        let registry: LinkEstimate = estimate(of: MeteredLink.registry((origins.ordered(blob).first ?? .own).registry))
+        guard registry.distance >= Self.sharedDistances.lowerBound else { return .negligible }
+        let rate: UInt64 = rates.bytesPerSecond(DownloadRates.Kind(rank: .readAhead, isRegistry: true)) ?? .max
+        let link = LinkEstimate(
+            latency: min(registry.distance, Self.sharedDistances.upperBound),
+            bandwidth: min(registry.bandwidth, Self.maxPeerBandwidth, Double(rate)))
+        return RoundTrip(link, layout)
     }
 
     /// Whether background work on this blob would delay blocked readers.
@@ -127,8 +152,11 @@ extension FetchScheduler {
             for link in MeteredLink.all(of: range.source) {
                 // A parent may have waited for its own download.
                 if !range.hasAnswered, !range.source.isParent {
-                    meters[link, default: LinkMeter()].noteFirstByte(
-                        after: progress.firstByte - range.begun, wasAlone: range.wasAlone)
+                    // A peer answers from its disk, and a registry has the requests of the other nodes as well.
+                    let response = DistanceMeter.Response(
+                        begun: range.begun, time: progress.firstByte - range.begun, lag: progress.lag,
+                        mayHaveQueued: range.source.peer != nil || range.begun < sharedUntil)
+                    meters[link, default: LinkMeter()].noteFirstByte(of: response, wasAlone: range.wasAlone)
                 }
                 let start: Duration = min(progress.firstByte, range.begun + (meters[link]?.longestSetup ?? .zero))
                 let time: Duration = max(now - start, LinkMeter.shortestSample)

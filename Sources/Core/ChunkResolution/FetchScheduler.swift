@@ -225,6 +225,8 @@ package struct FetchScheduler {
     var rates = DownloadRates()
     var meters: [MeteredLink: LinkMeter] = [:]
     var routes: [BlobID: BlobRoute] = [:]
+    /// The time until which other nodes count as downloading along with this one.
+    var sharedUntil = Duration.zero
     /// The earliest start of a range that only a limit holds up.
     var rateOpensAt: Duration?
     /// Whether peers have had their turn under the common limit of both.
@@ -321,7 +323,10 @@ package struct FetchScheduler {
         case .miss(let key): noteMiss(key, now)
         case .want(let keys, let rank, let repair):
             for key in keys { noteWanted(key, max(rank, .relayed), repair: repair, now) }
-            if rank == .relayed, let blob: BlobID = keys.first?.blob { relocateQueued(of: blob, now) }
+            if rank == .relayed, let blob: BlobID = keys.first?.blob {
+                sharedUntil = now + Self.sharedTime
+                relocateQueued(of: blob, now)
+            }
         case .located(let list):
             // Before the list is queued, so that its own chunks are not looked up twice.
             if let shared: LocatedChunk = list.first(where: { $0.sources.first?.peer != nil }) {

@@ -13,16 +13,21 @@ package struct LinkEstimate: Equatable, Sendable {
     /// A longer time to the first byte is an overloaded source or a token request, which more requests do not hide.
     private static let longestLatency: Duration = .milliseconds(250)
 
-    /// The time to the first byte of a request on an idle link.
+    /// The shortest time to the first byte of a request. It sets the number and size of requests.
     package let latency: Duration
+    /// The part of `latency` that is known not to be a queue (`DistanceMeter`). Only this justifies downloading what
+    /// nobody has asked for.
+    package let distance: Duration
     /// Bytes per second of all requests together.
     package let bandwidth: Double
     /// The number of concurrent requests that are worth having.
     package let requests: Int
     package let requestBytes: Int
 
-    package init(latency: Duration, bandwidth: Double, limits: FetchLimits = FetchLimits()) {
+    /// - Parameter distance: nil if all of the latency is distance.
+    package init(latency: Duration, distance: Duration? = nil, bandwidth: Double, limits: FetchLimits = FetchLimits()) {
         self.latency = min(max(.zero, latency), Self.longestLatency)
+        self.distance = min(distance ?? self.latency, self.latency)
         self.bandwidth = bandwidth
         let horizon: Double = Self.roundTrips * (self.latency / .seconds(1))
         // The lower bounds of the horizon let a near source grow too, and keep its requests long.
@@ -37,7 +42,7 @@ package struct LinkEstimate: Equatable, Sendable {
     }
 
     /// The bytes that could arrive during one round trip.
-    package var bandwidthDelayBytes: Int { Int(bandwidth * (latency / .seconds(1))) }
+    package var bandwidthDelayBytes: Int { Int(bandwidth * (distance / .seconds(1))) }
     /// The bytes that are worth having in flight.
     package var windowBytes: Int { requests * requestBytes }
     /// The chunks that a prefetch keeps requested. It is twice what the link can have in flight, if an average chunk
@@ -46,6 +51,6 @@ package struct LinkEstimate: Equatable, Sendable {
     /// Whether a blocked reader waits for the round trip rather than for its bytes, and so leaves the link idle.
     /// A short round trip needs a margin, because a traffic shaper's burst can double the measured bandwidth.
     package var isFar: Bool {
-        latency >= .milliseconds(10) && bandwidthDelayBytes >= (latency < .milliseconds(25) ? 1 << 20 : 512 << 10)
+        distance >= .milliseconds(10) && bandwidthDelayBytes >= (distance < .milliseconds(25) ? 1 << 20 : 512 << 10)
     }
 }

@@ -15,21 +15,27 @@ struct LinkMeter {
 
     private var latency: Duration?
     private var slower: [Duration] = []
+    private var distances: DistanceMeter = DistanceMeter()
     private var bandwidth: Double = LinkEstimate.assumedBandwidth
     private(set) var lastSample: Duration = .zero
     private var throttled: (at: Duration, requests: Int)?
 
     func estimate(_ limits: FetchLimits) -> LinkEstimate {
-        LinkEstimate(latency: latency ?? .zero, bandwidth: bandwidth, limits: limits)
+        LinkEstimate(latency: latency ?? .zero, distance: distances.distance, bandwidth: bandwidth, limits: limits)
     }
 
     /// The time to the first byte that new connections explain. A longer one was spent in a queue, and counts as part
     /// of the transfer: a source that serves one request after the other is no faster for getting more of them.
     var longestSetup: Duration { (latency ?? .zero) * 4 }
 
+    mutating func noteFirstByte(of response: DistanceMeter.Response, wasAlone: Bool) {
+        noteLatency(response.time, wasAlone: wasAlone)
+        distances.note(response, latency: latency ?? .zero)
+    }
+
     /// Only a request that was alone raises the latency. Others may have queued behind this node's own data, and
     /// answering that with more requests would lengthen the queue.
-    mutating func noteFirstByte(after time: Duration, wasAlone: Bool) {
+    private mutating func noteLatency(_ time: Duration, wasAlone: Bool) {
         guard let known = latency, time > known else { return (latency, slower) = (max(time, .zero), []) }
         guard wasAlone else { return }
         slower.append(time)

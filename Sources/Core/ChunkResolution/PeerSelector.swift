@@ -194,7 +194,7 @@ package struct PeerSelector: Sendable {
             outlook.noteAbsent(peer, blob, segment: segment, until: now + limits.passedFor)
             note(blob, segment, now) { notes in
                 if fetch {
-                    notes.notePassed(peer, until: now + limits.passedFor)
+                    notes.notePassed(peer, until: now + limits.passedFor, wasAbsent: true)
                 } else {
                     notes.noteAbsent(peer, until: now + limits.maxBusy / 4)
                 }
@@ -262,6 +262,12 @@ package struct PeerSelector: Sendable {
         let until = now + limits.passedFor
         note(blob, segment, now) { $0.notePassed(peer, until: until) }
         backOff(peer, from: limits.stallBackOff, now)
+    }
+
+    /// Notes that a peer has introduced itself (`Introductions`). It gets back the segments of the blob that it could not
+    /// fetch while it was mounting, or both it and the node in its place would download them.
+    package mutating func noteReady(_ peer: NodeName, for blob: WireID) {
+        for key in notes.keys.filter({ $0.blob == blob }) { notes[key]?.noteReady(peer) }
     }
 
     /// Notes the time that a small request took (a probe, or a question about residency).

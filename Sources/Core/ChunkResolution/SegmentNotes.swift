@@ -22,8 +22,9 @@ struct SegmentNotes: Sendable {
         let since: Duration
     }
     private var busy: [Busy] = []
-    /// Peers that were to fetch the segment and did not. They are passed over.
-    private var passed: [(peer: NodeName, until: Duration)] = []
+    /// Peers that were to fetch the segment and did not. They are passed over. One that answered 404 may only have
+    /// been mounting the image.
+    private var passed: [(peer: NodeName, until: Duration, wasAbsent: Bool)] = []
     /// Peers that are not asked for chunks that they have. They may still be asked to fetch the segment.
     private var absent: [(peer: NodeName, until: Duration)] = []
     /// Peers that have the segment according to a peer that had to refuse; the latest first.
@@ -44,11 +45,18 @@ struct SegmentNotes: Sendable {
         return now - (before?.since ?? now)
     }
 
-    mutating func notePassed(_ peer: NodeName, until: Duration) {
+    mutating func notePassed(_ peer: NodeName, until: Duration, wasAbsent: Bool = false) {
         passed.removeAll { $0.peer == peer }
         if passed.count >= Self.maxEntries { passed.removeFirst() }
-        passed.append((peer, until))
+        passed.append((peer, until, wasAbsent))
         busy.removeAll { $0.peer == peer }
+        path = nil
+    }
+
+    /// Gives the segment back to a peer that was passed over for a 404.
+    mutating func noteReady(_ peer: NodeName) {
+        guard let at = passed.firstIndex(where: { $0.peer == peer && $0.wasAbsent }) else { return }
+        passed.remove(at: at)
         path = nil
     }
 
@@ -93,5 +101,5 @@ struct SegmentNotes: Sendable {
     func hinted(_ now: Duration) -> [NodeName] { hints.filter { now < $0.until }.map(\.peer) }
 
     /// The time when the last of these notes expires.
-    var end: Duration { (busy.map(\.until) + (hints + passed + absent).map(\.until)).max() ?? .zero }
+    var end: Duration { (busy.map(\.until) + passed.map(\.until) + (hints + absent).map(\.until)).max() ?? .zero }
 }

@@ -90,6 +90,12 @@ extension ContentIndex {
         return (count, named)
     }
 
+    /// Notes that a node has shown its interest in a blob by a request, perhaps before any tracker has named it.
+    package mutating func noteInterest(of name: NodeName, in blob: WireID, now: Duration) {
+        guard record(of: name, about: blob) == nil else { return }
+        hear(blob, [Named(node: Rendezvous.hash(of: name), record: ContentRecord(.registered))], now: now)
+    }
+
     /// The name of a node with this hash; nil when it is not known.
     package func name(hash: UInt64) -> NodeName? { nodes.number(hash: hash).map { nodes[$0].name } }
 }

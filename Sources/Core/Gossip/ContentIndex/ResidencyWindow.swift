@@ -19,6 +19,12 @@ package struct ResidencyWindow: Equatable, Sendable {
         self.bits = bits
     }
 
+    /// The part of a whole blob's bits that begins with its first resident chunks; nil when it has none.
+    package init?(whole bits: [UInt8]) {
+        guard let start = bits.firstIndex(where: { $0 != 0 }) else { return nil }
+        self.init(first: start * 8, bits: Array(bits[start...].prefix(Self.maxChunks / 8)))
+    }
+
     /// Whether the chunk is resident on the node; nil when the chunk is outside the window.
     package subscript(chunk: Int) -> Bool? {
         let at = chunk - first

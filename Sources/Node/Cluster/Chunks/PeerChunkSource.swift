@@ -16,6 +16,7 @@ package final class PeerChunkSource: PeerFetcher {
     private let blobs: SharedBlobs
     private let client: PeerClient
     private let gate: GateClient
+    private let introducer: Introducer
     /// The latest request for a blob's descriptor. Each waits for the one before it, because a model can have more
     /// files than the gate accepts requests at once.
     private let lastOpening: Mutex<Task<Void, Never>?> = Mutex(nil)
@@ -23,6 +24,7 @@ package final class PeerChunkSource: PeerFetcher {
 
     init(_ view: ClusterView, blobs: SharedBlobs, client: PeerClient, gate: GateClient) {
         (self.view, self.blobs, self.client, self.gate) = (view, blobs, client, gate)
+        introducer = Introducer(view, blobs: blobs, client: client)
     }
 
     package func plan(_ chunks: [(chunk: Int, rank: FetchRank)], of blob: BlobKey, layout: BlobLayout) -> [PeerSelector
@@ -30,6 +32,7 @@ package final class PeerChunkSource: PeerFetcher {
     {
         let time = now
         let id: WireID? = blobs.begin(chunks.map(\.chunk), of: blob)
+        introducer.introduce(blob)
         var plans: [PeerSelector.Plan] = view.state.withLock { state in
             guard let id else { return chunks.map { _ in PeerSelector.Plan() } }
             return state.selector.plan(chunks, of: id, layout: layout, index: state.index, now: time)
@@ -212,6 +215,8 @@ package final class PeerChunkSource: PeerFetcher {
         // This is called again when the blob is shared. After a restart blobs are attached for readers first, and
         // shared later.
         guard isShared else { return }
+        // Any other blob has been here before, and may never be read again.
+        if residency.allSatisfy({ $0 == 0 }) { introducer.introduce(blob) }
         lastOpening.withLock { last in last = open(blob, handle, on: connection, after: last) }
     }
 

@@ -25,6 +25,7 @@ struct Swarm {
     var announced = -1
     /// The chunks that are on their way, with the time when each was last asked for.
     var inFlight: [Int: Duration] = [:]
+    var introductions = Introductions()
 
     /// How long a chunk counts as being on its way after it was last asked for.
     static let inFlightFor = Duration.seconds(10)

@@ -4,6 +4,7 @@ import ChunkModel
 import ChunkResolution
 import ControlAPI
 import Fetching
+import Gossip
 import Logging
 import PeerNetwork
 import Synchronization
@@ -72,6 +73,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
         return isLeaving ? .refused(.leaving) : answer
     }
 
+    /// A node asks this when it is ready to take part in the blob's download (`Introductions`).
     func residency(
         blob: WireID, proof: WireID, for peer: NodeName
     ) async -> (residency: PeerResidency, chunkCount: Int)? {
@@ -80,6 +82,12 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
                 swarm.name(of: 0, in: blob, asker: peer, holder: view.own) == proof,
                 let residency = PeerResidency(first: 0, bits: swarm.residency)
             else { return nil }
+            if !swarm.isComplete {
+                view.state.withLock { [now = view.now] state in
+                    state.index.noteInterest(of: peer, in: blob, now: now)
+                    state.selector.noteReady(peer, for: blob)
+                }
+            }
             return (residency, swarm.count)
         }
     }

@@ -45,6 +45,8 @@ struct BlobBook {
         var isRefused = false
         /// Misses that came before the description.
         var waiting: [Int] = []
+        /// Chunks that peers asked this node to fetch before the gate had opened the blob.
+        var earlyRelays: Set<Int> = []
         /// Misses before the first lookup of sources; nil after it. Their read-ahead waits for it, since what suits a
         /// distant registry is waste when peers deliver.
         var earlyMisses: [Int]? = []
@@ -121,7 +123,7 @@ struct BlobBook {
 
         fileprivate mutating func forgetHandle() {
             (handle, residency, traced, detector, around) = (nil, [], [], nil, nil)
-            (learned, earlyMisses) = (([], 0), [])
+            (learned, earlyMisses, earlyRelays) = (([], 0), [], [])
         }
 
         mutating func setResident(_ chunk: Int) {

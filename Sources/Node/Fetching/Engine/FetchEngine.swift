@@ -214,11 +214,10 @@ package final class FetchEngine {
 
     /// Asks for the chunks that the reader of this one will want next.
     private func readAhead(_ id: BlobID, _ chunk: Int, isMiss: Bool) {
-        guard let limits = settings.readAhead, !recordings.covers(id), let layout = book[id].description?.layout
-        else { return }
+        guard let limits = settings.readAhead, !recordings.covers(id), book[id].description != nil else { return }
         // While the disk is nearly full, wrong guesses would take the room of chunks that are read.
         let mayGuess: Bool = limits.isAdaptive && bulk.hydrationAllowed == nil
-        let roundTrip: RoundTrip = mayGuess ? RoundTrip(scheduler.estimate(for: id), layout) : .negligible
+        let roundTrip: RoundTrip = mayGuess ? scheduler.roundTrip(for: id) : .negligible
         wantAhead(book[id].readAhead(after: chunk, limits, roundTrip), of: id, after: chunk)
         guard isMiss else { return }
         wantAhead(book[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id, after: chunk)
@@ -371,8 +370,10 @@ package final class FetchEngine {
 
     private func attach(_ attachments: [BlobAttachment]) {
         for attachment in attachments {
-            offerToPeers(book.attach(attachment))
+            let id = book.attach(attachment)
+            offerToPeers(id)
             for chunk in book.takeOrphans(of: attachment.handle) { noteMiss(attachment.handle, chunk) }
+            relay(attachment.key, exchange(&book[id].earlyRelays, with: []).sorted(), within: nil)
         }
         locate()
     }
@@ -457,8 +458,8 @@ package final class FetchEngine {
 
     /// Fetches those of these chunks that are absent and not on their way.
     private func relay(_ key: BlobKey, _ chunks: [Int], within asker: TraceContext?) {
-        guard gate != nil, let id = book.existing(key), book[id].handle != nil, let description = book[id].description
-        else { return }
+        guard gate != nil, let id = book.existing(key), let description = book[id].description else { return }
+        guard book[id].handle != nil else { return book[id].earlyRelays.formUnion(chunks) }
         let count = description.layout.index.count
         let keys = chunks.filter { $0 >= 0 && $0 < count && !book[id].isResident($0) }.map { ChunkKey(id, $0) }
         if let asker { for key in keys { misses.follow(key, of: book[id], within: asker) } }

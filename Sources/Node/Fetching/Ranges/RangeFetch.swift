@@ -31,6 +31,8 @@ final class RangeFetch: Sendable {
     /// so that the engine does not wait for a copy in order to read them.
     private let firstByte: Atomic<UInt64> = Atomic(0)
     private let received: Atomic<UInt64> = Atomic(0)
+    /// `RangeSample.lag` in nanoseconds.
+    private let lag: Atomic<UInt64> = Atomic(0)
     /// Bytes on the wire per byte taken. An archive arrives here decompressed.
     private let wireRatio: Double
     /// The start, in the scheduler's time and on the clock.
@@ -69,8 +71,12 @@ final class RangeFetch: Sendable {
         guard first > 0 else { return nil }
         return RangeSample(
             id: plan.id, firstByte: begun.time + .nanoseconds(first - begun.clock.nanoseconds),
-            bytes: Int(Double(received.load(ordering: .relaxed)) * wireRatio))
+            bytes: Int(Double(received.load(ordering: .relaxed)) * wireRatio),
+            lag: .nanoseconds(lag.load(ordering: .relaxed)))
     }
+
+    /// Notes that the request's task has got a CPU.
+    func noteRunning(at time: Monotonic) { lag.store(time.nanoseconds - begun.clock.nanoseconds, ordering: .relaxed) }
 
     /// Raises the rank, since a reader waits for the range now.
     func hasten() {

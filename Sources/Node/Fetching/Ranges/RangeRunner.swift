@@ -69,6 +69,7 @@ struct RangeRunner {
     > {
         Task { [metrics, logger, results] in
             let begin = Monotonic.now
+            range.noteRunning(at: begin)
             let end = await exchange.run { range.take($0) }
             if let message = end.message, let word = end.word, end.isError {
                 metrics.noteFetchError(end.source, word)

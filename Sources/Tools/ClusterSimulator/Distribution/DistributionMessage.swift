@@ -28,6 +28,9 @@ enum DistributionMessage {
     /// Tells a tracker what a node has, and may ask which other nodes are interested.
     case mount(id: UInt64, Announcements.Call)
     case mounted(id: UInt64, [ContentIndex.Named])
+    /// Asks a node which chunks it has: see `Introductions`.
+    case introduction(id: UInt64)
+    case residency(ResidencyWindow)
     /// The server accepted no connection for this request, or has too many requests like it.
     case refused(id: UInt64)
     case complaint(chunk: Int)
@@ -36,7 +39,7 @@ enum DistributionMessage {
     var id: UInt64? {
         switch self {
         case .ask(let request): request.id
-        case .mount(let id, _): id
+        case .mount(let id, _), .introduction(let id): id
         default: nil
         }
     }
@@ -45,7 +48,8 @@ enum DistributionMessage {
     static let headBytes = 400
     var byteCount: Int {
         switch self {
-        case .ask, .complaint: Self.headBytes
+        case .ask, .complaint, .introduction: Self.headBytes
+        case .residency(let window): Self.headBytes + window.bits.count
         // The request contains a signed record of about 1 KiB.
         case .mount(_, let call): Self.headBytes + 1024 + call.items.count * 100 + call.sought.count * 34
         case .refused: 40
@@ -82,6 +86,8 @@ enum DistributionTimer {
     /// The search for an object continues after a pause.
     case search(node: Int, Int)
     case crash(node: Int)
+    /// A request has reached the head of the registry's queue.
+    case dequeued(node: Int, range: UInt64)
     /// The registry's limit per connection lets this chunk go.
     case paced(node: Int, range: UInt64, chunk: Int)
 }

@@ -48,8 +48,10 @@ final class DistributionNode {
     var scheduler: FetchScheduler
     var selector: PeerSelector
     var index = ContentIndex()
+    var introductions = Introductions()
     var desk = UploadDesk()
     var detector: ReadAheadDetector
+    var around: ReadAround
     var resident: [Bool]
     var residentCount = 0
     /// The content of each chunk that the simulated gate has written.
@@ -75,9 +77,11 @@ final class DistributionNode {
     /// The first chunk that a prefetch has not asked for.
     var nextWanted: Int = 0
     var toLocate: [ChunkKey] = []
-    /// The chunk that the reader reads next; nil before it begins.
+    /// The reader's position in `DistributionOptions.reads`; nil before it begins.
     var reading: Int?
     var begun: Duration?
+    /// The time from which it has the chunk index.
+    var loaded: Duration = .zero
     var finished: Duration?
     /// Misses that were not answered yet.
     var misses: Set<Int> = []
@@ -112,6 +116,9 @@ final class DistributionNode {
         selector = PeerSelector(own: name, limits: options.selection)
         announcements = Announcements(own: name, seed: seed)
         detector = ReadAheadDetector(chunkCount: layout.index.count, rawSize: layout.index.rawSize)
+        around = ReadAround(
+            chunkCount: layout.index.count, rawSize: layout.index.rawSize,
+            maxBytes: ReadAheadDetector.Limits().maxAroundBytes)
         resident = [Bool](repeating: false, count: layout.index.count)
         disk = [UInt64?](repeating: nil, count: layout.index.count)
     }
@@ -130,9 +137,13 @@ final class DistributionNode {
     }
 
     var record: ContentRecord {
-        if residentCount == 0 { return ContentRecord(.registered) }
+        residentCount == 0
+            ? ContentRecord(.registered) : ContentRecord(residency: residency, chunkCount: resident.count)
+    }
+
+    var residency: [UInt8] {
         var bits = [UInt8](repeating: 0, count: (resident.count + 7) / 8)
         for at in resident.indices where resident[at] { bits[at >> 3] |= 1 << UInt8(at & 7) }
-        return ContentRecord(residency: bits, chunkCount: resident.count)
+        return bits
     }
 }

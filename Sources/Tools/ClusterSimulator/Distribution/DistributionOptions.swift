@@ -1,3 +1,4 @@
+import ChunkModel
 import ChunkResolution
 
 /// Options of a run with one image and many cold nodes. Rates are in bytes per second.
@@ -18,6 +19,14 @@ package struct DistributionOptions: Sendable {
     package var registryRate = 25e6
     /// The registry's time to the first byte.
     package var registryLatency: Duration = .milliseconds(10)
+    /// Mean time that a request waits in the registry's queue, in addition to the latency.
+    package var registryQueue: Duration = .zero
+    /// Mean time for which a node is kept off its CPU, which happens half of the time; nil for idle CPUs.
+    package var cpuWait: Duration?
+    /// Longest time from a mount until the node has the chunk index. Until then it neither reads nor serves.
+    package var loading: Duration = .zero
+    /// Makes the nodes read this many small files, all in the same order, instead of the whole image.
+    package var files: Int?
     /// Rate of each connection to the registry; nil for no limit.
     package var connectionRate: Double?
     /// Whether the nodes prefetch the image instead of reading it.
@@ -58,4 +67,12 @@ package struct DistributionOptions: Sendable {
     }
 
     var chunkCount: Int { (imageBytes + chunkBytes - 1) / chunkBytes }
+
+    /// The chunks that each node reads, in order. A small file has one or two, which starts no sequential read-ahead.
+    var reads: [Int] {
+        guard let files else { return Array(0..<chunkCount) }
+        var random = SplitMix64(seed: seed)
+        let places = (0..<chunkCount / 4).shuffled(using: &random).prefix(files)
+        return places.flatMap { $0 * 4...$0 * 4 + $0 % 2 }
+    }
 }

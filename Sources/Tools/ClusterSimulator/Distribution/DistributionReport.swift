@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Gossip
 
 /// The counters of a run.
@@ -50,7 +51,8 @@ extension DistributionSimulation {
     }
 
     func report(to report: inout SimulationReport, alone: DistributionSimulation) {
-        let image = Double(options.imageBytes)
+        // Of a start, only what is read counts as the image.
+        let image = Double(reads.reduce(0) { $0 + layout.index[$1].size })
         let times = times
         let slowest = times.last ?? 0
         let single = alone.times.last ?? 0

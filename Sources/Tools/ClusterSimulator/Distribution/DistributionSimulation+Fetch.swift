@@ -13,6 +13,7 @@ extension DistributionSimulation {
         while !node.toLocate.isEmpty {
             let keys = node.toLocate
             node.toLocate = []
+            introduce(node)
             let chunks = keys.map { ($0.chunk, node.scheduler.rank(of: $0) ?? .background) }
             let plans = node.selector.plan(chunks, of: wireID, layout: layout, index: node.index, now: simulation.now)
             let located = zip(keys, plans).map { $1.located($0) }
@@ -194,7 +195,7 @@ extension DistributionSimulation {
             if let peer = range.plan.source.peer, let window {
                 node.index.learn(peer, wireID, window, now: simulation.now)
             }
-            self.end(id, .absent, at: node)
+            self.end(id, .notFound(chunk: range.plan.chunks.lowerBound, residency: window), at: node)
         case .busy(let retryAfter, let holders):
             counts.busy += 1
             self.end(id, .busy(retryAfter: retryAfter, holders: holders), at: node)

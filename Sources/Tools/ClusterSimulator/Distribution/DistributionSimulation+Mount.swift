@@ -7,6 +7,9 @@ extension DistributionSimulation {
     mutating func mount(_ node: DistributionNode) {
         guard node.isUp else { return }
         node.begun = simulation.now
+        if options.loading > .zero {
+            node.loaded = simulation.now + options.loading * NetworkModel.unit(&simulation.random)
+        }
         announce(node, node.lie == nil ? ContentRecord(.registered) : ContentRecord(.complete))
         var time: Duration = simulation.now
         for (pause, turn) in TrackerSchedule.again where options.objects != .document {
@@ -126,10 +129,33 @@ extension DistributionSimulation {
         for other in nodes where other.isUp { other.index.forget(node.name, now: simulation.now) }
     }
 
+    // MARK: - Introductions
+
+    /// Does what `Introducer` does.
+    mutating func introduce(_ node: DistributionNode) {
+        let peers = node.introductions.next(
+            for: wireID, chunkCount: layout.index.count, node.selector, node.index, now: simulation.now)
+        for number in peers.compactMap({ numbers[$0] }) {
+            send(.introduction(id: node.nextCall), from: node.number, to: number)
+            node.nextCall += 1
+        }
+    }
+
+    /// Does what `PeerResponder.residency` does.
+    mutating func answerIntroduction(from: Int, at node: DistributionNode) {
+        guard node.lie == nil, simulation.now >= node.loaded else { return }
+        node.index.noteInterest(of: nodes[from].name, in: wireID, now: simulation.now)
+        node.selector.noteReady(nodes[from].name, for: wireID)
+        if let window = ResidencyWindow(whole: node.residency) { send(.residency(window), from: node.number, to: from) }
+    }
+
     // MARK: - The reader
 
     mutating func beginReading(_ node: DistributionNode) {
         guard node.reading == nil, node.lie == nil else { return }
+        if simulation.now < node.loaded {
+            return schedule(.mounted(node: node.number), at: node.loaded)
+        }
         if options.objects?.isRelayed == true, !node.hasSettled {
             node.hasSettled = true
             return schedule(.settled(node: node.number), at: simulation.now + TrackerSchedule.settling)
@@ -146,28 +172,29 @@ extension DistributionSimulation {
 
     /// Lets the reader continue to the next chunk that is not resident.
     mutating func read(_ node: DistributionNode) {
-        while let chunk = node.reading, node.finished == nil {
-            guard chunk < node.resident.count else {
+        while let position = node.reading, node.finished == nil {
+            guard position < reads.count else {
                 node.finished = simulation.now
                 unfinished -= 1
                 return
             }
+            let chunk = reads[position]
             if let kind = options.objects {
                 // A pull has up to 16 pieces on their way, and containerd three blobs.
                 for number in (chunk..<node.resident.count).prefix(kind == .piece ? 16 : 3) {
                     search(number, kind, at: node)
                 }
                 guard node.resident[chunk] else { return }
-                node.reading = chunk + 1
+                node.reading = position + 1
                 continue
             }
             if options.prefetches {
                 guard node.resident[chunk] else { return prefetch(at: node) }
-                node.reading = chunk + 1
+                node.reading = position + 1
                 continue
             }
             if node.resident[chunk] {
-                node.reading = chunk + 1
+                node.reading = position + 1
                 let ahead = node.detector.access(chunk, roundTrip(at: node))
                 want(ahead, at: node)
                 continue
@@ -175,15 +202,20 @@ extension DistributionSimulation {
             guard node.misses.insert(chunk).inserted else { return }
             counts.misses += 1
             perform(.miss(ChunkKey(Self.blob, chunk)), at: node)
-            return want(node.detector.access(chunk, roundTrip(at: node)), at: node)
+            let roundTrip = roundTrip(at: node)
+            want(node.detector.access(chunk, roundTrip), at: node)
+            let neighbors = node.around.miss(chunk, roundTrip) {
+                node.resident[$0] ? .resident : node.scheduler.isPending(ChunkKey(Self.blob, $0)) ? .pending : .absent
+            }
+            return want(neighbors, at: node)
         }
     }
 
     private func roundTrip(at node: DistributionNode) -> RoundTrip {
-        RoundTrip(node.scheduler.estimate(for: Self.blob), layout)
+        node.scheduler.roundTrip(for: Self.blob)
     }
 
-    private mutating func want(_ chunks: Range<Int>, at node: DistributionNode) {
+    private mutating func want(_ chunks: some Sequence<Int>, at node: DistributionNode) {
         let keys = chunks.map { ChunkKey(Self.blob, $0) }
             .filter { !node.resident[$0.chunk] && !node.scheduler.isPending($0) }
         if !keys.isEmpty { perform(.want(keys, .readAhead, repair: false), at: node) }

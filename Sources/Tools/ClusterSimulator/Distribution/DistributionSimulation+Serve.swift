@@ -9,6 +9,10 @@ extension DistributionSimulation {
 
     /// Serves a request or refuses it, by the rules of `BlobTable.look`.
     mutating func serve(_ request: DistributionMessage.Request, to asker: Int, at node: DistributionNode) {
+        guard simulation.now >= node.loaded else {
+            noteAnswered(request.id, to: asker, at: node)
+            return send(.end(id: request.id, .absent(nil)), from: node.number, to: asker)
+        }
         let first = request.chunks.lowerBound
         // A child waits only for its own download from the registry, since it may be waiting for the asker.
         let isChild: Bool = options.objects == .piece && !request.fetch
@@ -143,10 +147,16 @@ extension DistributionSimulation {
             }
             registryStreams[.init(to: from, id: request.id)] = .init(next: request.chunks.lowerBound, request: request)
             counts.mostAtRegistry = max(counts.mostAtRegistry, registryStreams.count)
-            for _ in 0..<Self.window { sendFromRegistry(to: from, request.id) }
+            guard options.registryQueue > .zero else { return beginAnswer(to: from, request.id) }
+            let wait = NetworkModel.exponential(mean: options.registryQueue.nanoseconds, &simulation.random)
+            schedule(.dequeued(node: from, range: request.id), at: simulation.now + .nanoseconds(wait))
         case .cancel(let id): registryStreams[.init(to: from, id: id)] = nil
         default: break
         }
+    }
+
+    mutating func beginAnswer(to number: Int, _ id: UInt64) {
+        for _ in 0..<Self.window { sendFromRegistry(to: number, id) }
     }
 
     mutating func sendFromRegistry(to number: Int, _ id: UInt64) {

@@ -14,6 +14,7 @@ package struct DistributionSimulation {
 
     let options: DistributionOptions
     let layout: BlobLayout
+    let reads: [Int]
     let wireID: WireID
     var simulation: Simulation<DistributionMessage>
     var nodes: [DistributionNode] = []
@@ -46,6 +47,7 @@ package struct DistributionSimulation {
     init(_ options: DistributionOptions) {
         self.options = options
         layout = Self.layout(options)
+        reads = options.reads
         wireID = Self.identifier
         var network = NetworkModel()
         network.minimumLatency = .microseconds(150)
@@ -68,6 +70,9 @@ package struct DistributionSimulation {
         for (place, number) in order.prefix(liars).enumerated() { lies[number] = .init(rawValue: place % 3) }
         for (number, name) in names.enumerated() {
             simulation.setBandwidth(up: options.nodeRate, down: options.nodeRate, of: number)
+            if let wait = options.cpuWait {
+                simulation.setStalls(Stalls(running: wait, stalled: wait, longest: wait * 10), of: number)
+            }
             nodes.append(
                 DistributionNode(
                     number: number, name: name, lie: lies[number], layout: layout, seed: simulation.random.next(),
@@ -163,6 +168,7 @@ package struct DistributionSimulation {
             }
         case .settled(let number): seek(nodes[number], turn: 0)
         case .search(let number, let object): continueSearch(object, at: nodes[number])
+        case .dequeued(let number, let id): beginAnswer(to: number, id)
         case .paced(let number, let id, let chunk): sendFromRegistry(chunk, to: number, id)
         case .crash(let number): crash(nodes[number])
         }
@@ -173,7 +179,7 @@ package struct DistributionSimulation {
         guard node.isUp else { return }
         switch message {
         case .ask(let request): arrive(message, request.id, .chunks, from: from, at: node)
-        case .mount(let id, _): arrive(message, id, .messages, from: from, at: node)
+        case .mount(let id, _), .introduction(let id): arrive(message, id, .messages, from: from, at: node)
         case .refused(let id):
             if node.calls[id] != nil { noteUnanswered(id, at: node) } else { noteRefused(id, at: node) }
         case .chunk(let id, let chunk, let content): receive(id, chunk, content, from: from, at: node)
@@ -186,6 +192,7 @@ package struct DistributionSimulation {
             }
             if let upload = node.uploadOf[key] { finish(upload, at: node, nil) }
         case .mounted(let id, let named): noteMounted(id, named, at: node)
+        case .residency(let window): node.index.learn(nodes[from].name, wireID, window, now: simulation.now)
         case .complaint: break
         }
     }
@@ -228,11 +235,17 @@ package struct DistributionSimulation {
             } else {
                 send(.refused(id: id), from: node.number, to: from)
             }
-            let uses = connections.release(connection)
-            schedule(
-                .unused(connection: connection, since: uses), at: simulation.now + PeerExchangeServer.idleAfterMount)
+            release(connection)
+        case .introduction:
+            if isTaken { answerIntroduction(from: from, at: node) }
+            release(connection)
         default: break
         }
+    }
+
+    private mutating func release(_ connection: UInt64) {
+        let uses = connections.release(connection)
+        schedule(.unused(connection: connection, since: uses), at: simulation.now + PeerExchangeServer.idleAfterMount)
     }
 
     /// Notes that the answer to a request for chunks is over. Its connection may carry the next request.
