@@ -1,4 +1,3 @@
-import AgentTelemetry
 import ChunkModel
 import Concurrency
 import ControlAPI
@@ -12,9 +11,11 @@ import PeerNetwork
 import PeerTestSupport
 import RegistryClient
 import Synchronization
+import Telemetry
 import TestSupport
 import Testing
 
+@testable import AgentTelemetry
 @testable import Cluster
 @testable import Images
 
@@ -301,10 +302,14 @@ import Testing
             nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: nil) }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             if !isThere { await nodes[0].cluster.stop() }
-            let begin = ContinuousClock.now
-            try await nodes[1].pull(image)
-            #expect(.now - begin < .seconds(20))
-            #expect(nodes[1].bytes(from: "registry/\(registry.host)") == 30_000_000)
+            let (node, source) = (nodes[1], "registry/\(registry.host)")
+            // The time of the whole pull would measure the CPU. Only the first pieces may wait for the peer.
+            async let pulled: Void = node.pull(image)
+            #expect(await Wait.eventually(.seconds(20)) { node.bytes(from: source) > 0 })
+            try await pulled
+            let failures = ["timeout", "unreachable"].reduce(0) { $0 + node.metrics.fetchErrors["peer", $1].value }
+            #expect(failures <= PieceWindow.bounds.lowerBound + 2)
+            #expect(node.bytes(from: source) == 30_000_000)
         }
     }
 

@@ -286,7 +286,8 @@ import Testing
         )
         let isDone = Flag()
         let taken = Tally()
-        let loads = [(greedy, "greedy", 6), (modest, "modest", 1)].flatMap { client, name, count in
+        // A late timer releases three slices at once. With fewer connections, a peer would not be waiting for its share.
+        let loads = [(greedy, "greedy", 8), (modest, "modest", 3)].flatMap { client, name, count in
             (0..<count).map { _ in
                 Task<Void, Never> {
                     while !isDone.isSet {
@@ -301,9 +302,12 @@ import Testing
                 }
             }
         }
-        #expect(await Wait.eventually(.seconds(30)) { taken.sum > 9_000_000 })
+        // One peer may finish its handshakes long before the other.
+        #expect(await Wait.eventually(.seconds(30)) { node.exchange.uploads.load.sending == loads.count })
+        let (before, sumBefore) = (taken.all, taken.sum)
+        #expect(await Wait.eventually(.seconds(30)) { taken.sum > sumBefore + 9_000_000 })
         isDone.set()
-        let shares = taken.all
+        let shares = taken.all.merging(before, uniquingKeysWith: -)
         let (most, least) = (shares["greedy"] ?? 0, shares["modest"] ?? 0)
         #expect(Double(most) / Double(max(1, least)) < 1.4, "greedy \(most), modest \(least)")
         // No limit any more: what waits goes on at once.
