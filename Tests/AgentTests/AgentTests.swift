@@ -38,7 +38,7 @@ import Testing
     func aMountedImageIsReadThroughTheRegistryAndOnlyWhatIsReadIsFetched(compressed: Bool) async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "basic", compressed: compressed)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             let reply = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(reply.manifestDigest == image.manifest)
             #expect(reply.chunks == 32 && reply.residentChunks == 0 && !reply.alreadyMounted)
@@ -59,7 +59,7 @@ import Testing
     @Test func aSequentialReaderIsFedAheadInLongRanges() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "sequential", megabytes: 32, compressed: false)
-        try await workshop.run(workshop.settings { $0.readAheadWindowMaxBytes = 32 << 20 }) { agent in
+        try await workshop.run(workshop.settings(without: [.hydration, .adaptiveReadAhead])) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let before = workshop.registry.log.split(separator: "\n").count
             for chunk in 0..<image.chunkCount { await expect(workshop.gate, image, chunk..<chunk + 1) }
@@ -72,7 +72,7 @@ import Testing
     @Test func aThousandReadersOfOneChunkCostOneFetch() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "crowd", compressed: true)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let found = await withTaskGroup(of: Bool.self) { group in
                 for _ in 0..<200 {
@@ -95,7 +95,7 @@ import Testing
             shared + random.bytes(1 << 20), to: "\(workshop.host)/test/one:1", compressed: false, host: workshop.host)
         let second = try await TestImage.push(
             random.bytes(1 << 20) + shared, to: "\(workshop.host)/test/two:1", compressed: true, host: workshop.host)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: first.reference))
             await expect(workshop.gate, first, 0..<20)
             _ = try await agent.service.mount(MountRequest(reference: second.reference))
@@ -119,9 +119,9 @@ import Testing
             byte[0] ^= 4
             try byte.withUnsafeBytes { try data.writeAll($0, at: offset) }
         }
+        try flip()
         try await workshop.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
-            try flip()
             #expect(await read(workshop.gate, image, 7..<8) == .failed(errno: UInt32(EIO)))
             let bad = try await agent.service.stat()
             #expect(bad.integrity.mismatches > 0)
@@ -164,7 +164,7 @@ import Testing
     @Test func aGateThatComesBackIsServedWhatItStillWaitsFor() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "reconnect", compressed: true)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(workshop.gate, image, 0..<4)
             workshop.registry.pause()
@@ -186,14 +186,14 @@ import Testing
     @Test func aNewAgentServesWhatAnOldOneMountedAndFetchesNothingTwice() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "restart", compressed: true)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(workshop.gate, image, 0..<4)
         }
         let gate = workshop.gate
         let (blob, range) = (image.blob, image.range(0..<8))
         let blocked = Task { await off { gate.read(blob, range) } }
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             let found = await blocked.value
             #expect(found == .bytes(image.bytes(range)))
             #expect(gate.counts.fills == 8)
@@ -234,7 +234,7 @@ import Testing
     @Test func aCachedImageMountsWithTheRegistryDownAndAnUnknownOneSaysWhy() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "offline", compressed: false)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(workshop.gate, image, 0..<2)
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
@@ -273,11 +273,7 @@ import Testing
     @Test func aMountedImageIsHydratedInTheBackground() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "hydrate", compressed: true)
-        let settings = workshop.settings { settings in
-            settings.hydrate.enabled = true
-            settings.hydrate.delay = .zero
-        }
-        try await workshop.run(settings) { agent in
+        try await workshop.run(workshop.settings { $0.hydrate.delay = .zero }) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let gate = workshop.gate
             let blob = image.blob
@@ -290,7 +286,7 @@ import Testing
     @Test func damageOnDiskIsFoundAndRepaired() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "verify", compressed: true)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(workshop.gate, image, 0..<16)
             workshop.gate.rot(image.blob, 3)
@@ -316,7 +312,7 @@ import Testing
         let old = try await image(workshop, "old", compressed: false, seed: 1)
         let recent = try await image(workshop, "recent", compressed: false, seed: 2)
         let used = try await image(workshop, "used", compressed: false, seed: 3)
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             for image in [old, recent, used] {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
                 await expect(workshop.gate, image, 0..<2)
@@ -356,6 +352,7 @@ import Testing
             #expect(try await agent.service.images().images.map(\.manifestDigest) == [new.manifest])
             // Nothing is left that could go: the reader is told.
             workshop.gate.failWrites(UInt32(ENOSPC))
+            workshop.gate.lose(new.blob, 1)
             #expect(await read(workshop.gate, new, 1..<2) == .failed(errno: UInt32(ENOSPC)))
             workshop.gate.failWrites(nil)
             await expect(workshop.gate, new, 1..<2)

@@ -45,13 +45,13 @@ import Testing
 
     /// Runs an agent during `body`. Node 0 is the seed, and keeps its state from one run to the next.
     private func run(
-        node number: Int, _ change: (inout AgentSettings) -> Void = { _ in }, _ body: (Node) async throws -> Void
+        node number: Int, without downloads: [Workshop.Download] = [],
+        _ change: (inout AgentSettings) -> Void = { _ in }, _ body: (Node) async throws -> Void
     ) async throws {
         let workshop = number == 0 ? origin : try Workshop()
         let files = try await authority.files("node-\(number)", force: true)
         let port = number == 0 ? seed : try Ports.free()
-        let settings = workshop.settings { settings in
-            settings.trace.replay = true
+        let settings = workshop.settings(without: downloads) { settings in
             settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
             settings.cluster.advertise = "127.0.0.1:\(port)"
             settings.cluster.seeds = "127.0.0.1:\(seed)"
@@ -154,7 +154,7 @@ import Testing
     @Test func aLaterNodeFetchesWhatTheFirstReadAndPassesItOnWithItsOwnReads() async throws {
         try await run(node: 0) { first in
             try await learn([20..<23, 3..<4, 9..<11], on: first)
-            try await run(node: 1) { second in
+            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 try await mount(on: second) { $0 == .learned }
                 #expect(second.workshop.gate.resident(image.blob) == 6)
                 try await waitUntil(second, offers: [20..<23, 3..<4, 9..<11])
@@ -168,7 +168,7 @@ import Testing
                 try await remove(from: first)
                 #expect(stored(on: first) == nil && metadata(on: first) == nil)
                 #expect(first.agent.metrics.events.events(after: 0).events.contains { $0.kind == .traceRecorded })
-                try await run(node: 2) { third in
+                try await run(node: 2, without: [.hydration]) { third in
                     try await mount(on: third) { $0 == .learned }
                     #expect(third.workshop.gate.resident(image.blob) == 7)
                 }
@@ -180,7 +180,7 @@ import Testing
         try await run(node: 0) { try await learn([7..<9, 1..<2], on: $0) }
         try await run(node: 0) { first in
             try await waitUntil(first, offers: [7..<9, 1..<2])
-            try await run(node: 1) { second in
+            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 try await mount(on: second) { $0 == .learned }
                 #expect(second.workshop.gate.resident(image.blob) == 3)
             }
@@ -194,7 +194,7 @@ import Testing
 
     @Test func learningDoesNotHoldBackHydration() async throws {
         try await run(node: 0) {
-            ($0.hydrate.enabled, $0.hydrate.delay) = (true, .seconds(3600))
+            $0.hydrate.delay = .seconds(3600)
         } _: { node in
             try await learn([4..<5], on: node)
             var settings = node.settings
@@ -215,7 +215,7 @@ import Testing
                 try trace([20..<22]), artifactType: AccessTrace.mediaType, annotations: [:],
                 to: try await first.agent.registry.resolve(reference), in: reference)
             try await offer(on: first) { learned }
-            try await run(node: 1) { second in
+            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 let outcome = try await mount(on: second)
                 #expect(outcome == .replayed)
                 #expect(second.workshop.gate.resident(image.blob) == 2)
@@ -240,7 +240,7 @@ import Testing
                     return offered.document
                 }
             }
-            try await run(node: 1) { node in
+            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { node in
                 for document in documents {
                     offered.update { $0 = (document, 0) }
                     try await mount(on: node) { outcome in
@@ -328,7 +328,7 @@ import Testing
         let unshared = try #require(RepositoryPattern("\(origin.host)/test/app"))
         try await run(node: 0) { first in
             try await learn([10..<14], on: first)
-            try await run(node: 1) { settings in
+            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { settings in
                 switch setting {
                 case "learn": settings.trace.learn = false
                 case "replay": settings.trace.replay = false

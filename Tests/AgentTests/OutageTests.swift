@@ -84,9 +84,7 @@ import Testing
     }
 
     @Test func theImageOfAContainerIsCompletedWithoutTheDelayOfOtherMounts() async throws {
-        let settings: AgentSettings = workshop.settings {
-            ($0.hydrate.enabled, $0.hydrate.delay) = (true, .seconds(3600))
-        }
+        let settings: AgentSettings = workshop.settings { $0.hydrate.delay = .seconds(3600) }
         try await workshop.run(settings) { agent in
             _ = try await agent.service.containerImage(
                 ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference))

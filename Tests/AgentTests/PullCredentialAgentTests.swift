@@ -115,10 +115,12 @@ import Testing
         }
         try await run { (agent: AgentRuntime) async throws in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
+            workshop.registry.pause()
             for repository in repositories {
                 await agent.registry.pullCredentials?.store(credential, for: repository, now: 0)
             }
             #expect(await Wait.eventually(.seconds(30)) { await stored(agent) == [true, false] })
+            workshop.registry.resume()
             _ = try await agent.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
         }
         try await run { (agent: AgentRuntime) async throws in

@@ -55,7 +55,7 @@ struct ReloadTests {
         let image = try await TestImage.push(
             random.compressibleBytes(2 << 20), to: "\(workshop.host)/test/rest:1", compressed: false,
             host: workshop.host)
-        let old = workshop.settings()
+        let old = workshop.settings(without: [.hydration])
         try await workshop.run(old) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             var new = old
@@ -83,7 +83,8 @@ struct ReloadTests {
                     host: workshop.host))
         }
         let pattern = try #require(RepositoryPattern("\(workshop.host)/test/batch"))
-        try await workshop.run(workshop.settings { $0.hydrate.wholeImages = [pattern] }) { agent in
+        let settings = workshop.settings(without: [.hydration]) { $0.hydrate.wholeImages = [pattern] }
+        try await workshop.run(settings) { agent in
             for image in images.reversed() {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
             }

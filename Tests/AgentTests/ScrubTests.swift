@@ -44,7 +44,6 @@ import Testing
         let workshop = try Workshop()
         let image = try await image(workshop)
         let settings = workshop.settings { settings in
-            settings.scrub.enabled = true
             settings.scrub.rateBytesPerSecond = nil
             settings.scrub.interval = .milliseconds(200)
         }

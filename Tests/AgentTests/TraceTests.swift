@@ -63,8 +63,6 @@ import Testing
         await client.shutDown()
     }
 
-    private func replaying(_ workshop: Workshop) -> AgentSettings { workshop.settings { $0.trace.replay = true } }
-
     private func outcome(_ agent: AgentRuntime, _ outcome: TraceMetrics.Outcome) -> UInt64 {
         agent.metrics.traces.replays[outcome.rawValue].value
     }
@@ -74,12 +72,7 @@ import Testing
     @Test func whatIsReadFirstIsRecordedInOrderAndNothingElseIsFetchedMeanwhile() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "record")
-        let settings = workshop.settings { settings in
-            settings.hydrate.enabled = true
-            settings.hydrate.delay = .zero
-            settings.readAheadWindowMaxBytes = 32 << 20
-        }
-        try await workshop.run(settings) { agent in
+        try await workshop.run(workshop.settings { $0.hydrate.delay = .zero }) { agent in
             // Before it is mounted, as for a pod that starts later.
             let reply = try await record(agent, image) {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
@@ -101,7 +94,7 @@ import Testing
     @Test func whatWasHereBeforeIsSaidAndSeenWhenItIsFirstReadNow() async throws {
         let workshop = try Workshop()
         let image = try await image(workshop, "before")
-        try await workshop.run { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(workshop, image, 0..<4)
             let reply = try await record(agent, image) {
@@ -159,7 +152,7 @@ import Testing
         let workshop = try Workshop()
         let image = try await image(workshop, "replay")
         try await attach(workshop, image, [20..<24, 3..<4, 19..<20, 8..<10])
-        try await workshop.run(replaying(workshop)) { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             let reply = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(await waitResident(workshop, image, 8), "no reader has read, and the trace's chunks are not here")
             #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .replayed) == 1 })
@@ -177,7 +170,7 @@ import Testing
             #expect(workshop.gate.counts.fills == 8, "what is here is fetched again")
         }
         // The mount is there: another agent does not replay.
-        try await workshop.run(replaying(workshop)) { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(workshop, image, 0..<1)
             #expect(workshop.gate.counts.fills == 9)
@@ -190,7 +183,7 @@ import Testing
         let image = try await image(workshop, "ranges")
         // As several threads would have read them.
         try await attach(workshop, image, [9..<10, 8..<9, 11..<12, 10..<11, 30..<31])
-        try await workshop.run(replaying(workshop)) { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(await waitResident(workshop, image, 5))
             let ranges = agent.metrics.rangeSeconds["registry/\(workshop.host)"]
@@ -203,7 +196,7 @@ import Testing
         let workshop = try Workshop()
         let (none, bad) = (try await image(workshop, "none"), try await image(workshop, "bad"))
         try await attach(workshop, bad, [0..<4], of: none.blob)
-        try await workshop.run(replaying(workshop)) { agent in
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: none.reference))
             #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .absent) == 1 })
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: none.manifest)).released)
@@ -221,11 +214,8 @@ import Testing
         let workshop = try Workshop()
         let image = try await image(workshop, "stopped")
         try await attach(workshop, image, [0..<32])
-        let settings = workshop.settings { settings in
-            settings.trace.replay = true
-            // So slow that it never ends by itself.
-            settings.limits.prefetchBytesPerSecond = 1 << 10
-        }
+        // So slow that it never ends by itself.
+        let settings = workshop.settings { $0.limits.prefetchBytesPerSecond = 1 << 10 }
         try await workshop.run(settings) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(await waitResident(workshop, image, 1), "the replay has not begun")

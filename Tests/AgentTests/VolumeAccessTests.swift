@@ -37,7 +37,7 @@ import Testing
         let registry = try RegistryFixture.start(auth: .password)
         let credential = RegistryCredential.password(username: "u", password: "p")
         let image = try await push(to: registry.host, credential)
-        let settings = workshop.settings { $0.registriesDirectory = "" }
+        let settings = workshop.settings(without: [.hydration]) { $0.registriesDirectory = "" }
         var configuration = try settings.registryConfiguration(userAgent: "test", keeping: nil)
         configuration.hosts[registry.host] = .init(
             usesPlainHTTP: true, credential: nodeHasCredentials ? credential : nil)

@@ -98,6 +98,10 @@ final class Workshop: Sendable {
 
     init() throws {
         directory = try TemporaryDirectory(prefix: "chunkd-agent")
+        let (space, minFree) = (try FileSystemSpace(at: directory.path), AgentSettings.defaults.quota.minFreePercent)
+        try #require(
+            space.free > space.total / 100 * UInt64(minFree),
+            "less than \(minFree) % of the disk of \(directory.path) is free, so the agent would evict its images")
         registry = try RegistryFixture.start()
         state = directory.path + "/state"
         try Directory.create(state, mode: 0o700)
@@ -107,21 +111,29 @@ final class Workshop: Sendable {
 
     var host: String { registry.host }
 
-    func settings(_ change: (inout AgentSettings) -> Void = { _ in }) -> AgentSettings {
+    /// What downloads chunks that no reader has asked for.
+    enum Download: CaseIterable { case hydration, readAhead, adaptiveReadAhead }
+
+    /// For a test that counts chunks, bytes or requests.
+    var onlyWhatIsRead: AgentSettings { settings(without: Download.allCases) }
+
+    /// The default settings, with the workshop's paths and no fixed port.
+    func settings(
+        without downloads: [Download] = [], _ change: (inout AgentSettings) -> Void = { _ in }
+    ) -> AgentSettings {
         var settings = AgentSettings.defaults
         settings.stateDirectory = state
         settings.runDirectory = directory.path + "/run"
         settings.gateSocket = directory.path + "/run/gate.sock"
         settings.controlSocket = directory.path + "/run/control.sock"
         settings.metricsAddress = nil
-        // Off, so that counters say what a test did.
-        settings.hydrate.enabled = false
-        settings.readAheadWindowMaxBytes = 0
-        settings.isReadAheadAdaptive = false
-        settings.trace.replay = false
-        settings.scrub.enabled = false
-        // Off, so that a full disk of this machine does not matter.
-        settings.quota.minFreePercent = 0
+        for download in downloads {
+            switch download {
+            case .hydration: settings.hydrate.enabled = false
+            case .readAhead: settings.readAheadWindowMaxBytes = 0
+            case .adaptiveReadAhead: settings.isReadAheadAdaptive = false
+            }
+        }
         change(&settings)
         return settings
     }
