@@ -13,7 +13,7 @@ enum ContainerdSocket {
     ) throws(SystemError) -> File {
         if let file = kept, StreamListener.isFound(file, at: path), isRoots(path) { return file }
         try keeper.drop(KeptName.agentListener)
-        let file = try make(path, in: runDirectory) { path throws(SystemError) in try StreamListener.bind(path: path) }
+        let file = try make(path, in: runDirectory)
         try keeper.store(KeptName.containerd, file)
         return file
     }
@@ -25,9 +25,7 @@ enum ContainerdSocket {
 
     /// Replaces the file at `path` by a new socket. Meanwhile only root may write to the directory: the sticky bit
     /// keeps chunkd from removing root's files, but not from making a file at `path` first.
-    static func make<Socket>(
-        _ path: String, in runDirectory: String, _ bind: (String) throws(SystemError) -> Socket
-    ) throws(SystemError) -> Socket {
+    private static func make(_ path: String, in runDirectory: String) throws(SystemError) -> File {
         let parent = path.lastIndex(of: "/").map { String(path[..<$0]) } ?? ""
         let directory = try Directory.open(parent.isEmpty ? "/" : parent)
         let status = try directory.status()
@@ -41,6 +39,6 @@ enum ContainerdSocket {
         if isShared { try retrying("fchmod", parent) { fchmod(directory.descriptor, 0o700) } }
         defer { if isShared { fchmod(directory.descriptor, status.st_mode & 0o7777) } }
         if unlink(path) != 0, errno != ENOENT { throw SystemError(errno, "unlink", path) }
-        return try bind(path)
+        return try StreamListener.bind(path: path)
     }
 }

@@ -116,20 +116,37 @@ extension SnapshotterServer {
         }
         do throws(SystemError) {
             try SnapshotterState.prepare(state: options.stateDirectory, user: user, agent: agent)
-            let (run, own) = (options.runDirectory, options.runDirectory + "/snapshots.sock")
+            let run = options.runDirectory
             let path = options.snapshotterSocket.isEmpty ? run + "/snapshotter.sock" : options.snapshotterSocket
             var containerd: File?
             do throws(SystemError) {
                 containerd = try ContainerdSocket.find(path, in: run, kept: kept, keeper: keeper)
             } catch { log.log(.error, "no socket for containerd", ["error": "\(error)"]) }
-            let listener = try ContainerdSocket.make(own, in: run) { path throws(SystemError) in
-                try PacketSocket.listen(path: path, mode: 0o600)
-            }
-            if let user { try retrying("lchown", own) { lchown(own, user.uid, user.gid) } }
+            let listener = try listen(in: run, for: user)
             try SnapshotterServer(
                 listener: listener, containerd: containerd, allowed: Set([0] + (user.map { [$0.uid] } ?? [])),
                 gate: gate
             ).start()
         } catch { log.log(.error, "snapshots for containers are not served", ["error": "\(error)"]) }
+    }
+
+    /// Makes the socket in a private directory and renames it into place, so that chunkd cannot take its path.
+    /// Every worker does this, and closing the run directory meanwhile would fail a chunkd that is starting.
+    private static func listen(in run: String, for user: AgentUser?) throws(SystemError) -> PacketSocket {
+        let path = run + "/snapshots.sock"
+        guard try Directory.owner(run).uid == 0 else {
+            throw SystemError(EACCES, "make socket", "\(path): \(run) does not belong to root")
+        }
+        // No longer than the final path, which may be at the limit of a socket's address.
+        let directory = try Directory.createTemporary(".new", in: run)
+        let new = directory + "/s"
+        defer {
+            unlink(new)
+            rmdir(directory)
+        }
+        let socket = try PacketSocket.listen(path: new, mode: 0o600)
+        if let user { try retrying("lchown", new) { lchown(new, user.uid, user.gid) } }
+        try retrying("rename", path) { rename(new, path) }
+        return socket
     }
 }
