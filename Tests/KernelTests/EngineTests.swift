@@ -78,6 +78,24 @@ struct EngineTests {
         if engine == "loop" { #expect(try file.bytes(at: 0, count: big.count) == big) }
     }
 
+    /// Several gates share a kernel when nodes run in containers.
+    @Test func theLoopDevicesOfAnotherGateHideNoReader() throws {
+        let (image, _) = try image(chunks: 8)
+        let other = try RunningGate(try ScratchDirectory("other"), arguments: ["--engine", "loop"])
+        defer { other.killAndUnmount() }
+        _ = try other.connect().open(image)
+        let gate = try gate("fuse")
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let readers = try Readers(1, path: try client.open(image).path + "/big", offset: 0, length: 4096)
+        let wanted = try client.miss()
+        guard case .blocked(let blocked) = try client.ask(.listBlocked) else { throw FixtureError("no list") }
+        #expect(blocked.first?.pid == UInt32(getpid()))
+        #expect(try client.counters()[.deviceFiles] == GateProtocol.ReadWay.deviceFiles.rawValue)
+        try client.fill(wanted, image.chunk(Int(wanted.chunk)))
+        try client.serve(image) { readers.finished == 1 }
+    }
+
     /// A container sees the same files on every kernel.
     @Test func aTreeWithoutErofsIsTheOneThatErofsShows() throws {
         let tree = try scratch.makeDirectory("tree")

@@ -20,6 +20,8 @@ struct FuseServer {
     let shards: [Shard]
     let erofs: ErofsMounter
     let log: GateLog
+    /// The files of the machine's loop devices when this process began. Some may belong to another chunkgate.
+    let earlierLoopFiles: Set<String>
 
     init(_ context: EngineContext) throws(SystemError) {
         let slots: RequestSlots = RequestSlots(context.journal)
@@ -33,10 +35,9 @@ struct FuseServer {
             }
         }
         if context.kernel.hasUnsafeFileMounts { files.noteUnsafeShortReads() }
-        // Mounts of an earlier process.
-        if (try? LoopDevice.all())?.contains(where: { $0.backing.hasPrefix("/chunkd-") }) ?? true {
-            files.noteLoopDevices()
-        }
+        let devices = try? LoopDevice.all()
+        if devices == nil { files.noteLoopDevices() }
+        earlierLoopFiles = Set(devices?.map(\.backing) ?? [])
         log = context.log
         erofs = ErofsMounter(context)
         shards = context.makeShards(context.options.shards)
@@ -64,6 +65,8 @@ extension FuseBased {
 
     func serve(_ open: OpenBlob) {
         let blob: Blob = open.blob
+        // Mounts of an earlier process.
+        if server.earlierLoopFiles.contains("/" + blob.deviceName) { server.files.noteLoopDevices() }
         open.shard.serve(open)
         server.router.blobs.withLock { $0[blob.inode.inode] = open }
         server.files.serve(
