@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import math
 import os
 import random
 import shutil
@@ -78,7 +79,9 @@ class Reading:
         # Nobody reads `unread`, which leaves it to hydration.
         self.trees, self.unread, self.mounts, self.counts = [], None, 0, collections.Counter()
         # `moving` is being mounted or removed. It stays there when the node goes down meanwhile.
-        self.moving, self.moving_since, self.is_down = None, 0, False
+        self.moving, self.is_down = None, False
+        # When the mount, verification or removal under way began; infinite between turns.
+        self.busy_since = math.inf
         self.reports, self.running = [], []
         self.own_report = self.new_report()
         self.own_reader = Reader(0, self.own_report, self.names, node.state)
@@ -109,7 +112,7 @@ class Reading:
     def mount(self, image, route):
         self.mounts += 1
         tree = Tree(image, route, f"{self.node.mounts}/{self.mounts}")
-        self.moving_since, self.moving = time.monotonic(), tree
+        self.busy_since, self.moving = time.monotonic(), tree
         os.makedirs(tree.mount)
         is_new = image.blob_sizes[-1] not in backing_files(self.node.state)
         self.patiently(lambda: self.try_mount(tree), is_mount=True)
@@ -162,6 +165,7 @@ class Reading:
         os.rename(self.names + ".new", self.names)
 
     def verify(self, tree):
+        self.busy_since = time.monotonic()
         self.own_reader.everything(tree.top, tree.image.source, TITLES.index(tree.title))
 
     def let_go(self):
@@ -174,7 +178,7 @@ class Reading:
 
     def remove(self, tree):
         """Unmounts an image and has chunkd delete it."""
-        self.moving_since, self.moving = time.monotonic(), tree
+        self.busy_since, self.moving = time.monotonic(), tree
         if tree.top != tree.mount or tree.route.is_container:
             rig.until(HUNG, f"{tree.top} is left", lambda: unmounted(tree.top))
         if tree.top != tree.mount:
@@ -241,6 +245,7 @@ class Reading:
             try:
                 while not self.end.is_set():
                     self.tend_hydration()
+                    self.busy_since = math.inf
                     self.due.wait(self.random.uniform(shortest, longest))
                     self.due.clear()
                     wanted, self.wanted = self.wanted, None

@@ -13,7 +13,7 @@ from reading import begin_all, total
 
 # Seconds between two images that come to a node.
 TURNS = (1, 3)
-# Seconds after which a mount or a removal is left to finish. A full pull would otherwise begin again for ever.
+# Seconds after which a mount, verification or removal is left to finish. A full pull would otherwise begin again for ever.
 TRUCE = 1
 LOOK_EVERY = 10
 # Seconds that a storm may take longer than it was asked to, until the minimums of tally.py are reached.
@@ -33,7 +33,7 @@ class Storm:
         try:
             while not self.over.is_set():
                 wait(reading.node, chance)
-                if reading.moving and time.monotonic() > reading.moving_since + TRUCE:
+                if self.is_spared(reading):
                     continue
                 if moment := strike(reading.node):
                     with self.lock:
@@ -42,6 +42,13 @@ class Storm:
         except Exception as failure:
             self.failure = failure
             self.over.set()
+
+    def is_spared(self, reading):
+        """Every kill restarts hydration's delay of up to ten seconds, so the first node rests until a minute has its hydrated image."""
+        now, hydrated = time.monotonic(), sum(each.counts["hydrated"] for each in self.readings)
+        if reading is self.readings[0] and hydrated <= (now - self.began) // 60:
+            return True
+        return now > reading.busy_since + TRUCE
 
     def problems(self, found, seconds):
         spared = [f"no kill of {name}" for name in self.killers if not self.kills[name]]
@@ -52,14 +59,16 @@ class Storm:
         begin_all(self.readings, TURNS)
         threads = [threading.Thread(target=self.work, args=(name, reading, random.Random(f"{self.seed} {name} {at}")), daemon=True)
                    for at, reading in enumerate(self.readings) for name in self.killers]
+        self.began = began = time.monotonic()
         for thread in threads:
             thread.start()
-        began = time.monotonic()
         try:
             while not self.over.wait(LOOK_EVERY) and not interrupted.is_set():
                 found, elapsed = total(self.readings), time.monotonic() - began
                 rig.say(f"   {elapsed:.0f} s: {sum(self.kills.values()):,} kills, {found.total('mounts'):,} mounts, "
                         f"{found.total('reads'):,} reads, {found.total('coldReads'):,} cold")
+                if elapsed > seconds:
+                    rig.say(f"      lacking: {'; '.join(self.problems(found, seconds)) or 'nothing'}")
                 for reading in self.readings:
                     reading.check()
                 if found.harm() or elapsed > seconds + OVERTIME or elapsed > seconds and not self.problems(found, seconds):
