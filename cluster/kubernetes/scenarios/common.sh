@@ -182,8 +182,17 @@ slow_image() {
     withdraw "$1" "$3"
     throttle "${1%%/*}" 4mbit
 }
-# hold HOST: slows it down to two megabytes per minute, so that images stay incomplete while nothing reads them.
-hold() { throttle "$1" 256kbit; }
+# hold HOST [POD…]: slows it down to two megabytes per minute, so that images stay incomplete while nothing reads them.
+# A pod is Ready before its shell is loaded, and ignores SIGTERM until then. So these pods first get their shell.
+hold() {
+    local name
+    for name in "${@:2}"; do
+        kubectl exec "$name" -- dd if=/bin/busybox of=/dev/null bs=1M status=none
+        within 60 is_asleep "$name" || fail "the program of pod $name does not start"
+    done
+    throttle "$1" 256kbit
+}
+is_asleep() { kubectl exec "$1" -- cat /proc/1/task/1/children | grep -q .; }
 
 # reader NAME NODE IMAGE [MORE OF THE SPEC]: reads /data/big from its end, and logs the hash of each megabyte.
 reader() {
