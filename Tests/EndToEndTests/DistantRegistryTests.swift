@@ -11,8 +11,11 @@ extension EndToEnd {
             try cluster.scenario("delay", "registry", "100")
             try cluster.mount(1, image)
             let (original, mounted) = (cluster.scratch.appending("tree/data"), cluster.path(1, "mnt/data"))
-            // Backward and far apart, so that no sequential reader is detected.
-            for offset in ["56M", "36M", "16M"] { try Command.run("cmp", "-i", offset, "-n", "1", original, mounted) }
+            // Backward and far apart, so that no sequential reader is detected. A source is distant after a few responses.
+            for megabytes in stride(from: 60, through: 0, by: -4)
+            where try cluster.metric(1, "chunkd_read_ahead_chunks_total") == 0 {
+                try Command.run("cmp", "-i", "\(megabytes)M", "-n", "1", original, mounted)
+            }
             #expect(try cluster.metric(1, "chunkd_read_ahead_chunks_total") > 0)
             try Command.run("sh", "-c", "seq 0 4 60 | xargs -P 16 -I@ cmp -i @M -n 4M \(original) \(mounted)")
         }
