@@ -99,7 +99,7 @@ struct BootstrapValidatorTests {
     @Test func inodesAreDecodedAsStatTellsThem() throws {
         let small = try inode(try entry("a", "size1").nid)
         #expect(small.type == .regular && small.size == 1 && small.linkCount == 2 && small.isExtended)
-        #expect(small.mode & 0o7777 == 0o644 && small.uid == 0)
+        #expect(small.mode & 0o7777 == 0o644 && small.uid == geteuid())
         #expect(try entry("hard").nid == small.nid)
     }
 

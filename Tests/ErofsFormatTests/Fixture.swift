@@ -58,7 +58,8 @@ struct Fixture {
         try write("odd \u{1F600}\n name", 5)
         try FileManager.default.linkItem(atPath: tree + "/a/size1", toPath: tree + "/hard")
         try FileManager.default.createSymbolicLink(atPath: tree + "/sym", withDestinationPath: "../a/size1")
-        try run("mknod", [tree + "/null", "c", "1", "3"])
+        // Only root can make a device.
+        try run("mknod", [tree + "/null"] + (geteuid() == 0 ? ["c", "1", "3"] : ["p"]))
         try run("mkfifo", [tree + "/fifo"])
         for name in ["z", "a", "m"] { try run("setfattr", ["-n", "user." + name, "-v", name, tree + "/a/size1"]) }
     }

@@ -3,7 +3,7 @@ import LinuxSystem
 
 /// Makes trees with everything that images contain and that breaks image formats: odd names, sparse files, hard links,
 /// extended attributes, every file size around a block and around a chunk, links, pipes, devices. The same seed makes
-/// the same tree. Device nodes, owners and `security.*` attributes need root.
+/// the same tree. Without root it has no device nodes, other owners, unreadable files or `security.*` attributes.
 package struct SampleTree {
     package struct Options: Sendable {
         package var seed: UInt64
@@ -30,6 +30,7 @@ package struct SampleTree {
     /// A statically linked program. Every tree has it at `bin/busybox`, to be executed from the mount.
     package static let program = "/bin/busybox"
 
+    private let isPrivileged = geteuid() == 0
     private let root: BytePath
     private let options: Options
     private var random: SeededGenerator
@@ -160,7 +161,9 @@ extension SampleTree {
         }
         // capability(7), VFS_CAP_REVISION_2 with CAP_NET_BIND_SERVICE permitted and effective.
         let capability: [UInt8] = [1, 0, 0, 2, 0, 4, 0, 0] + [UInt8](repeating: 0, count: 12)
-        try ExtendedAttributes.set(attributes.appending("capable"), "security.capability", capability)
+        if isPrivileged {
+            try ExtendedAttributes.set(attributes.appending("capable"), "security.capability", capability)
+        }
         try ExtendedAttributes.set(attributes, "user.on.directory", Array("yes".utf8))
     }
 
@@ -173,8 +176,8 @@ extension SampleTree {
         for (name, mode, user, group) in cases {
             let path = modes.appending(name)
             try Self.write(random.bytes(100), to: path)
-            try path.calling("lchown") { lchown($0, user, group) }
-            try path.calling("chmod") { chmod($0, mode) }
+            if isPrivileged { try path.calling("lchown") { lchown($0, user, group) } }
+            try path.calling("chmod") { chmod($0, isPrivileged ? mode : mode | 0o400) }
             // Old archives have dates near the epoch's first second. Nanoseconds must survive.
             var times = [timespec(tv_sec: 1, tv_nsec: 0), timespec(tv_sec: 1_000_000_007, tv_nsec: 123_456_789)]
             try path.calling("utimensat") { utimensat(AT_FDCWD, $0, &times, AT_SYMLINK_NOFOLLOW) }
@@ -207,7 +210,7 @@ extension SampleTree {
             // Major 4,095 and minor 1,048,575 have all bits of a device number (makedev(3), new encoding).
             ("widest", S_IFCHR | 0o600, 0xFFFF_FFFF),
         ]
-        for (name, mode, device) in nodes {
+        for (name, mode, device) in nodes where isPrivileged {
             try special.appending(name).calling("mknod") { mknod($0, mode, device) }
         }
         if options.sockets { try special.appending("socket").calling("mknod") { mknod($0, S_IFSOCK | 0o600, 0) } }
