@@ -1,6 +1,7 @@
 """What chunkd costs while nothing happens: on a real node, and in a simulated cluster of 10,000."""
 
 import json
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -33,7 +34,9 @@ def footprint(bench: Bench) -> None:
 
 def simulated_traffic(seed: int) -> Run:
     def figures(*arguments: object) -> dict[str, float]:
-        output = rig.run(f"{rig.PROGRAMS}/chunksim", *arguments, "--nodes", SIMULATED_NODES, "--seed", seed, "-o", "json")
+        command = [f"{rig.PROGRAMS}/chunksim", *map(str, arguments), "--nodes", str(SIMULATED_NODES), "--seed", str(seed), "-o", "json"]
+        # chunksim exits with 1 if it misses a target. Such a seed belongs in the range.
+        output = subprocess.run(command, stdout=subprocess.PIPE, timeout=600, check=False).stdout
         return {figure["name"]: figure["value"] for figure in json.loads(output)[0]["figures"]}
 
     membership, index = figures("membership", "--scenario", "idle", "--seconds", 15), figures("index", "--images", SIMULATED_IMAGES)
