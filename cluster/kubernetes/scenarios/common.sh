@@ -203,13 +203,9 @@ dd if=/data/big bs=1000000 skip=\$i count=1 status=none | sha256sum; done; echo 
 }
 # finish NAME IMAGE: waits for the reader, and compares all that it has read with the source.
 finish() {
-    local file pieces
-    file=$(source_of "$2")/top/data/big
-    pieces=$(($(stat -c %s "$file") / 1000000))
     within 180 sh -c "kubectl logs $1 | grep -qx end" || fail "reader $1 does not finish"
-    diff <(kubectl logs "$1") <(for ((i = pieces - 1; i >= 0; i--)); do
-        dd if="$file" bs=1000000 skip=$i count=1 status=none | sha256sum
-    done && echo end) || fail "reader $1 got errors or wrong bytes"
+    diff <(kubectl logs "$1") <(split -b 1000000 --filter=sha256sum "$(source_of "$2")/top/data/big" | tac && echo end) ||
+        fail "reader $1 got errors or wrong bytes"
 }
 
 # What an installation may change on a node, apart from containerd's and the kubelet's own data.
