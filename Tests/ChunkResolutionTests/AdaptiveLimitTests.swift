@@ -166,7 +166,7 @@ import Testing
 
     @Test func aNearbyCacheThatMissesIsDistant() {
         var rig = Rig()
-        for latency in [5, 7, 65, 60, 80, 62, 70, 61, 75, 66] { rig.measure(latency: latency, rate: 125e6) }
+        for latency in [5, 7, 65, 60, 80, 62, 70, 60, 75, 66] { rig.measure(latency: latency, rate: 125e6) }
         #expect(rig.estimate.isFar && rig.estimate.latency == .milliseconds(60))
     }
 
