@@ -264,7 +264,8 @@ let package = Package(
             "AgentTests",
             [
                 "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
-                "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "Images", "Integrity", "LazyIndex", "LinuxSystem",
+                "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "ImageFormat", "Images", "Integrity", "LazyIndex",
+                "LinuxSystem",
                 "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient", "Settings", "Telemetry",
                 "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
