@@ -81,7 +81,7 @@ release-tests: deps-build ## build the optimized programs, and the tests from th
 		$(RELEASE) --build-tests; \
 		echo "$$sources" >.build/release/sources.sha256
 
-check: build deps-lint ## after an edit: build for debugging, lint the changed files, and run the fast unit tests (no root)
+check: build deps-lint ## after an edit: build for debugging, lint the changed files, and run their unit tests (no root)
 	@$(RUN_JOBS) --tier check $(JOBS)
 
 test: test-tools release-tests ## test the optimized programs; without root or Linux 7.0.7, some jobs are skipped

@@ -30,37 +30,34 @@ def swift(name: str, seconds: int, select: str, skip: str = "", shards: int = 1,
     return [Job(f"{name}-{index}", seconds, f"{command} --shard {index}/{shards}", needs) for index in range(1, shards + 1)]
 
 
-SCRIPTS = Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts")
-
 CHECK = [
     Job("lint", 20, "scripts/lint --changed", downloads=True),
-    SCRIPTS,
-    *swift("unit", 60, ".", skip=SYSTEM, shards=3),
+    *(Job(f"unit-{index}", 60, f'scripts/run-tests --filter "$(scripts/affected-tests)" --shard {index}/3') for index in (1, 2, 3)),
 ]
 
 TEST = [
-    SCRIPTS,
-    *swift("unit-agent", 150, "^AgentTests[.]"),
-    *swift("unit", 150, ".", skip=f"{SYSTEM}|^AgentTests[.]", shards=2),
+    Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
+    *swift("unit-agent", 290, "^AgentTests[.]"),
+    *swift("unit", 250, ".", skip=f"{SYSTEM}|^AgentTests[.]", shards=2),
     *swift("end-to-end", 360, "^EndToEndTests[.]", shards=4, needs=FANOTIFY),
     *swift("kernel", 100, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
     *(job for engine in ("fuse", "tree") for job in swift(f"engine-{engine}", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine=engine)),
-    Job("kubernetes", 540, "cluster/kubernetes/test core", FANOTIFY),
+    Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
     *(Job(f"models-{index}", 120, f"Tests/Models/run --shard {index}/2", FANOTIFY) for index in (1, 2)),
     Job("chaos", 160, "Tests/Chaos/run --seconds 120", ROOT),
     *(Job(f"chaos-{engine}", 70, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --short", ROOT) for engine in ("loop", "tree")),
     # This kernel returns zeros after a killed reader, unless chunkgate avoids the defect.
-    Job("linux-6.17", 100, "scripts/try-kernel --quick --kills 30 6.17", downloads=True),
-    Job("monitoring", 90, "Tests/Monitoring/run", ROOT),
-    Job("tenants", 50, "Tests/Tenants/run --rounds 2", ROOT),
-    Job("first-round", 60, "Tests/FirstRound/run", ROOT),
+    Job("linux-6.17", 150, "scripts/try-kernel --quick --kills 30 6.17", downloads=True),
+    Job("monitoring", 45, "Tests/Monitoring/run", ROOT),
+    Job("tenants", 35, "Tests/Tenants/run --rounds 2", ROOT),
+    Job("first-round", 40, "Tests/FirstRound/run", ROOT),
     Job("readme", 60, "Tests/Readme/run", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
-    Job("installer", 90, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
-    Job("host-upgrade", 30, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
+    Job("installer", 40, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
+    Job("host-upgrade", 15, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
-    Job("chart", 50, "scripts/check-chart"),
+    Job("chart", 90, "scripts/check-chart"),
     Job("install", 15, "scripts/check-install"),
     Job("push", 30, "scripts/check-push", ROOT),
     Job("units", 5, "scripts/check-units"),
@@ -77,7 +74,7 @@ LONG = [
     Job("many-images", 300, "Tests/Chaos/many-images", ROOT),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
-    *(job for engine in OLDER_ENGINES for job in swift(f"engine-{engine}", 1000, SYSTEM, EXCLUSIVE, needs=FANOTIFY, engine=engine)),
+    *(job for engine in OLDER_ENGINES for job in swift(f"engine-{engine}", 1600, SYSTEM, EXCLUSIVE, needs=FANOTIFY, engine=engine)),
     *(
         job
         for engine in OLDER_ENGINES
