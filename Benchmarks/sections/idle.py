@@ -1,14 +1,13 @@
 """What chunkd costs while nothing happens: on a real node, and in a simulated cluster of 10,000."""
 
+import contextlib
 import json
 import subprocess
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import rig
 from bench import Bench
 from rig import usage
-from report import Run
 from rig.shaped import UNLIMITED
 from runtime import Runtime
 from testbed import Testbed
@@ -32,21 +31,23 @@ def footprint(bench: Bench) -> None:
                                for pids, used in zip(sides, before, strict=True)))
 
 
-def simulated_traffic(seed: int) -> Run:
-    def figures(*arguments: object) -> dict[str, float]:
-        command = [f"{rig.PROGRAMS}/chunksim", *map(str, arguments), "--nodes", str(SIMULATED_NODES), "--seed", str(seed), "-o", "json"]
-        # chunksim exits with 1 if it misses a target. Such a seed belongs in the range.
-        output = subprocess.run(command, stdout=subprocess.PIPE, timeout=600, check=False).stdout
-        return {figure["name"]: figure["value"] for figure in json.loads(output)[0]["figures"]}
-
-    membership, index = figures("membership", "--scenario", "idle", "--seconds", 15), figures("index", "--images", SIMULATED_IMAGES)
-    rate = membership["and with TLS handshakes of new connections"] + index["then: bytes per second, handshakes included"]
-    return {"bytes_per_second": round(rate), "seed": seed, "membership": membership, "index": index}
-
-
 def gossip(bench: Bench) -> None:
     """Two seeds in each round. The result depends only on the seed, not on the machine."""
+    def start(seed: int, *arguments: object) -> subprocess.Popen[bytes]:
+        command = [f"{rig.PROGRAMS}/chunksim", *map(str, arguments), "--nodes", str(SIMULATED_NODES), "--seed", str(seed), "-o", "json"]
+        process = running.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
+        running.callback(process.kill)
+        return process
+
+    def figures(process: subprocess.Popen[bytes]) -> dict[str, float]:
+        # chunksim exits with 1 if it misses a target. Such a seed belongs in the range.
+        return {figure["name"]: figure["value"] for figure in json.loads(process.communicate(timeout=600)[0])[0]["figures"]}
+
     seeds = FIRST_SEEDS if bench.round == 0 else (2 * bench.round - 1, 2 * bench.round)
-    with ThreadPoolExecutor(len(seeds)) as pool:
-        for run in pool.map(simulated_traffic, seeds):
-            bench.record("idle", run)
+    with contextlib.ExitStack() as running:
+        pairs = [(start(seed, "membership", "--scenario", "idle", "--seconds", 15), start(seed, "index", "--images", SIMULATED_IMAGES))
+                 for seed in seeds]
+        for seed, pair in zip(seeds, pairs, strict=True):
+            membership, index = map(figures, pair)
+            rate = membership["and with TLS handshakes of new connections"] + index["then: bytes per second, handshakes included"]
+            bench.record("idle", {"bytes_per_second": round(rate), "seed": seed, "membership": membership, "index": index})
