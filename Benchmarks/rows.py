@@ -80,7 +80,7 @@ READS = [
     Row("Incomplete image: random 4 KiB read from disk", "reads", "incomplete", "microseconds", MICROSECONDS),
 ]
 EIGHT_SERVICES = Row("Page cache, eight services on one base", "costs", "services", "all_bytes", MIB)
-FROM_A_PEER = Row("Traffic for the image from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
+FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
 COSTS = [
     Row("Page cache, one service", "costs", "services", "one_bytes", MIB),
     EIGHT_SERVICES,
