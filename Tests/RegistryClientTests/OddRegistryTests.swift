@@ -235,7 +235,7 @@ import Testing
         #expect(await failure("ok", with: client)?.code == .circuitOpen)
     }
 
-    @Test(arguments: ["loop", "chain", "metadata", "no-location"])
+    @Test(arguments: ["loop", "chain", "forbidden-address", "no-location"])
     func badRedirectsAreRefused(mode: String) async {
         let error = await failure(mode)
         #expect(error?.code == (mode == "no-location" ? .malformedResponse : .redirectRefused))
@@ -348,7 +348,7 @@ import Testing
         #expect(requests("PUT /v2/plain/blobs/uploads/1?s=x&digest=sha256%3A\(digest.hex) - Bearer") == 1)
         #expect(try await client.push(body, digest: digest, to: Reference("\(server.host)/foreign")))
         #expect(requests("PUT /v2/foreign/blobs/uploads/1?s=x&digest=sha256%3A\(digest.hex) - -") == 1)
-        for mode in ["none", "metadata"] {
+        for mode in ["none", "forbidden-address"] {
             await #expect(throws: RegistryError.self) {
                 _ = try await client.push(body, digest: digest, to: Reference("\(self.server.host)/\(mode)"))
             }

@@ -218,8 +218,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             if n >= 9:
                 return self.part(first, last)
             return self.send(307, [("Location", f"{url.path}?{n + 1}")])
-        if mode == "metadata":
-            return self.send(307, [("Location", "http://169.254.169.254/latest/meta-data/")])
+        if mode == "forbidden-address":
+            # A client that wrongly follows this reaches only this server.
+            return self.send(307, [("Location", f"http://0.0.0.0:{port}/cdn/x")])
         if mode == "no-location":
             return self.send(307, [])
         if mode == "moving":
@@ -262,7 +263,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         where = {
             "foreign": f"http://localhost:{port}/v2/foreign/blobs/uploads/1?s=x",
             "none": None,
-            "metadata": "http://169.254.169.254/x",
+            "forbidden-address": f"http://0.0.0.0:{port}/v2/plain/blobs/uploads/1?s=x",
         }.get(mode, f"/v2/{mode}/blobs/uploads/1?s=x")
         self.send(202, [("Location", where)] if where else [])
 
