@@ -38,7 +38,7 @@ class Runtime:
         containerd, name = self.containerd, f"c{next(Containerd.names)}"
         log, start = Path(containerd.directory, "logs", name), time.time()
         config = {"metadata": {"name": name}, "image": {"image": image.reference(self.testbed.registry.host)}, "command": command,
-                  "log_path": name, "linux": {"security_context": {"namespace_options": {"network": containerd.cri.NODE}}}}
+                  "log_path": name, "linux": {"security_context": {"namespace_options": {"network": "NODE"}}}}
         created = containerd.call(
             PODS, "CreateContainer", pod_sandbox_id=containerd.pod, sandbox_config=containerd.pod_config, config=config)
         containerd.call(PODS, "StartContainer", container_id=created.container_id)
