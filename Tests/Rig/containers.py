@@ -72,7 +72,8 @@ class Containerd:
         self.node = node
         self.directory = f"{nodes.DIRECTORY}/n{node}/containerd"
         rig.run(f"{SCRIPTS}/containerd", "start", node, snapshotter, timeout=60)
-        self.channel = grpc.insecure_channel(f"unix:{self.directory}/containerd.sock")
+        # By default, gRPC reuses its connection to an earlier containerd with the same socket path.
+        self.channel = grpc.insecure_channel(f"unix:{self.directory}/containerd.sock", [("grpc.use_local_subchannel_pool", 1)])
         self.pod_config = self.cri.PodSandboxConfig(
             metadata={"name": f"pod-{node}", "uid": f"pod-{node}", "namespace": "default"},
             log_directory=self.directory + "/logs",
