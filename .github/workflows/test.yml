@@ -29,7 +29,8 @@ jobs:
           make deps-build deps-test deps-lint
           useradd --create-home developer
           chown -R developer .
-          runuser -u developer -- env HOME=/home/developer make check
+          # The tests that need root may be skipped here. The other job requires them.
+          runuser -u developer -- env --unset CI HOME=/home/developer make check
 
   test:
     # The runner needs a kernel on which chunkgate chooses fanotify: see CONTRIBUTING.md.
