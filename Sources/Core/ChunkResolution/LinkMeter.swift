@@ -15,7 +15,7 @@ struct LinkMeter {
 
     private var latency: Duration?
     private var slower: [Duration] = []
-    private var distances: DistanceMeter = DistanceMeter()
+    private var distances = DistanceMeter()
     private var bandwidth: Double = LinkEstimate.assumedBandwidth
     private(set) var lastSample: Duration = .zero
     private var throttled: (at: Duration, requests: Int)?
