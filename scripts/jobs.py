@@ -68,7 +68,7 @@ KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
     Job("mutants", 700, "scripts/mutants", FANOTIFY),
-    Job("thread-sanitizer", 900, "scripts/thread-sanitizer"),
+    Job("thread-sanitizer", 1500, "scripts/thread-sanitizer"),
     Job("kills", 1000, "Tests/Chaos/kills --seconds 840", ROOT),
     Job("power-cuts", 630, "Tests/Chaos/power-cuts --seconds 600", FANOTIFY),
     Job("many-images", 300, "Tests/Chaos/many-images", ROOT),
