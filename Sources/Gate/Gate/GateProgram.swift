@@ -10,8 +10,14 @@ package enum GateProgram {
         static let usage: Int32 = 2
     }
 
-    /// Runs to the end and returns the exit status.
-    package static func main(_ arguments: [String]) -> Int32 {
+    /// Runs the program. It ends without the handlers of exit(3), which free libcrypto while other threads verify chunks.
+    package static func start() -> Never {
+        let status = main(CommandLine.arguments)
+        fflush(nil)
+        _exit(status)
+    }
+
+    private static func main(_ arguments: [String]) -> Int32 {
         StandardStreams.open()
         Libcrypto.ignoreHostConfiguration()
         let arguments = Array(arguments.dropFirst())

@@ -1,7 +1,6 @@
 import Gate
-import Glibc
 
 @main
 enum Chunkgate {
-    static func main() { exit(GateProgram.main(CommandLine.arguments)) }
+    static func main() { GateProgram.start() }
 }
