@@ -108,4 +108,27 @@ struct ReplacementTests {
         let result = try load.stop()
         #expect(result.failures.isEmpty, "of \(result.reads) reads")
     }
+
+    @Test(.engines("fanotify")) func aReplacementWaitsForAnEventThatIsNotRecordedYet() throws {
+        let (library, hold) = (scratch.appending("hold-event.so"), scratch.appending("hold"))
+        let tests = #filePath.split(separator: "/").dropLast(2).reduce("") { $0 + "/" + $1 }
+        try Command.run("cc", "-shared", "-fPIC", "-o", library, tests + "/Chaos/hold-event.c")
+        let gate = try RunningGate(
+            scratch, program: Programs.buildDirectory + "/dynamicgate",
+            environment: ["LD_PRELOAD": library, "HOLD_EVENT": hold])
+        defer { gate.killAndUnmount() }
+        var client = try gate.connect()
+        let info = try client.open(image)
+        _ = try File(path: hold, flags: O_CREAT | O_WRONLY, mode: 0o644)
+        let reader = try Readers(1, path: info.path + "/big", offset: 0, length: pageSize)
+        try #require(Wait.until(.seconds(20)) { access(hold, F_OK) != 0 })
+
+        kill(gate.process.pid, SIGHUP)
+        #expect(client.waitClosed())
+        client = try gate.connect()
+        #expect(try client.counters()[.staleDenied] == 0)
+        _ = try client.open(image)
+        try client.serve(image) { reader.finished == 1 }
+        #expect(try reader.wait() == [.bytes(Array(big[..<pageSize]))])
+    }
 }
