@@ -1,5 +1,5 @@
-// For LD_PRELOAD. Once the file that HOLD_EVENT names exists, the next thread that reads a fanotify event removes the file
-// and keeps the event to itself until a signal arrives.
+// For LD_PRELOAD. Once the file that HOLD_EVENT names exists, the next thread that reads a fanotify event removes the
+// file and keeps the event to itself until a signal arrives.
 #define _GNU_SOURCE 1
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,6 +15,7 @@ static int is_fanotify(int descriptor) {
 
 ssize_t read(int descriptor, void *buffer, size_t size) {
     const ssize_t count = syscall(SYS_read, descriptor, buffer, size);
-    if (count > 0 && is_fanotify(descriptor) && unlink(getenv("HOLD_EVENT")) == 0) pause();
+    if (count > 0 && is_fanotify(descriptor) && unlink(getenv("HOLD_EVENT")) == 0)
+        pause();
     return count;
 }
