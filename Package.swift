@@ -140,6 +140,7 @@ let package = Package(
         ours("Zstandard", ["CZstd"]),
         ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),
         ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
+        ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
 
         // Gate: runs as root.
         ours("PreContent", ["CLinux", "ChunkModel", "LinuxSystem"]),
@@ -219,8 +220,8 @@ let package = Package(
         ours(
             "Snapshotter",
             [
-                "Catalogue", "ChunkModel", "LinuxSystem", "OCISpec", "Telemetry", argumentParser, grdb, hpack, http1,
-                http2, logging, nioCore, nioPosix, protobuf,
+                "Catalogue", "ChunkModel", "Containerd", "LinuxSystem", "OCISpec", "Telemetry", argumentParser, grdb,
+                hpack, http1, http2, logging, nioCore, nioPosix, protobuf,
             ], exclude: ["Protos"]),
 
         // Tools.
@@ -258,8 +259,7 @@ let package = Package(
         ours("TestSupport", ["CLinux", "LinuxSystem"]),
         support(
             "PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
-        support(
-            "ContainerTestSupport", ["Snapshotter", http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
+        support("ContainerTestSupport", ["Containerd", nioCore, protobuf], exclude: ["Protos"]),
         tests(
             "AgentTests",
             [
@@ -286,8 +286,8 @@ let package = Package(
         tests(
             "EndToEndTests",
             [
-                "ChunkModel", "ContainerTestSupport", "ControlAPI", "ImageFormat", "Integrity", "LinuxSystem",
-                "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
+                "ChunkModel", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
+                "LinuxSystem", "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
         tests("ErofsFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         .testTarget(
@@ -316,8 +316,8 @@ let package = Package(
         tests(
             "KernelTests",
             [
-                "CLinux", "ChunkModel", "ContainerTestSupport", "Gate", "ImageFormat", "Integrity", "LinuxSystem",
-                "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
+                "CLinux", "ChunkModel", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
+                "LinuxSystem", "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
             ]),
         tests("LayerFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
@@ -349,8 +349,8 @@ let package = Package(
         tests(
             "SnapshotterTests",
             [
-                "Catalogue", "ChunkModel", "ContainerTestSupport", "Integrity", "LinuxSystem", "OCISpec", "Snapshotter",
-                "TestSupport", grdb, logging, nioCore, protobuf,
+                "Catalogue", "ChunkModel", "ContainerTestSupport", "Containerd", "Integrity", "LinuxSystem", "OCISpec",
+                "Snapshotter", "TestSupport", grdb, logging, nioCore, protobuf,
             ]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),
         tests("TestSupportTests", ["LinuxSystem", "TestSupport"]),

@@ -1,4 +1,5 @@
 import ContainerTestSupport
+import Containerd
 import ControlAPI
 import FoundationEssentials
 import Glibc

@@ -1,5 +1,6 @@
 import ChunkModel
 import ContainerTestSupport
+import Containerd
 import Glibc
 import LinuxSystem
 import Snapshotter

@@ -1,4 +1,5 @@
 import ContainerTestSupport
+import Containerd
 import Glibc
 import LinuxSystem
 import NIOCore

@@ -1,3 +1,4 @@
+import Containerd
 import OCISpec
 import Snapshotter
 import Testing

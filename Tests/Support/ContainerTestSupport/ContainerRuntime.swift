@@ -1,4 +1,4 @@
-internal import Snapshotter
+internal import Containerd
 internal import SwiftProtobuf
 
 /// containerd as the kubelet sees it: the Container Runtime Interface on a unix socket. It may be restarted between any

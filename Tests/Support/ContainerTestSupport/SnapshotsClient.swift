@@ -1,5 +1,5 @@
 package import NIOCore
-package import Snapshotter
+package import Containerd
 internal import SwiftProtobuf
 
 /// The snapshots service as containerd calls it.

@@ -1,3 +1,4 @@
+internal import Containerd
 internal import NIOCore
 internal import NIOHTTP1
 

@@ -1,3 +1,4 @@
+internal import Containerd
 internal import Logging
 internal import NIOCore
 internal import SwiftProtobuf

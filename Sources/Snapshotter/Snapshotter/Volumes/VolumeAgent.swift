@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import Containerd
 internal import FoundationEssentials
 internal import LinuxSystem
 internal import NIOCore

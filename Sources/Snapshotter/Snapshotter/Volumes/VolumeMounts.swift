@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import Containerd
 internal import Glibc
 internal import LinuxSystem
 

@@ -1,3 +1,4 @@
+internal import Containerd
 internal import Glibc
 internal import LinuxSystem
 internal import Logging

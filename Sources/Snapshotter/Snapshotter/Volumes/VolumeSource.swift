@@ -1,3 +1,4 @@
+package import Containerd
 package import OCISpec
 
 /// What a pod's volume asks for: docs/use/volumes.md. Attributes and Secrets are written by tenants, so only known

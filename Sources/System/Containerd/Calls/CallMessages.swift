@@ -12,7 +12,7 @@ package enum CallMessages {
     }
 
     /// Reads the message of a request.
-    static func readOne<Item: Message>(_ buffer: ByteBuffer, as type: Item.Type) throws(RPCError) -> Item {
+    package static func readOne<Item: Message>(_ buffer: ByteBuffer, as type: Item.Type) throws(RPCError) -> Item {
         let items: [Item] = try read(buffer, as: type)
         guard items.count == 1 else { throw RPCError(.invalidArgument, "\(items.count) requests in one call") }
         return items[0]

@@ -3,15 +3,18 @@ package import NIOCore
 internal import NIOHTTP1
 internal import NIOHTTP2
 internal import NIOPosix
-internal import Snapshotter
 package import SwiftProtobuf
 
 /// Makes gRPC calls on a unix socket. Each has its own connection, so that the server may be restarted between any two.
 package struct RPCClient: Sendable {
-    /// Time limit of a call. A pull over a limited link takes longest.
-    private let timeout: TimeAmount
+    /// Limit of an answer, in bytes. The longest lists a node's containers, each with a specification of about 20 KiB.
+    package static let maxAnswer = 128 << 20
+
+    /// Sent with every call.
+    package var metadata: [String: String] = [:]
 
     private let socket: String
+    private let timeout: TimeAmount
 
     package init(socket: String, timeout: TimeAmount = .seconds(120)) {
         self.socket = socket
@@ -26,15 +29,16 @@ package struct RPCClient: Sendable {
     }
 
     /// Calls a method, and returns all messages of its answer.
-    package func stream<Reply: Message>(_ path: String, _ request: some Message) async throws -> [Reply] {
+    package func stream<Reply: Message>(
+        _ path: String, _ request: some Message, limit: Int = maxAnswer
+    ) async throws -> [Reply] {
         var body = ByteBuffer()
         try CallMessages.write(request, to: &body)
-        let answer = try await exchange(path, body)
-        return try CallMessages.read(answer, as: Reply.self)
+        return try CallMessages.read(try await exchange(path, body, limit: limit), as: Reply.self)
     }
 
     /// Sends the bytes of a request, and returns those of the answer.
-    package func exchange(_ path: String, _ body: ByteBuffer) async throws -> ByteBuffer {
+    package func exchange(_ path: String, _ body: ByteBuffer, limit: Int = maxAnswer) async throws -> ByteBuffer {
         let connection: any Channel
         let calls: NIOHTTP2Handler.StreamMultiplexer
         do {
@@ -48,21 +52,26 @@ package struct RPCClient: Sendable {
         defer { connection.close(promise: nil) }
         let answer = connection.eventLoop.makePromise(of: ByteBuffer.self)
         connection.closeFuture.whenComplete { _ in answer.fail(RPCError(.unavailable, "the connection was closed")) }
-        let limit = connection.eventLoop.scheduleTask(in: timeout) {
+        let deadline = connection.eventLoop.scheduleTask(in: timeout) {
             answer.fail(RPCError(.deadlineExceeded, "\(path) has not ended in time"))
         }
-        defer { limit.cancel() }
-        let call = try await calls.createStreamChannel { call in
+        defer { deadline.cancel() }
+        var headers: HTTPHeaders = ["host": "localhost", "content-type": "application/grpc", "te": "trailers"]
+        for (name, value) in metadata { headers.add(name: name, value: value) }
+        let head = HTTPRequestHead(version: .http2, method: .POST, uri: path, headers: headers)
+        calls.createStreamChannel { call in
             call.eventLoop.makeCompletedFuture {
                 try call.pipeline.syncOperations.addHandlers(
-                    HTTP2FramePayloadToHTTP1ClientCodec(httpProtocol: .http), AnswerHandler(answer))
+                    HTTP2FramePayloadToHTTP1ClientCodec(httpProtocol: .http), AnswerHandler(answer, limit: limit))
             }
-        }.get()
-        let headers: HTTPHeaders = ["host": "localhost", "content-type": "application/grpc", "te": "trailers"]
-        let head = HTTPRequestHead(version: .http2, method: .POST, uri: path, headers: headers)
-        call.write(HTTPClientRequestPart.head(head), promise: nil)
-        call.write(HTTPClientRequestPart.body(.byteBuffer(body)), promise: nil)
-        call.writeAndFlush(HTTPClientRequestPart.end(nil), promise: nil)
+        }.whenComplete { result in
+            guard case .success(let call) = result else {
+                return answer.fail(RPCError(.unavailable, "the connection was closed"))
+            }
+            call.write(HTTPClientRequestPart.head(head), promise: nil)
+            call.write(HTTPClientRequestPart.body(.byteBuffer(body)), promise: nil)
+            call.writeAndFlush(HTTPClientRequestPart.end(nil), promise: nil)
+        }
         return try await answer.futureResult.get()
     }
 }
@@ -72,16 +81,25 @@ private final class AnswerHandler: ChannelInboundHandler {
     typealias InboundIn = HTTPClientResponsePart
 
     private let answer: EventLoopPromise<ByteBuffer>
+    private let limit: Int
     private var messages = ByteBuffer()
     /// An answer without messages has its status here.
     private var headers = HTTPHeaders()
 
-    init(_ answer: EventLoopPromise<ByteBuffer>) { self.answer = answer }
+    init(_ answer: EventLoopPromise<ByteBuffer>, limit: Int) {
+        self.answer = answer
+        self.limit = limit
+    }
 
     func channelRead(context: ChannelHandlerContext, data: NIOAny) {
         switch unwrapInboundIn(data) {
         case .head(let head): headers = head.headers
-        case .body(var part): messages.writeBuffer(&part)
+        case .body(var part):
+            guard messages.readableBytes + part.readableBytes <= limit else {
+                answer.fail(RPCError(.resourceExhausted, "an answer of more than \(limit) bytes"))
+                return context.close(promise: nil)
+            }
+            messages.writeBuffer(&part)
         case .end(let trailers):
             let headers = trailers ?? headers
             guard let status = headers.first(name: "grpc-status").flatMap({ Int($0) }) else {

@@ -1,0 +1,161 @@
+internal import Foundation
+internal import NIOCore
+internal import SwiftProtobuf
+
+/// containerd's API, within one namespace. Calls throw `RPCError`; `unavailable` means that containerd did not answer.
+package struct ContainerdClient: Sendable {
+    /// For calls that have no method here.
+    package private(set) var calls: RPCClient
+
+    package init(socket: String, namespace: String = "k8s.io", timeout: Duration = .seconds(30)) {
+        calls = RPCClient(socket: socket, timeout: TimeAmount(timeout))
+        calls.metadata["containerd-namespace"] = namespace
+    }
+
+    private func call<Reply: Message>(
+        _ method: String, _ request: some Message = Google_Protobuf_Empty(), as type: Reply.Type
+    ) async throws -> Reply {
+        try await calls.call("/containerd.services.\(method)", request)
+    }
+
+    private func stream<Reply: Message>(
+        _ method: String, _ request: some Message = Google_Protobuf_Empty(), as type: Reply.Type
+    ) async throws -> [Reply] {
+        try await calls.stream("/containerd.services.\(method)", request)
+    }
+
+    private func perform(_ method: String, _ request: some Message) async throws {
+        _ = try await call(method, request, as: Google_Protobuf_Empty.self)
+    }
+
+    /// What is gone already counts as removed.
+    private func remove(_ method: String, _ request: some Message) async throws {
+        do { try await perform(method, request) } catch let error as RPCError where error.code == .notFound {}
+    }
+
+    // MARK: - The daemon
+
+    /// Such as `v2.1.4` or `1.7.24~ds1`.
+    package func version() async throws -> String {
+        try await call("version.v1.Version/Version", as: WireName.self).name
+    }
+
+    /// In containerd's own PID namespace.
+    package func pid() async throws -> Int {
+        Int(clamping: try await call("introspection.v1.Introspection/Server", as: WireServer.self).pid)
+    }
+
+    package func plugins() async throws -> [WirePlugins.Plugin] {
+        try await call("introspection.v1.Introspection/Plugins", as: WirePlugins.self).plugins
+    }
+
+    /// Whether containerd has loaded the snapshotter. That of a proxy plugin may still be down.
+    package func hasSnapshotter(_ name: String) async throws -> Bool {
+        try await plugins().contains { $0.type == "io.containerd.snapshotter.v1" && $0.id == name && !$0.hasInitErr }
+    }
+
+    // MARK: - Images and content
+
+    package func images() async throws -> [WireImages.Image] {
+        try await call("images.v1.Images/List", as: WireImages.self).images
+    }
+
+    package func removeImage(_ name: String) async throws {
+        try await remove("images.v1.Images/Delete", WireDeletion.with { $0.name = name })
+    }
+
+    package func blobs() async throws -> [WireBlob] {
+        try await stream("content.v1.Content/List", as: WireBlobs.self).flatMap(\.blobs)
+    }
+
+    /// Throws `resourceExhausted` if the blob has more than about `limit` bytes.
+    package func read(_ digest: String, limit: Int) async throws -> [UInt8] {
+        let parts: [WireBlobPart] = try await calls.stream(
+            "/containerd.services.content.v1.Content/Read", WireName.with { $0.name = digest }, limit: limit)
+        return parts.flatMap(\.data)
+    }
+
+    /// Sets one label of a blob, or removes it.
+    package func label(_ digest: String, _ key: String, _ value: String?) async throws {
+        var update = WireBlobUpdate()
+        update.blob.digest = digest
+        update.blob.labels[key] = value
+        update.updateMask.paths = ["labels.\(key)"]
+        try await perform("content.v1.Content/Update", update)
+    }
+
+    /// The blobs that are being written, or whose writer has gone.
+    package func ingests() async throws -> [WireIngests.Ingest] {
+        try await call("content.v1.Content/ListStatuses", as: WireIngests.self).ingests
+    }
+
+    // MARK: - Containers
+
+    package func containers() async throws -> [WireContainer] {
+        try await stream("containers.v1.Containers/ListStream", as: WireContainerMessage.self).map(\.container)
+    }
+
+    package func tasks() async throws -> [WireTasks.Task] {
+        try await call("tasks.v1.Tasks/List", as: WireTasks.self).tasks
+    }
+
+    // MARK: - Leases
+
+    /// The label with the time at which containerd removes a lease, as in RFC 3339.
+    package static let expiryLabel = "containerd.io/gc.expire"
+
+    package func leases() async throws -> [WireLease] {
+        try await call("leases.v1.Leases/List", as: WireLeases.self).leases
+    }
+
+    /// Creates a lease. What the returned client creates is safe from the garbage collector until the lease ends.
+    package func lease(_ id: String, seconds: Int) async throws -> ContainerdClient {
+        var lease = WireLease()
+        lease.id = id
+        lease.labels[Self.expiryLabel] = Date(timeIntervalSinceNow: TimeInterval(seconds)).ISO8601Format()
+        try await perform("leases.v1.Leases/Create", lease)
+        var leased = self
+        leased.calls.metadata["containerd-lease"] = id
+        return leased
+    }
+
+    /// Adds a snapshot, and with it its ancestors, to a lease.
+    package func hold(_ snapshot: String, of snapshotter: String, in lease: String) async throws {
+        var request = WireLeaseResource()
+        request.lease = lease
+        request.resource.id = snapshot
+        request.resource.type = "snapshots/\(snapshotter)"
+        try await perform("leases.v1.Leases/AddResource", request)
+    }
+
+    /// With `collecting`, what only this lease held is gone on return.
+    package func removeLease(_ id: String, collecting: Bool = false) async throws {
+        try await remove("leases.v1.Leases/Delete", WireDeletion.with { ($0.name, $0.sync) = (id, collecting) })
+    }
+
+    // MARK: - Snapshots
+
+    package func snapshots(of snapshotter: String) async throws -> [WireInfo] {
+        let request = WireListRequest.with { $0.snapshotter = snapshotter }
+        return try await stream("snapshots.v1.Snapshots/List", request, as: WireListResponse.self).flatMap(\.info)
+    }
+
+    /// Creates an active snapshot, or a view.
+    package func prepare(
+        _ key: String, parent: String, in snapshotter: String, isView: Bool = false
+    ) async throws -> [WireMount] {
+        let request = WirePrepareRequest.with { ($0.snapshotter, $0.key, $0.parent) = (snapshotter, key, parent) }
+        let method = "snapshots.v1.Snapshots/" + (isView ? "View" : "Prepare")
+        return try await call(method, request, as: WireMountsResponse.self).mounts
+    }
+
+    package func commit(_ key: String, as name: String, in snapshotter: String) async throws {
+        let request = WireCommitRequest.with { ($0.snapshotter, $0.name, $0.key) = (snapshotter, name, key) }
+        try await perform("snapshots.v1.Snapshots/Commit", request)
+    }
+
+    package func removeSnapshot(_ key: String, from snapshotter: String) async throws {
+        let request = WireKeyRequest.with { ($0.snapshotter, $0.key) = (snapshotter, key) }
+        try await remove("snapshots.v1.Snapshots/Remove", request)
+    }
+}

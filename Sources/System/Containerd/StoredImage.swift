@@ -1,0 +1,112 @@
+internal import Foundation
+
+/// One name of an image in containerd, and what the node has of it.
+package struct StoredImage: Sendable, Equatable {
+    package var name: String
+    /// The digest that the name refers to: an index or a manifest.
+    package var target: String
+    /// The digests of the manifest for this node's platform, of its config, and of its layers, lowest first.
+    package var manifest: String
+    package var config: String
+    package var layers: [String]
+    /// The layers that are not in the content store.
+    package var missingLayers: [String]
+    /// The top snapshot in each snapshotter that has unpacked the image.
+    package var snapshots: [String: String]
+
+    /// Whether containers of the image can be created on overlayfs without a pull.
+    package var worksOnOverlayfs: Bool { missingLayers.isEmpty || snapshots["overlayfs"] != nil }
+
+    /// The start of the label by which a config keeps its top snapshot. The snapshotter's name follows.
+    package static let snapshotLabel = "containerd.io/gc.ref.snapshot."
+}
+
+/// The part of an index or a manifest that leads to an image's blobs.
+package struct ImageLinks: Decodable, Sendable {
+    package struct Link: Decodable, Sendable {
+        struct Platform: Decodable { let architecture: String? }
+        let digest: String
+        let platform: Platform?
+    }
+
+    /// containerd's own limit of a manifest, with room for the framing.
+    package static let maxBytes = 5 << 20
+    /// Limit of indexes within indexes.
+    static let maxDepth = 4
+
+    let manifests: [Link]?
+    let config: Link?
+    let layers: [Link]?
+
+    package init?(json: [UInt8]) {
+        guard json.count <= Self.maxBytes, let links = try? JSONDecoder().decode(Self.self, from: Data(json)) else {
+            return nil
+        }
+        self = links
+    }
+}
+
+extension ContainerdClient {
+    #if arch(arm64)
+        private static let architecture = "arm64"
+    #else
+        private static let architecture = "amd64"
+    #endif
+
+    /// All images, sorted by name. Those whose manifest is gone are left out.
+    package func storedImages() async throws -> [StoredImage] {
+        // An image's record is made last, so its blobs are in the later list.
+        let images = try await images()
+        let labels = Dictionary(try await blobs().map { ($0.digest, $0.labels) }) { first, _ in first }
+        var found: [StoredImage] = []
+        for (target, names) in Dictionary(grouping: images, by: \.target.digest) {
+            let variants = try await variants(of: target, labels: labels, depth: 0)
+            guard var image = variants.first(where: { !$0.snapshots.isEmpty }) ?? variants.first else { continue }
+            image.target = target
+            for record in names {
+                image.name = record.name
+                found.append(image)
+            }
+        }
+        return found.sorted { $0.name < $1.name }
+    }
+
+    private func variants(
+        of digest: String, labels: [String: [String: String]], depth: Int
+    ) async throws -> [StoredImage] {
+        guard labels[digest] != nil, depth <= ImageLinks.maxDepth else { return [] }
+        let links: ImageLinks?
+        do {
+            links = ImageLinks(json: try await read(digest, limit: ImageLinks.maxBytes))
+        } catch let error as RPCError where [.notFound, .resourceExhausted].contains(error.code) { return [] }
+        guard let config = links?.config?.digest else {
+            var found: [StoredImage] = []
+            for link in links?.manifests ?? [] where [nil, Self.architecture].contains(link.platform?.architecture) {
+                found += try await variants(of: link.digest, labels: labels, depth: depth + 1)
+            }
+            return found
+        }
+        let layers = links?.layers?.map(\.digest) ?? []
+        var snapshots: [String: String] = [:]
+        for (key, top) in labels[config] ?? [:] where key.hasPrefix(StoredImage.snapshotLabel) {
+            snapshots[String(key.dropFirst(StoredImage.snapshotLabel.count))] = top
+        }
+        return [
+            StoredImage(
+                name: "", target: digest, manifest: digest, config: config, layers: layers,
+                missingLayers: layers.filter { labels[$0] == nil }, snapshots: snapshots)
+        ]
+    }
+
+    /// Removes the records of images that only chunksnap can serve, so that the kubelet pulls them again. Containers keep
+    /// their files. It works without chunksnap too, and can be repeated.
+    /// - Parameter isWanted: asked for each name. The kubelet finds an image by any of its names, so answer alike for all.
+    /// - Returns: the removed names.
+    @discardableResult
+    package func forget(where isWanted: (StoredImage) -> Bool = { _ in true }) async throws -> [String] {
+        let names = try await storedImages()
+            .filter { $0.snapshots["chunkd"] != nil && !$0.worksOnOverlayfs && isWanted($0) }.map(\.name)
+        for name in names { try await removeImage(name) }
+        return names
+    }
+}
