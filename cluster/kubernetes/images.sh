@@ -57,6 +57,15 @@ image() {
 }
 source_of() { echo "$state/images/${1//\//-}"; }
 
+# push_chunkd SOURCE PROGRAMS LAYOUT [TAG]: chunkd's image, as that source tree builds it. The default tag is its version.
+push_chunkd() {
+    local options=() version
+    if ldd "$2/chunkgate" >/dev/null 2>&1; then options=(--debug); fi
+    "$1/packaging/image/build" "${options[@]}" "$2" "$3" >/dev/null
+    version=$(umoci list --layout "$3")
+    skopeo copy -q "oci:$3:$version" "docker://registry.test/chunkd:${4:-$version}"
+}
+
 # push_next: chunkd's image with the tag `next`, whose programs for the node differ by one byte. They stay in $state/next.
 push_next() {
     local program tag

@@ -4,6 +4,7 @@
 #   K8S_NODES          one word per node, CONTAINERD[:discard][:ENGINE]: Debian's containerd 1.7 or 2.1, its setting
 #                      discard_unpacked_layers, and the engine that the node must run
 #   K8S_FAMILIES       4, 6, or both with the primary first
+#   K8S_DISK           the size of each node's /var/lib; default 6G
 #   CHUNKD_CONTAINERD  a directory with the containerd of all nodes, such as an unpacked upstream release
 #   CHUNKD_PROGRAMS    chunkd's programs; default .build/release
 # `up` records all but the first.
@@ -16,10 +17,21 @@ if [ -e "$state/shape" ]; then
     . "$state/shape"
     export PATH=$K8S_PROGRAMS:$PATH
 fi
-read -ra kinds <<<"${K8S_NODES:=2.1:fanotify 1.7:discard:loop}"
+: "${K8S_NODES:=2.1:fanotify 1.7:discard:loop}" "${K8S_DISK:=6G}"
 read -ra families <<<"${K8S_FAMILIES:=4}"
 programs=$(realpath -m "${programs:-${CHUNKD_PROGRAMS:-$repository/.build/release}}")
-mapfile -t nodes < <(seq ${#kinds[@]})
+# find_nodes: sets `nodes` and `kinds`, with the nodes that were added since `up`.
+find_nodes() {
+    local file index
+    read -ra kinds <<<"$K8S_NODES"
+    for file in "$state"/node*/shape; do
+        # shellcheck disable=SC1090
+        [ ! -e "$file" ] || . "$file"
+    done
+    nodes=()
+    for index in "${!kinds[@]}"; do nodes+=($((index + 1))); done
+}
+find_nodes
 export KUBECONFIG=$state/pki/admin.conf KUBECACHEDIR=$state/kubectl
 export HELM_CACHE_HOME=$state/helm HELM_CONFIG_HOME=$state/helm HELM_DATA_HOME=$state/helm
 # Less time in the garbage collectors of the control plane, kubectl and Helm.
@@ -64,6 +76,22 @@ per_family() {
     local family list=
     for family in "${families[@]}"; do if [ "$family" = 4 ]; then list+=,$1; else list+=,$2; fi; done
     echo "${list#,}"
+}
+
+new_key=(-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30)
+# certificate NAME SUBJECT NAMES: and a kubeconfig that uses it.
+certificate() {
+    local pki=$state/pki
+    openssl req -x509 "${new_key[@]}" -CA "$pki/ca.crt" -CAkey "$pki/ca.key" -subj "$2" -keyout "$pki/$1.key" -out "$pki/$1.crt" \
+        -addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth -addext "subjectAltName=$3" 2>/dev/null
+    (umask 077 && cat >"$pki/$1.conf") <<YAML
+apiVersion: v1
+kind: Config
+current-context: test
+contexts: [{name: test, context: {cluster: test, user: test}}]
+clusters: [{name: test, cluster: {server: "https://$(url_host 1):6443", certificate-authority-data: $(base64 -w0 "$pki/ca.crt")}}]
+users: [{name: test, user: {client-certificate-data: $(base64 -w0 "$pki/$1.crt"), client-key-data: $(base64 -w0 "$pki/$1.key")}}]
+YAML
 }
 
 # The cluster has mount, network and process namespaces of its own, with no route out. All of it ends with its process 1.
