@@ -64,6 +64,7 @@ TEST = [
 ]
 
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
+KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
@@ -81,6 +82,8 @@ LONG = [
         for job in swift(f"engine-{engine}-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, engine=engine, alone=True)
     ),
     *(Job(f"kubernetes-{name}", seconds, f"cluster/kubernetes/test {name}", ROOT) for name, seconds in KUBERNETES.items()),
+    # Its first run builds an earlier release.
+    Job("kubernetes-previous", 2400, "cluster/kubernetes/test previous", ROOT, downloads=True),
     *(
         Job(f"linux-{release}", 400, f"scripts/try-kernel {release}", downloads=True)
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")

@@ -35,6 +35,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The upgrade test builds an earlier release.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - name: Require cgroup v2
         run: test "$(stat -f -c %T /sys/fs/cgroup)" = cgroup2fs

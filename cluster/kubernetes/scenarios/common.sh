@@ -16,9 +16,9 @@ at_most() {
     echo "$3: $1"
 }
 
-# throttle HOST RATE|off: limits the TCP traffic from registry.test or private.test to all nodes together.
+# throttle HOST RATE|off [BURST]: limits the TCP traffic from registry.test or private.test to all nodes together.
 throttle() {
-    local class=2 rate=$2 burst=16kb
+    local class=2 rate=$2 burst=${3:-16kb}
     if [ "$1" = private.test ]; then class=3; fi
     if [ "$rate" = off ]; then rate=100gbit burst=16mb; fi
     tc qdisc show dev switch | grep -q htb || tc qdisc add dev switch root handle 1: htb
@@ -27,7 +27,7 @@ throttle() {
         tc filter add dev switch parent 1: protocol ip pref 4 u32 match ip src "$(address $class 4)" match ip protocol 6 0xff flowid 1:$class
         tc filter add dev switch parent 1: protocol ipv6 pref 6 u32 match ip6 src "$(address $class 6)" match ip6 protocol 6 0xff flowid 1:$class
     fi
-    tc qdisc replace dev switch parent 1:$class handle $class: tbf rate "$rate" burst $burst latency 100ms
+    tc qdisc replace dev switch parent 1:$class handle $class: tbf rate "$rate" burst "$burst" latency 100ms
 }
 
 # ------------------------------------------------------------------------------------------------------------ the chart
@@ -38,12 +38,25 @@ documented() {
     command=${command%%#*}
     eval "${command//registry.example/registry.test}" '"${@:2}"'
 }
+# documented_block HEADING NUMBER: prints that code block of a section of docs/install/kubernetes.md, for this cluster's registry.
+documented_block() {
+    awk -v heading="$1" -v wanted="$2" '/^##/ { inside = index($0, "# " heading) } inside && /^```/ { fences++; next }
+        inside && fences == 2 * wanted - 1 { gsub(/registry.example/, "registry.test"); print; found = 1 } END { exit !found }' \
+        docs/install/kubernetes.md || fail "docs/install/kubernetes.md has no block $2 under $1"
+}
 rolled_out() { documented 'kubectl -n chunkd rollout status' --timeout=300s >/dev/null || fail "the DaemonSet does not roll out"; }
 # upgrade HELM-OPTION…: keeps the other values.
 upgrade() {
     documented 'helm upgrade' "$@" >/dev/null
     rolled_out
+    installed
 }
+# installed: every node is as the values ask. An agent can be ready earlier, while containerd's restart waits for a pull.
+installed() {
+    local n
+    for n in "${nodes[@]}"; do within 180 is_installed "$n" || fail "the installation does not finish: $(installer_said "$n" .)"; done
+}
+is_installed() { kubectl -n chunkd exec "$(agent_pod "$1")" -c gate -- test -e /run/chunkd-doctor/installed; }
 agent_pod() { kubectl -n chunkd get pod -l app.kubernetes.io/name=chunkd --field-selector "spec.nodeName=node$1" -o name | head -n 1; }
 # agent NODE ARGUMENT…: chunkctl in that node's agent.
 agent() { kubectl -n chunkd exec "$(agent_pod "$1")" -- chunkctl "${@:2}"; }
@@ -87,8 +100,23 @@ nothing_restarted() {
         (.initContainerStatuses[]?, .containerStatuses[]?) | select(.restartCount > 0) | "\($pod)/\(.name)"')
     [ -z "$names" ] || fail "containers of the chart were restarted: $names"
 }
+# containerd_restarts NODE: since its boot. k3s and RKE2 write containerd's log to a file.
+containerd_restarts() {
+    on "$1" sh -c 'journalctl -b -o cat; cat /var/lib/rancher/*/agent/containerd/containerd.log 2>/dev/null' |
+        awk '/msg="starting containerd"/ { starts++ } END { print starts - 1 }'
+}
+# signal_agent NODE SIGNAL
+signal_agent() {
+    local container
+    container=$(kubectl -n chunkd get "$(agent_pod "$1")" -o 'jsonpath={.status.containerStatuses[?(@.name=="agent")].containerID}')
+    on "$1" ctr -n k8s.io tasks kill -s "$2" "${container#*//}"
+}
 # installer_said NODE PATTERN
-installer_said() { kubectl -n chunkd logs "$(agent_pod "$1")" -c install | grep "$2"; }
+installer_said() {
+    local pod container
+    pod=$(agent_pod "$1")
+    for container in install gate; do kubectl -n chunkd logs "$pod" -c $container 2>/dev/null || true; done | grep "$2"
+}
 is_indexed() { kubectl -n chunkd logs deployment/chunkd-indexer -c indexer | grep '"index created"' | grep -qF "$1@"; }
 indexed() { within 120 is_indexed "$1" || fail "$1 is not indexed"; }
 # is_partial NODE IMAGE: mounted, and not all of it is on the node.
@@ -138,8 +166,11 @@ volume_pod() {
 }
 # shellcheck disable=SC2034  # for the scenarios
 secret='imagePullSecrets: [{name: private}]' hub=https://registry.test:8443 hub_token=hf_test
-# FailedMount is a busy kubelet that waits for its cache of ConfigMaps.
-warnings() { kubectl get events --field-selector "involvedObject.name=$1,type=Warning,reason!=FailedMount" -o 'jsonpath={range .items[*]}{.message}{"\n"}{end}'; }
+# FailedMount is a busy kubelet that waits for its cache of ConfigMaps. EXPECTED may name one more reason to leave out.
+warnings() {
+    kubectl get events --field-selector "involvedObject.name=$1,type=Warning,reason!=FailedMount${EXPECTED:+,reason!=$EXPECTED}" \
+        -o 'jsonpath={range .items[*]}{.message}{"\n"}{end}'
+}
 ready() { kubectl wait --for=condition=Ready "pod/$1" --timeout=180s >/dev/null || fail "pod $1 does not start: $(warnings "$1")"; }
 # running NAME…: each started at its first attempt.
 running() {
@@ -154,6 +185,7 @@ remove_pods() { kubectl delete pod "$@" --timeout=120s >/dev/null; }
 snapshotter_of() {
     if kubectl exec "$1" -- cat /proc/self/mounts | grep -q '^overlay / .*upperdir=[^,]*/gate/snapshots/'; then echo chunkd; else echo overlayfs; fi
 }
+is_mounted_lazily() { kubectl exec "$1" -- cat /proc/self/mounts | grep -q '^overlay / .*lowerdir=[^,:]*/gate/images/'; }
 
 # has_files POD IMAGE [DIRECTORY]: every file of the image has the bytes of its source.
 has_files() {
