@@ -111,7 +111,7 @@ try-kernel: release ## read images under faults on six of Debian's kernels, or o
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
-bench: release ## measure every published result, and update docs/performance.md (root, 18 minutes)
+bench: release ## measure the published results that need no Kubernetes, and update docs/performance.md (root, 18 minutes)
 	@$(RELEASE) --product chunksim
 	@Benchmarks/run
 	@Benchmarks/publish
@@ -131,8 +131,9 @@ bench-models: release ## measure a real model beside `hf download`, on a local s
 bench-latency: release ## measure large files and the mirror beside their baselines, for tuning (root)
 	@Benchmarks/run large-file cpu stages saturated mirror
 
-bench-kubernetes: release ## benchmark pods on a real cluster, with chunkd and with overlayfs (root)
-	@Benchmarks/kubernetes/run
+bench-kubernetes: release ## measure a pod's start on a new Kubernetes node, with and without chunkd (root)
+	@Benchmarks/run-kubernetes
+	@Benchmarks/publish
 
 compare-images: release ## compare chunkd's mounts of real images with what containerd unpacks, byte for byte (root)
 	@Benchmarks/compare-images

@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import rig
+import rows
 from rig import hub_cluster, images
 
+CACHE = Path("/var/tmp/chunkd-bench-images")
 MODEL = "google/flan-t5-base"
 # In a recipe of `rig.images`, the layer above the base and the runtime.
 LIBRARIES = 2
@@ -20,7 +22,7 @@ DAY = 86_400
 
 def prepare(cache: Path) -> None:
     model(cache)
-    for name in images.RECIPES:
+    for name in rows.IMAGES:
         images.layout(name, cache)
     rebuilt(images.layout("python", cache))
 

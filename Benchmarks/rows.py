@@ -3,7 +3,7 @@
 import functools
 import json
 import statistics
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -28,11 +28,12 @@ class Unit:
         return f"{value / self.scale:,.{self.digits}f}"
 
     def text(self, value: float) -> str:
-        return f"{self.number(value)} {self.name}"
+        return f"{self.number(value)} {self.name}".rstrip()
 
 
 SECONDS, MICROSECONDS, MIB = Unit("s", 1, 2), Unit("µs", 1, 1), Unit("MiB", 1 << 20, 0)
 COPIES, PERCENT, RATE = Unit("copies", 1, 2), Unit("%", 1, 2), Unit("B/s", 1, 0)
+FINE_COPIES, COUNT = Unit("copies", 1, 3), Unit("", 1, 0)
 
 
 @dataclass(frozen=True)
@@ -44,6 +45,8 @@ class Row:
     unit: Unit = SECONDS
     # A bound for chunkd's worst sample.
     target: float | None = None
+    # A bound for the ratio of the medians.
+    target_ratio: float | None = None
 
     def runs(self, side: str = "chunkd") -> list[dict[str, Any]]:
         """`side` is `chunkd` or `baseline`."""
@@ -95,6 +98,21 @@ DAEMONS = [
     Row("Peak memory for a first start and hydration: Python", "python", "first", "peak_bytes", MIB),
     Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
 ]
+NEW_NODES = [
+    Row(title, "new-nodes", sample, target_ratio=ratio)
+    for title, sample, ratio in [("chunkd in the node image", "node-image", 0.15), ("Startup taint", "taint", 0.3),
+                                 ("Startup taint, 70 images on the node", "preloaded", 0.4), ("Neither", "neither", 1.15)]
+]
+
+
+def registry_copies(row: Row) -> Row:
+    """Of one of NEW_NODES."""
+    return replace(row, key="copies", unit=FINE_COPIES, target=1.05 if row.sample == "neither" else 0.02)
+
+
+def failed_pulls(row: Row) -> Row:
+    return replace(row, key="failed_pulls", unit=COUNT, target=0)
+
 
 # By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
 TABLES = {

@@ -1,4 +1,4 @@
-"""Builds container images of real programs from Debian's packages, and caches them as OCI layouts."""
+"""Builds container images of real programs from Debian's packages and Python's wheels, and caches them as OCI layouts."""
 
 import functools
 import hashlib
@@ -20,10 +20,11 @@ TOMCAT = ":".join(f"/usr/share/java/tomcat10-{name}.jar" for name in ("embed-cor
 
 @dataclass(frozen=True)
 class Layer:
-    """Packages to extract, and the shell commands that replace their installation scripts."""
+    """Packages to extract, the shell commands that replace their installation scripts, and wheels to install."""
 
     packages: str = ""
     script: str = ""
+    wheels: str = ""
 
 
 @dataclass(frozen=True)
@@ -37,6 +38,9 @@ class Recipe:
     compile: str = ""
 
 
+# Of Debian 12.
+PYTHON = "3.11"
+SITE_PACKAGES = f"usr/local/lib/python{PYTHON}/dist-packages"
 COMPILE_PYTHON = "python3 -m compileall -q -x /tests/ /usr/lib/python3* >&2"
 RECIPES = {
     "python": Recipe(
@@ -44,6 +48,12 @@ RECIPES = {
         Layer("python3-numpy python3-scipy python3-boto3",
               f"for library in /usr/lib/*/blas/*.so.3 /usr/lib/*/lapack/*.so.3; do ln -s $library ${{library%/*/*}}; done; "
               f"{COMPILE_PYTHON}"),
+        "app.py", ["python3", "/app/app.py"]),
+    # About 1 GB compressed.
+    "python-large": Recipe(
+        Layer("python3", COMPILE_PYTHON),
+        Layer(script=f"python3 -m compileall -q -x /tests/ /{SITE_PACKAGES} >&2",
+              wheels="tensorflow==2.20.0 numpy scipy pandas pyarrow polars scikit-learn numba matplotlib opencv-python-headless boto3"),
         "app.py", ["python3", "/app/app.py"]),
     "node": Recipe(Layer("nodejs npm"), Layer("node-express"), "app.js", ["node", "/app/app.js"]),
     "jvm": Recipe(
@@ -109,6 +119,9 @@ class Builder:
                     self.extracted.add(package)
                     rig.run("bash", "-o", "pipefail", "-c", 'dpkg --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"',
                             package, self.root)
+        if layer.wheels:
+            rig.run("python3", "-m", "pip", "install", "--quiet", "--no-cache-dir", "--no-compile", "--only-binary", ":all:",
+                    "--python-version", PYTHON, "--target", self.root / SITE_PACKAGES, *layer.wheels.split(), timeout=3600)
         rig.run("unshare", "--fork", "--pid", "--mount-proc", f"--root={self.root}", "/bin/bash", "-ec",
                 f"{layer.script or ':'}; ldconfig", env={"PATH": "/usr/sbin:/usr/bin"}, timeout=3600)
         found = {Path(folder, name).relative_to(self.root) for folder, folders, files in os.walk(self.root) for name in folders + files}

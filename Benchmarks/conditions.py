@@ -1,0 +1,29 @@
+"""The conditions that are saved with the samples."""
+
+import datetime
+import json
+import os
+import time
+from pathlib import Path
+
+import rig
+
+
+def is_busy() -> bool:
+    """Whether other programs use more than a quarter of the CPUs."""
+    def user_seconds() -> float:
+        return sum(map(int, Path("/proc/stat").read_text().split()[1:3])) / os.sysconf("SC_CLK_TCK")
+
+    before, window = user_seconds(), 0.5
+    time.sleep(window)
+    return user_seconds() - before > window * (os.cpu_count() or 1) / 4
+
+
+def describe() -> dict[str, object]:
+    # containerd looks for the program once, and silently uses Go's slower decompressor without it.
+    if os.environ.get("CONTAINERD_DISABLE_PIGZ"):
+        raise rig.Failed("the baseline needs pigz: unset CONTAINERD_DISABLE_PIGZ")
+    version = json.loads(rig.run(f"{rig.PROGRAMS}/chunkctl", "version", "-o", "json", env=os.environ | {"CHUNKD_RUN_DIR": rig.WORK}))
+    return {"date": datetime.date.today().isoformat(), "machine": rig.machine(),
+            "chunkd": f"chunkd {version['chunkctl']} at {version.get('chunkctlCommit', 'an unknown commit')}",
+            "containerd": rig.run("containerd", "--version").split()[2], "pigz": rig.run("unpigz", "--version").split()[-1]}
