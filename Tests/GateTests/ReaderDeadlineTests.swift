@@ -129,6 +129,14 @@ import Testing
         #expect(Shard.longestRead(readAhead: 512 << 10, pageSize: 4096) == 8 << 20)
         #expect(Shard.longestRead(readAhead: 16 << 20, pageSize: 4096) == 64 << 20)
         #expect(Shard.longestRead(readAhead: 512 << 10, pageSize: 16 << 10) == 128 << 20)
+        #expect(Shard.longestRead(readAhead: 512 << 10, pageSize: 64 << 10) == 512 << 20)
+    }
+
+    @Test func olderErofsNeedsPagesOfTheBlockSize() {
+        #expect(KernelVerdict.erofsTakesBlocks(release: "5.16.0", pageSize: 4096))
+        #expect(KernelVerdict.erofsTakesBlocks(release: "6.4.0-1-arm64-16k", pageSize: 16 << 10))
+        #expect(!KernelVerdict.erofsTakesBlocks(release: "6.1.0-28-arm64", pageSize: 64 << 10))
+        #expect(!KernelVerdict.erofsTakesBlocks(release: "unknown", pageSize: 16 << 10))
     }
 
     @Test func requestsBehindTheFullQueueOfALoopDeviceHaveWaitedToo() {

@@ -37,8 +37,14 @@ enum KernelTest {
         return verdict
     }
 
+    /// Whether the kernel has an EROFS that can mount chunkd's images.
+    static func hasErofs() -> Bool {
+        KernelVerdict.erofsTakesBlocks(release: HostSystem.release, pageSize: sysconf(Int32(_SC_PAGESIZE)))
+            && Mount.hasErofs()
+    }
+
     static func reads() -> KernelVerdict.Reads {
-        guard Mount.hasErofs() else { return .unsupported }
+        guard hasErofs() else { return .unsupported }
         do {
             let mount: File = try mount()
             func read(_ name: String) throws(SystemError) -> [UInt8]? {

@@ -43,10 +43,18 @@ struct KernelVerdict: Equatable, Sendable {
 
     /// Law 30 is a race, which no short test can rule out. So the version decides.
     private var maySkipEvents: Bool {
-        let numbers: [Int] = release.prefix { $0.isNumber || $0 == "." }.split(separator: ".").compactMap { Int($0) }
-        guard numbers.count >= 2 else { return false }
-        let version: (Int, Int, Int) = (numbers[0], numbers[1], numbers.count > 2 ? numbers[2] : 0)
+        guard let version = Self.version(of: release) else { return false }
         return (version >= (6, 14, 0) && version < (6, 18, 30)) || (version >= (6, 19, 0) && version < (7, 0, 7))
+    }
+
+    /// Whether EROFS takes chunkd's block size. Before Linux 6.4 it must be the page size, which on arm64 can be larger.
+    static func erofsTakesBlocks(release: String, pageSize: Int) -> Bool {
+        pageSize == Limits.blockSize || version(of: release).map { $0 >= (6, 4, 0) } == true
+    }
+
+    private static func version(of release: String) -> (Int, Int, Int)? {
+        let numbers = release.prefix { $0.isNumber || $0 == "." }.split(separator: ".").compactMap { Int($0) }
+        return numbers.count < 2 ? nil : (numbers[0], numbers[1], numbers.count > 2 ? numbers[2] : 0)
     }
 
     /// The engine to use in place of the configured one. `fuse` falls back to loop devices, and then to trees.

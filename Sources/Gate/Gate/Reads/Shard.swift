@@ -51,7 +51,8 @@ final class Shard: Sendable {
     /// POSIX_FADV_SEQUENTIAL, and two huge pages after MADV_HUGEPAGE, whatever the window is. It rounds both up to
     /// whole large folios, so the result is doubled. With 4 KiB pages and a window of 512 KiB it is 8 MiB.
     static func longestRead(readAhead: Int, pageSize: Int) -> Int {
-        let hugePage = pageSize / 8 * pageSize
+        // The page cache has no folio above 2,048 pages, which matters with pages of 64 KiB.
+        let hugePage = min(pageSize / 8, 2048) * pageSize
         return 2 * max(2 * readAhead, 2 * hugePage)
     }
 

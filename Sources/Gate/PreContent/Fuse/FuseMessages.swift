@@ -101,7 +101,7 @@ package struct FuseRequest {
         out.add(UInt16.max)
         out.add(UInt32(4096))
         out.add(UInt32(1))
-        out.add(UInt16(FuseWriter.maxRead / 4096))
+        out.add(UInt16(FuseWriter.maxRead / sysconf(Int32(_SC_PAGESIZE))))
         out.add(UInt16(0))
         out.add(UInt32(features >> 32))
         out.fill(to: 64)

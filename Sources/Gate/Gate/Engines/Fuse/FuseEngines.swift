@@ -14,7 +14,7 @@ struct FuseEngine: FuseBased {
     }
 
     func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
-        guard Mount.hasErofs() else { return try mountTree(image, bootstrap) }
+        guard KernelTest.hasErofs() else { return try mountTree(image, bootstrap) }
         guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, bootstrap) }
         if !image.blobs.allSatisfy(\.isGraduated) {
             do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
@@ -32,7 +32,7 @@ struct LoopEngine: FuseBased {
     var way: GateProtocol.ReadWay { server.trees.isEmpty ? .loopDevices : .trees }
 
     func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
-        guard Mount.hasErofs() else { return try mountTree(image, bootstrap) }
+        guard KernelTest.hasErofs() else { return try mountTree(image, bootstrap) }
         guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, bootstrap) }
         try mountOnLoopDevices(image) { failure throws(SystemError) in throw failure.cause }
     }
