@@ -14,7 +14,7 @@ package struct RPCClient: Sendable {
     package var metadata: [String: String] = [:]
 
     private let socket: String
-    private let timeout: TimeAmount
+    var timeout: TimeAmount
 
     package init(socket: String, timeout: TimeAmount = .seconds(120)) {
         self.socket = socket
@@ -39,6 +39,14 @@ package struct RPCClient: Sendable {
 
     /// Sends the bytes of a request, and returns those of the answer.
     package func exchange(_ path: String, _ body: ByteBuffer, limit: Int = maxAnswer) async throws -> ByteBuffer {
+        var rest: ByteBuffer? = body
+        return try await exchange(path, limit: limit) { rest.take() }
+    }
+
+    /// The same for a request of any length. `next` is called when its last bytes were sent, until it returns nil.
+    func exchange(
+        _ path: String, limit: Int = maxAnswer, next: () async throws -> ByteBuffer?
+    ) async throws -> ByteBuffer {
         let connection: any Channel
         let calls: NIOHTTP2Handler.StreamMultiplexer
         do {
@@ -59,19 +67,24 @@ package struct RPCClient: Sendable {
         var headers: HTTPHeaders = ["host": "localhost", "content-type": "application/grpc", "te": "trailers"]
         for (name, value) in metadata { headers.add(name: name, value: value) }
         let head = HTTPRequestHead(version: .http2, method: .POST, uri: path, headers: headers)
-        calls.createStreamChannel { call in
+        // This ends a write that waits for the server.
+        answer.futureResult.whenFailure { _ in connection.close(promise: nil) }
+        let opening = calls.createStreamChannel { call in
             call.eventLoop.makeCompletedFuture {
                 try call.pipeline.syncOperations.addHandlers(
                     HTTP2FramePayloadToHTTP1ClientCodec(httpProtocol: .http), AnswerHandler(answer, limit: limit))
             }
-        }.whenComplete { result in
-            guard case .success(let call) = result else {
-                return answer.fail(RPCError(.unavailable, "the connection was closed"))
-            }
-            call.write(HTTPClientRequestPart.head(head), promise: nil)
-            call.write(HTTPClientRequestPart.body(.byteBuffer(body)), promise: nil)
-            call.writeAndFlush(HTTPClientRequestPart.end(nil), promise: nil)
         }
+        guard let call = try? await opening.get() else {
+            answer.fail(RPCError(.unavailable, "the connection was closed"))
+            return try await answer.futureResult.get()
+        }
+        call.write(HTTPClientRequestPart.head(head), promise: nil)
+        while let body = try await next() {
+            // If the server has ended the call, its answer says why.
+            do { try await call.writeAndFlush(HTTPClientRequestPart.body(.byteBuffer(body))).get() } catch { break }
+        }
+        call.writeAndFlush(HTTPClientRequestPart.end(nil), promise: nil)
         return try await answer.futureResult.get()
     }
 }
