@@ -234,9 +234,10 @@ let package = Package(
         ours(
             "ControlTool",
             [
-                "CLinux", "CWebPage", "ChunkModel", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
-                "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork",
-                "PreContent", "RegistryClient", "Settings", "Zstandard", argumentParser, http1, nioCore,
+                "CLinux", "CWebPage", "ChunkModel", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
+                "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI",
+                "PeerNetwork", "PreContent", "RegistryClient", "Settings", "Zstandard", argumentParser, http1, nioCore,
+                nioPosix,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
@@ -294,8 +295,8 @@ let package = Package(
             name: "FuzzTests",
             dependencies: [
                 "AgentTelemetry", "ChunkModel", "Concurrency", "ControlTool", "Deflate", "Gossip", "ImageFormat",
-                "Integrity", "LazyIndex", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
-                "Zstandard",
+                "Integrity", "LazyIndex", "Mirror", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings",
+                "Snapshotter", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),

@@ -44,7 +44,7 @@ final class MirrorAccesses: Sendable {
     }
 
     /// The access to a registry for a client that sends these credentials.
-    func access(_ registry: String, showing credential: RegistryCredential?) -> MirrorAccess {
+    func access(_ registry: String, showing credential: RegistryCredential?, mayBeNode: Bool = true) -> MirrorAccess {
         let secret: String
         var isNode = false
         switch credential {
@@ -52,7 +52,7 @@ final class MirrorAccesses: Sendable {
         case .identityToken(let token): secret = "i\0\(token)"
         case .bearer(let token): secret = "b\0\(token)"
         case nil:
-            isNode = nodeCredentials
+            isNode = nodeCredentials && mayBeNode
             secret = isNode ? "n" : "a"
         }
         let id = SHA256.hash(salt + Array("\(registry)\0\(secret)".utf8))

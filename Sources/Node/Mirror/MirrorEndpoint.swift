@@ -86,8 +86,9 @@ package final class MirrorEndpoint: Sendable {
         await service.restore()
         await servedPort.open { [self] in
             let server = try await MirrorServer.start(
-                host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, responder: service,
-                onLoss: parts.metrics.serving.losses(at: .mirror), onShortage: onShortage)
+                host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror,
+                responder: PrefixedResponder(service), onLoss: parts.metrics.serving.losses(at: .mirror),
+                onShortage: onShortage)
             self.server.withLock { $0 = server }
             return server.channel
         }

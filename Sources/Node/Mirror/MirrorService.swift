@@ -267,7 +267,7 @@ final class MirrorService: MirrorResponder {
 
     // MARK: - Refusals
 
-    private func refuse(
+    func refuse(
         _ kind: MirrorMetrics.Kind, _ error: RegistryError, _ reference: Reference, _ access: MirrorAccess
     ) -> MirrorAnswer {
         switch error.code {
@@ -297,7 +297,7 @@ final class MirrorService: MirrorResponder {
         return answer
     }
 
-    private func refuse(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) -> MirrorAnswer {
+    func refuse(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) -> MirrorAnswer {
         refuse(kind, outcome.rawValue, status: 404)
     }
 
@@ -306,12 +306,12 @@ final class MirrorService: MirrorResponder {
         return Self.error(status, status == 404 ? "NAME_UNKNOWN" : "UNSUPPORTED", "not from this mirror: \(reason)")
     }
 
-    private func count(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) {
+    func count(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) {
         parts.mirrorMetrics.requests[kind.rawValue, outcome.rawValue].increment()
     }
 
     /// The body of an error (distribution spec, "Error codes"); the texts are ours and need no escapes.
-    private static func error(_ status: Int, _ code: String, _ message: String) -> MirrorAnswer {
+    static func error(_ status: Int, _ code: String, _ message: String) -> MirrorAnswer {
         MirrorAnswer(
             status, headers: [("Content-Type", "application/json")],
             body: .bytes(Array(#"{"errors":[{"code":"\#(code)","message":"chunkd: \#(message)"}]}"#.utf8)))

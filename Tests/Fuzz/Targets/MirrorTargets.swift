@@ -1,4 +1,5 @@
 import ChunkModel
+import Mirror
 import OCISpec
 
 /// Lines: method, target, `Range`. What any process of the node may send to the mirror endpoint.
@@ -9,6 +10,10 @@ import OCISpec
         require(!range.isEmpty && range.upperBound <= 1000, "bytes \(range) of 1000")
     }
     let registries: Set<String> = ["docker.io", "localhost:5000"]
+    switch PrefixedRequest(method: String(lines[0]), target: String(lines[1]), registries: registries)?.subject {
+    case .manifest(let reference), .blob(let reference): check(reference, registries)
+    case nil: break
+    }
     let parsed = try? MirrorRequest(method: String(lines[0]), target: String(lines[1]), registries: registries)
     guard let request = parsed else { return }
     switch request.subject {

@@ -1,0 +1,89 @@
+import ChunkModel
+import OCISpec
+import RegistryClient
+import Synchronization
+import Telemetry
+
+/// Serves Podman, skopeo and CRI-O by turning their requests into containerd's, so that one set of access rules applies.
+/// All other requests pass through unchanged.
+struct PrefixedResponder: MirrorResponder {
+    /// What these clients send after a challenge when they have no credentials: an empty user and password.
+    private static let noCredentials = "Basic Og=="
+
+    private let service: MirrorService
+
+    init(_ service: MirrorService) { self.service = service }
+
+    func respond(to call: MirrorCall) async -> MirrorAnswer {
+        let registries = service.served.withLock { $0 }
+        guard let request = PrefixedRequest(method: call.method, target: call.target, registries: registries) else {
+            var answer = await service.respond(to: call)
+            // These clients send credentials only if `/v2/` names a scheme. They accept it with status 200.
+            if call.target == "/v2/" { answer.headers.append(("WWW-Authenticate", "Basic realm=\"chunkd\"")) }
+            return answer
+        }
+        switch request.subject {
+        case .manifest(let reference): return await manifest(reference, call)
+        case .blob(let reference):
+            let answer = await forward(call, "blobs", reference)
+            // After a manifest from the mirror, these clients no longer fall back to the registry.
+            guard [404, 502].contains(answer.status), call.method == "GET" else { return answer }
+            return await relay(reference, call) ?? answer
+        }
+    }
+
+    private func manifest(_ reference: Reference, _ call: MirrorCall) async -> MirrorAnswer {
+        if reference.digest != nil { return await forward(call, "manifests", reference) }
+        // The node's credentials never resolve a tag: a name is easier to guess than a digest.
+        guard let access = access(reference, call, mayBeNode: false) else { return service.refuse(.manifest, .denied) }
+        do throws(RegistryError) {
+            let digest = try await access.client.resolve(reference).digest
+            return await forward(call, "manifests", reference.byDigest(digest))
+        } catch {
+            guard error.code == .notFound else { return service.refuse(.manifest, error, reference, access) }
+            // Clients look for signatures under tags, and take only this code to mean that there are none.
+            service.count(.manifest, .notFound)
+            return MirrorService.error(404, "MANIFEST_UNKNOWN", "manifest unknown")
+        }
+    }
+
+    private func forward(_ call: MirrorCall, _ kind: String, _ reference: Reference) async -> MirrorAnswer {
+        let fields = [("authorization", Self.authorization(call)), ("range", call.field("range"))]
+        return await service.respond(
+            to: MirrorCall(
+                method: call.method,
+                target: "/v2/\(reference.repository)/\(kind)/\(reference.target)?ns=\(reference.registry)",
+                fields: fields.compactMap { name, value in value.map { (name: name, value: $0) } }))
+    }
+
+    /// Passes on a blob that the mirror cannot store. Nil if the registry does not give it to this caller.
+    private func relay(_ blob: Reference, _ call: MirrorCall) async -> MirrorAnswer? {
+        let asked = call.field("range").flatMap { RequestedRange($0) }
+        guard let digest = blob.digest, let access = access(blob, call, mayBeNode: true),
+            let size = try? await access.client.blobSize(digest, of: blob),
+            let range = asked.map({ $0.range(of: size) }) ?? 0..<size
+        else { return nil }
+        var headers = [(name: "Content-Type", value: "application/octet-stream")]
+        if asked != nil {
+            headers.append(("Content-Range", "bytes \(range.lowerBound)-\(range.upperBound - 1)/\(size)"))
+        }
+        let body = RelayedBlob(digest, range: range, of: blob, from: access.client) { [parts = service.parts] count in
+            parts.mirrorMetrics.bytes["registry"].increment(by: UInt64(count))
+        }
+        return MirrorAnswer(
+            asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))
+    }
+
+    private static func authorization(_ call: MirrorCall) -> String? {
+        call.field("authorization").flatMap { $0 == noCredentials ? nil : $0 }
+    }
+
+    /// Nil when the caller's credentials have no known form.
+    private func access(_ reference: Reference, _ call: MirrorCall, mayBeNode: Bool) -> MirrorAccess? {
+        let accesses = service.parts.accesses
+        guard let value = Self.authorization(call) else {
+            return accesses.access(reference.registry, showing: nil, mayBeNode: mayBeNode)
+        }
+        return RegistryCredential(basicAuthorization: value).map { accesses.access(reference.registry, showing: $0) }
+    }
+}
