@@ -33,7 +33,7 @@ struct Chunkctl: AsyncParsableCommand {
                 name: "Cache",
                 subcommands: [
                     PrefetchCommand.self, PinCommand.self, UnpinCommand.self, VerifyCommand.self, GarbageCommand.self,
-                    DrainCommand.self, LimitsCommand.self,
+                    DrainCommand.self, LimitsCommand.self, LayersCommand.self,
                 ]),
             CommandGroup(
                 name: "Monitoring",
@@ -48,7 +48,7 @@ struct Chunkctl: AsyncParsableCommand {
                 name: "Setup",
                 subcommands: [
                     ClusterSetupCommand.self, PKICommand.self, MirrorCommand.self, GateOptionsCommand.self,
-                    SnapshotOptionsCommand.self, CompletionsCommand.self,
+                    SnapshotOptionsCommand.self, DockerCommand.self, CompletionsCommand.self,
                 ]),
         ])
 }

@@ -35,7 +35,10 @@ package struct RegistryOptions: ParsableArguments {
     /// A client with the registries of the configuration, and with the user's own logins if the configuration has none.
     /// `images` are arguments of the command line; those that are not references are ignored.
     package func client(_ connection: ConnectionOptions, for images: String...) throws -> RegistryClient {
-        let settings = try connection.settings()
+        Self.client(try configuration(try connection.settings(), for: images))
+    }
+
+    func configuration(_ settings: AgentSettings, for images: [String]) throws -> RegistryConfiguration {
         var configuration = try settings.registryConfiguration(userAgent: "chunkctl/\(chunkdVersion)")
         if settings.dockerConfig.isEmpty {
             configuration.loginFiles = Self.loginFiles(Environment.all, user: getuid())
@@ -51,6 +54,10 @@ package struct RegistryOptions: ParsableArguments {
                 configuration.hosts[registry] = host
             }
         }
+        return configuration
+    }
+
+    static func client(_ configuration: RegistryConfiguration) -> RegistryClient {
         let temporary: String? = Environment.all["TMPDIR"].flatMap { $0.isEmpty ? nil : $0 }
         return RegistryClient(configuration: configuration, spoolDirectory: temporary ?? "/var/tmp")
     }

@@ -10,6 +10,8 @@ package enum ContainerdCheck {
     static func run(_ settings: AgentSettings) -> [DoctorCheck] {
         do {
             guard let containerd: ContainerdConfiguration = try configuration() else { return [] }
+            // Docker does not use the CRI, and has a check of its own.
+            if Directory.exists(DockerPlan.recordFile), !containerd.isDefault, containerd.handlers.isEmpty { return [] }
             let snapshotter: DoctorCheck? = judge(
                 containerd, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)

@@ -28,6 +28,7 @@ struct DoctorCommand: AsyncParsableCommand {
         let own: [DoctorCheck] =
             try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) }
             + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) }
+            + DockerCheck.run()
         let remote: [DoctorCheck] = await agent
         let checks: [DoctorCheck] = own + remote
         try Console.show(DoctorReply(checks: own + [Self.buildTools] + remote), as: common.output) { Self.text(checks) }

@@ -1,0 +1,27 @@
+import ControlAPI
+import LinuxSystem
+
+/// The check of Docker in `chunkctl doctor`.
+enum DockerCheck {
+    /// Empty unless `chunkctl docker setup` has run.
+    static func run() async -> [DoctorCheck] {
+        let again = "run chunkctl docker undo, and then chunkctl docker setup"
+        do {
+            guard let plan = try await OwnThread.run({ try DockerSwitch.recorded()?.plan }) else { return [] }
+            let info = try await DockerInfo.read(socket: plan.dockerSocket)
+            guard info.usesChunkd else { return check(.fail, "uses the storage driver \(info.driver)", again) }
+            guard info.usesPlugin else {
+                return check(.warn, "lacks the plugin chunkd: docker save writes archives without layers", again)
+            }
+            return check(.ok, "\(info.version) uses chunkd")
+        } catch let error as SystemError {
+            return check(.warn, "not checked: \(error)", "run chunkctl doctor as root")
+        } catch {
+            return check(.fail, ToolError(error).message, "see systemctl status docker \(DockerUnits.plugin)")
+        }
+    }
+
+    private static func check(_ status: DoctorCheck.Status, _ found: String, _ advice: String = "") -> [DoctorCheck] {
+        [DoctorCheck(name: "docker", status: status, found: found, advice: advice)]
+    }
+}

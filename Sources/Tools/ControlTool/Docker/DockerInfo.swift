@@ -1,0 +1,59 @@
+import HTTPTransfer
+import RegistryClient
+
+/// The part of Docker's `GET /info` that chunkctl reads.
+package struct DockerInfo: Decodable, Sendable {
+    package struct Containerd: Decodable, Sendable {
+        private enum CodingKeys: String, CodingKey { case address = "Address", namespaces = "Namespaces" }
+
+        let address: String
+        private let namespaces: [String: String]
+
+        var namespace: String { namespaces["Containers"] ?? "moby" }
+    }
+
+    private enum CodingKeys: String, CodingKey {
+        case version = "ServerVersion", driver = "Driver", driverStatus = "DriverStatus", root = "DockerRootDir"
+        case images = "Images", containers = "Containers", stopped = "ContainersStopped"
+        case securityOptions = "SecurityOptions", containerd = "Containerd", plugins = "Plugins"
+    }
+
+    /// Limit of an answer in bytes.
+    private static let maxBytes = 1 << 20
+    static let defaultSocket = "/var/run/docker.sock"
+
+    let version: String
+    let driver: String
+    let root: String
+    let images: Int
+    let containers: Int
+    let securityOptions: [String]?
+    /// Nil before Docker 27.
+    let containerd: Containerd?
+    private let stopped: Int
+    private let driverStatus: [[String]]?
+    private let plugins: [String: [String]?]?
+
+    /// Running or paused.
+    var activeContainers: Int { containers &- stopped }
+    var usesContainerdStore: Bool { driverStatus?.contains(["driver-type", "io.containerd.snapshotter.v1"]) == true }
+    var usesChunkd: Bool { driver == DaemonFile.name }
+    var usesPlugin: Bool { plugins?["Authorization"]??.contains(DaemonFile.name) == true }
+
+    package init(json: [UInt8]) throws { self = try OCIJSON.decode(Self.self, from: json) }
+
+    static func read(socket: String) async throws -> DockerInfo {
+        let timeouts = TransferTimeouts(firstByte: .seconds(45), total: .seconds(45))
+        let request = TransferRequest(url: "http://docker/info", unixSocketPath: socket, timeouts: timeouts)
+        let client = TransferClient()
+        let reason: String
+        do throws(TransferError) {
+            let answer = try await client.perform(request, sink: .collecting(limit: maxBytes))
+            await client.shutDown()
+            if answer.head.status == 200, let info = try? DockerInfo(json: answer.body) { return info }
+            reason = "status \(answer.head.status): \(String(decoding: answer.body.prefix(300), as: UTF8.self))"
+        } catch { reason = "\(error)" }
+        throw ToolError(
+            "unavailable", "Docker does not answer at \(socket): \(reason)", hint: "systemctl status docker")
+    }
+}

@@ -1,0 +1,130 @@
+import ChunkModel
+import ControlTool
+import Settings
+import Testing
+
+/// The pure parts of `chunkctl docker` and `chunkctl layers`. Tests/Docker runs the rest against the real programs.
+@Suite struct DockerTests {
+    private static let daemon = "/etc/docker/daemon.json"
+    private static let containerd = "/etc/containerd/config.toml"
+
+    private func host(
+        _ containerd: DockerHost.Containerd = .service(configFile: containerd, knownSocket: nil),
+        files: [String: String] = [:], security: String = "name=seccomp"
+    ) throws -> DockerHost {
+        let info = """
+            {"ServerVersion": "28.5.2", "Driver": "overlay2", "DockerRootDir": "/data/docker", "Images": 2,
+             "Containers": 1, "ContainersStopped": 1, "SecurityOptions": ["\(security)"], "Plugins": {"Authorization": null},
+             "Containerd": {"Address": "/run/c.sock", "Namespaces": {"Containers": "moby"}}}
+            """
+        return DockerHost(
+            info: try DockerInfo(json: Array(info.utf8)), daemonFile: Self.daemon, containerd: containerd,
+            snapshotter: try SettingsLoader(defaultFile: "/nonexistent").load().snapshotter,
+            chunkctl: "/usr/bin/chunkctl", files: files)
+    }
+
+    private func plan(_ host: DockerHost) throws -> DockerPlan {
+        try DockerPlan(host, dockerSocket: "/run/docker.sock")
+    }
+
+    @Test func otherSettingsKeepTheirBytes() throws {
+        let text = """
+            {
+              "labels": ["a=\\"}\\\\", "b"], "mtu": 1.50e3,
+              "storage-driver": "btrfs", "storage-driver": "overlay2",
+              "features": { "cdi": true },
+              "authorization-plugins": ["opa"]
+            }
+            """
+        let added = try #require(DaemonFile.adding(to: text, containerd: "/run/c.sock"))
+        #expect(
+            added == """
+                {
+                  "labels": ["a=\\"}\\\\", "b"], "mtu": 1.50e3,
+                  "storage-driver": "btrfs", "storage-driver": "chunkd",
+                  "features": { "cdi": true, "containerd-snapshotter": true },
+                  "authorization-plugins": ["opa","chunkd"],
+                  "containerd": "/run/c.sock"
+                }
+                """)
+        #expect(DaemonFile.removing(from: added, original: text, containerd: "/run/c.sock") == text)
+    }
+
+    @Test(arguments: ["", "{}", "\u{FEFF}{ }", #"{"features": null, "authorization-plugins": null}"#])
+    func anEmptyFileGetsAllSettings(text: String) throws {
+        let file = try #require(DaemonFile.adding(to: text, containerd: nil).flatMap { JSONObjectText($0) })
+        #expect(file["storage-driver"] == #""chunkd""# && file["authorization-plugins"] == #"["chunkd"]"#)
+        #expect(file["features"].flatMap { JSONObjectText($0) }?["containerd-snapshotter"] == "true")
+    }
+
+    @Test(arguments: [
+        "{", "[]", #"{"features": 1}"#, #"{"authorization-plugins": "a"}"#, "// note\n{}",
+        "{}" + String(repeating: " ", count: JSONObjectText.maxBytes),
+    ])
+    func anInvalidFileIsRefused(text: String) throws {
+        #expect(throws: ToolError.self) { try plan(try host(files: [Self.daemon: text])) }
+    }
+
+    @Test func aDriverThatWasChosenLaterKeepsItsFeature() throws {
+        let edited = try #require(DaemonFile.adding(to: "", containerd: nil))
+            .replacing(#""storage-driver": "chunkd""#, with: #""storage-driver": "overlayfs""#)
+        let file = DaemonFile.removing(from: edited, original: "", containerd: nil).flatMap { JSONObjectText($0) }
+        #expect(file?["storage-driver"] == #""overlayfs""# && file?["features"] != nil)
+        #expect(file?["authorization-plugins"] == nil)
+    }
+
+    @Test func containerdChangesOnlyIfItLacksTheSnapshotter() throws {
+        let new = try plan(try host(files: [Self.containerd: "version = 3"]))
+        #expect(
+            new.changes.first { $0.path == Self.containerd }?.after.hasPrefix("version = 3\n[proxy_plugins") == true)
+        #expect(new.changes.last?.path == Self.daemon && new.containerdSocket == "/run/c.sock")
+        let known = try host(.service(configFile: Self.containerd, knownSocket: "/run/chunkd/snapshotter.sock"))
+        #expect(try plan(known).containerdFile == nil)
+        #expect(throws: ToolError.self) {
+            try plan(try host(.service(configFile: Self.containerd, knownSocket: "/other")))
+        }
+        let own = try plan(try host(.child(program: "/opt/bin/containerd")))
+        #expect(own.changes.contains { $0.after.contains(#"root = "/data/docker/containerd/daemon""#) })
+        #expect(own.containerdFile == nil && own.changes.last?.after.contains(own.containerdSocket) == true)
+    }
+
+    @Test(arguments: ["name=userns", "name=selinux"])
+    func unsupportedOptionsAreRefused(option: String) {
+        #expect(throws: ToolError.self) { try plan(try host(security: option)) }
+    }
+
+    @Test func theUndoFollowsAnyPartOfTheSetupAndKeepsEdits() throws {
+        let plan = try plan(try host(files: [Self.containerd: "version = 2\n", Self.daemon: "{}"]))
+        for change in plan.changes {
+            #expect(try plan.restored(change, current: change.after) == change.before)
+            #expect(try plan.restored(change, current: change.before) == change.before)
+        }
+        let change = try #require(plan.changes.first { $0.path == Self.containerd })
+        #expect(try plan.restored(change, current: change.after + "# mine\n") == change.after + "# mine\n")
+        #expect(throws: ToolError.self) { try plan.restored(try #require(plan.changes.last), current: "{") }
+    }
+
+    @Test(arguments: [
+        ("GET", "/v1.51/images/get?names=r.example%2Fa%3A1&names=b&platform=x", ["r.example/a:1", "b"]),
+        ("GET", "/images/r.example:5000/a:1/get", ["r.example:5000/a:1"]),
+        ("GET", "http://docker/v1.24/images/a/get", ["a"]),
+        ("POST", "/v1.51/images/r.example:5000/a/push?tag=1", ["r.example:5000/a:1"]),
+        ("POST", "/v1.51/images/a:old/push?tag=1", ["a:1"]), ("POST", "/v1.51/images/a/push?tag=", ["a"]),
+        ("GET", "/v1.51/images/get/json", []), ("DELETE", "/v1.51/images/a/get", []), ("GET", "", []),
+        ("POST", "/v1.51/plugins/a/push", []),
+    ])
+    func onlySaveAndPushReadLayers(method: String, target: String, names: [String]) {
+        let json = #"{"RequestMethod": "\#(method)", "RequestUri": "\#(target)"}"#
+        #expect(DockerRequest(json: Array(json.utf8))?.imagesToRead == names)
+    }
+
+    @Test(arguments: [
+        ("nginx", true), ("nginx:1", true), ("index.docker.io/library/nginx:1", true), ("abab", true),
+        ("sha256:ababab", true), ("other@sha256:" + String(repeating: "ab", count: 32), true), ("nginx:2", false),
+        ("r.example/nginx:1", false), ("abac", false), ("", false),
+    ])
+    func imagesAreSelectedAsDockerDoes(text: String, isSelected: Bool) throws {
+        let target = try #require(Digest(hex: String(repeating: "ab", count: 32)))
+        #expect(ImageSelector(text).matches(name: "docker.io/library/nginx:1", target: target) == isSelected)
+    }
+}
