@@ -56,6 +56,7 @@ TEST = [
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 40, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
     Job("host-upgrade", 15, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
+    Job("docker", 45, "Tests/Docker/run daily_use", FANOTIFY),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
     Job("chart", 90, "scripts/check-chart"),
     Job("install", 15, "scripts/check-install"),
@@ -89,6 +90,8 @@ LONG = [
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")
     ),
     Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
+    Job("docker", 200, "Tests/Docker/run failures own_containerd exports podman", FANOTIFY, downloads=True),
+    Job("podman-peers", 15, "Tests/Docker/peers", ROOT),
     Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
 ]
 
