@@ -130,6 +130,7 @@ let package = Package(
         ours("OCISpec", ["ChunkModel"]),
         ours("ImageFormat", ["ChunkModel"]),
         ours("Gossip", ["ChunkModel"]),
+        ours("NodePlan", ["ChunkModel"]),
         ours("ChunkResolution", ["ChunkModel", "Gossip", deque, heap]),
 
         // System: one external interface each.
@@ -138,6 +139,7 @@ let package = Package(
         ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkModel"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
+        ours("TOMLReading", ["NodePlan", toml]),
         ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),
         ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
@@ -216,7 +218,10 @@ let package = Package(
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
             ]),
 
-        // Snapshotter: the plugins of containerd and the kubelet.
+        // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
+        ours(
+            "Installer", ["CLinux", "Containerd", "LinuxSystem", "NodePlan", "TOMLReading", nioCore, protobuf],
+            exclude: ["Protos"]),
         ours(
             "Snapshotter",
             [
@@ -247,7 +252,9 @@ let package = Package(
         // Programs that a pod puts onto its node need nothing of the host: no loader, no library, so one file serves any
         // distribution.
         executable("chunkgate", ["Gate"], linkerSettings: staticExecutable),
-        executable("chunksnap", ["CNoLocales", "Snapshotter"], linkerSettings: staticExecutable + staticFoundation),
+        executable(
+            "chunksnap", ["CNoLocales", "Installer", "Snapshotter"], linkerSettings: staticExecutable + staticFoundation
+        ),
         executable("chunkd", ["Agent", "CNoLocales", "ControlTool"], linkerSettings: noExports + staticFoundation),
         executable("chunkctl", []),
         executable(
@@ -307,6 +314,7 @@ let package = Package(
                 "ChunkModel", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport",
             ]),
+        tests("InstallerTests", ["Installer", "LinuxSystem", "NodePlan", "TOMLReading", "TestSupport"]),
         tests("IntegrityTests", ["ChunkModel", "Integrity"]),
         tests(
             "IssuerTests",

@@ -1,6 +1,10 @@
+import Installer
 import Snapshotter
 
 @main
 enum Chunksnap {
-    static func main() { SnapshotterCommand.start() }
+    static func main() {
+        if CommandLine.arguments.dropFirst().first == "installer" { InstallerCommand.start() }
+        SnapshotterCommand.start()
+    }
 }

@@ -1,0 +1,65 @@
+/// The output of `containerd config dump`: all tables in force, from files, drop-ins and defaults.
+package struct ContainerdConfig: Equatable, Sendable {
+    /// Limit of a dump, which has about 10 KiB.
+    package static let maxBytes = 1 << 20
+    package static let defaultAddress = "/run/containerd/containerd.sock"
+
+    package let tree: TOML
+
+    package init(_ tree: TOML) { self.tree = tree }
+
+    package func value(_ path: [String]) -> String? { tree[path]?.scalar }
+
+    private func setting(_ path: [String]) -> String? { value(path).flatMap { $0.isEmpty ? nil : $0 } }
+
+    /// Up to version 2, the CRI's images and runtimes share a table. containerd 2.x prints version 3 or later.
+    package var isModern: Bool { value(["version"]).flatMap { Int($0) } ?? 0 >= 3 }
+    package var imagePlugin: [String] {
+        ["plugins", isModern ? "io.containerd.cri.v1.images" : "io.containerd.grpc.v1.cri"]
+    }
+    var runtimePlugin: [String] { isModern ? ["plugins", "io.containerd.cri.v1.runtime"] : imagePlugin }
+    package var images: [String] { isModern ? imagePlugin : imagePlugin + ["containerd"] }
+    package var registry: [String] { imagePlugin + ["registry"] }
+    package var runtimes: [String] { runtimePlugin + ["containerd", "runtimes"] }
+
+    package var snapshotter: String? { setting(images + ["snapshotter"]) }
+    package var root: String? { setting(["root"]) }
+    package var address: String? {
+        setting(["grpc", "address"]) ?? setting(["plugins", "io.containerd.server.v1.grpc", "address"])
+    }
+    package var hostsPath: String? { setting(registry + ["config_path"]) }
+    package var sandboxImage: String? {
+        setting(imagePlugin + (isModern ? ["pinned_images", "sandbox"] : ["sandbox_image"]))
+    }
+    package var discardsLayers: Bool { value(images + ["discard_unpacked_layers"]) == "true" }
+    package var usesSELinux: Bool { value(runtimePlugin + ["enable_selinux"]) != "false" }
+
+    /// Whether it has the deprecated settings that containerd rejects together with `config_path`.
+    package var hasInlineHosts: Bool { !inlineMirrors.isEmpty || !inlineTLS.isEmpty }
+    var inlineMirrors: [String: TOML] { tree[registry + ["mirrors"]]?.entries ?? [:] }
+    var inlineTLS: [String: TOML] { (tree[registry + ["configs"]]?.entries ?? [:]).compactMapValues { $0[["tls"]] } }
+
+    /// The directories in which the CRI looks for `hosts.toml`, in order. From 2.2 on there is a default.
+    package func hostsDirectories(release: ContainerdRelease?) -> [String] {
+        if let hostsPath { return hostsPath.split(separator: ":").map(String.init) }
+        let hasDefault = inlineMirrors.isEmpty && release?.number ?? 0 >= 202
+        return hasDefault ? ["/etc/containerd/certs.d", "/etc/docker/certs.d"] : []
+    }
+}
+
+/// A version of containerd.
+package struct ContainerdRelease: Equatable, Sendable {
+    package let text: String
+    /// The major and minor version: 107, 201.
+    package let number: Int
+
+    /// From `v2.1.4-k3s1`, or the output of `containerd --version`.
+    package init?(_ text: String) {
+        let words = text.words
+        guard let word = words.count > 2 ? words[2] : words.first else { return nil }
+        let numbers = word.split { !$0.isNumber }.prefix(2).compactMap { UInt16($0) }
+        guard numbers.count == 2 else { return nil }
+        self.text = word
+        number = Int(numbers[0]) * 100 + Int(numbers[1])
+    }
+}

@@ -1,0 +1,88 @@
+/// Where the installer keeps things on a node: docs/internals/formats/node.md.
+package struct Paths: Equatable, Sendable {
+    /// HOST_DIR.
+    package let directory: String
+
+    /// Not in /run: after a reboot, containers start before the pod, and it may be one that needs them.
+    package static let units = "/etc/systemd/system"
+    /// What must still be done if the installer is interrupted. A boot does all of it.
+    package static let notes = "/run/chunkgate-host"
+    /// What the running containerd was started with.
+    package static let applied = "/run/chunkd-containerd"
+    package static let registries = "/etc/containerd/certs.d"
+    package static let containerdConfig = "/etc/containerd/config.toml"
+    static let udevRules = "/etc/udev/rules.d/59-chunkd.rules"
+
+    /// In the order of installation: the entry points need a chunksnap that has the installer.
+    package static let programs = ["chunkgate", "chunksnap", "containerd-config", "chunkgate-host"]
+    static let formerPrograms = ["containerd-host", "containerd.sh", "containerd-images", "volumes.sh"]
+    /// What the image has in /usr/share/chunkd.
+    package static let shipped = [Units.gate, Units.snapshotter, Units.driver, Units.watchdog, udevRules.lastComponent]
+
+    package init(directory: String) { self.directory = directory }
+
+    package func program(_ name: String) -> String { "\(directory)/bin/\(name)" }
+    package var settings: String { directory + "/settings" }
+    package var gateOptions: String { directory + "/options" }
+    package var snapshotOptions: String { directory + "/snapshot-options" }
+    package var driverOptions: String { directory + "/csi-options" }
+    package var indexers: String { directory + "/indexers.pem" }
+    /// The settings for containerd's next start.
+    package var containerd: String { directory + "/containerd" }
+    package var trial: String { directory + "/containerd-trial" }
+    package var rejected: String { directory + "/containerd-rejected" }
+    /// Consent to restart containerd, which the removal needs.
+    package var mayRestart: String { directory + "/may-restart" }
+    /// containerd may list images that overlayfs cannot unpack.
+    package var wasDefault: String { directory + "/was-default" }
+    package var hosts: String { directory + "/certs.d" }
+    package var authorities: String { directory + "/authorities" }
+    package var providers: String { directory + "/providers" }
+    /// What the agent's container mounts.
+    package var shared: String { directory + "/node" }
+    package var inlineHosts: String { shared + "/inline.d" }
+
+    package static func unit(_ name: String) -> String { "\(units)/\(name)" }
+    package static func podDropIn(_ unit: String) -> String { "\(units)/\(unit).d/pod.conf" }
+    package static func note(_ name: String) -> String { "\(notes)/\(name)" }
+    /// The unit must take up what is on disk.
+    package static func due(_ unit: String) -> String { note(unit.prefix { $0 != "." } + "-due") }
+    package static func enabling(_ unit: String) -> String {
+        "\(units)/\(unit.hasSuffix(".timer") ? "timers" : "multi-user").target.wants/\(unit)"
+    }
+    /// containerd 1.7 ignores `exports.root`, and tells the kubelet that the images are here.
+    package static func imageLink(root: String) -> String { root + "/io.containerd.snapshotter.v1.chunkd" }
+
+    static let hostInstalls = ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].map {
+        "\($0)/systemd/system/\(Units.gate)"
+    }
+    /// What earlier releases wrote.
+    static let formerUnits = [Units.gate, Units.gate + ".d", Units.remover, Units.lease].map {
+        "/run/systemd/system/\($0)"
+    }
+    static let formerImport = "/etc/containerd/conf.d/chunkd.toml"
+
+    /// All paths whose state the planner needs, apart from those that depend on containerd and the kubelet.
+    package var observed: [String] {
+        let own = [
+            settings, gateOptions, snapshotOptions, driverOptions, containerd, trial, rejected, mayRestart, wasDefault,
+            shared, Self.udevRules, Self.containerdConfig, Self.formerImport, Self.due("systemd"),
+            Self.due("containerd"),
+        ]
+        let units = Units.all.flatMap { [Self.unit($0), Self.podDropIn($0), Self.enabling($0), Self.due($0)] }
+        let dropIns = NodePlatform.all.flatMap { [$0.dropIn, $0.killModeDropIn] }
+        return own + units + dropIns + Self.hostInstalls + Self.formerUnits + Self.formerPrograms.map(program)
+    }
+}
+
+package enum Units {
+    package static let gate = "chunkgate.service"
+    package static let snapshotter = "chunksnap.service"
+    package static let driver = "chunkcsi.service"
+    package static let watchdog = "chunkwatch.service"
+    package static let settler = "chunkd-settle.service"
+    package static let remover = "chunkgate-remove.service"
+    package static let lease = "chunkgate-remove.timer"
+
+    package static let all = [gate, snapshotter, driver, watchdog, settler, remover, lease]
+}

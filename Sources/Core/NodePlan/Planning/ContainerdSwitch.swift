@@ -1,0 +1,243 @@
+import ChunkModel
+
+/// Plans containerd's move to and from chunkd's snapshotter.
+enum ContainerdSwitch {
+    static func isRegistered(_ draft: Draft) -> Bool {
+        draft.node.has(draft.runtime.platform.dropIn) || draft.node.has(draft.paths.containerd)
+    }
+
+    /// The settings that the values ask for; nil for none.
+    static func wished(_ draft: Draft) -> ContainerdSettings? {
+        let wish = draft.wish
+        guard wish.usesSnapshotter else { return nil }
+        return wish.settings(hasClass: wish.hasClass, isDefault: wish.isDefault, hasHosts: wish.hasRegistryAccess)
+    }
+
+    /// Why containerd cannot take these settings.
+    static func obstacle(_ draft: Draft, to settings: ContainerdSettings) -> String? {
+        let runtime = draft.runtime
+        if draft.isLive, runtime.health != .up {
+            return runtime.health == .stopped
+                ? "neither containerd.service, k3s nor RKE2 is running: CRI-O is not supported"
+                : "containerd does not answer, or its CRI plugin has failed"
+        }
+        if !runtime.runsPod { return "the kubelet does not use the containerd of \(runtime.platform.unit)" }
+        if case .failure(let error) = runtime.launch { return error.description }
+        guard runtime.release?.number ?? 0 >= 107 else { return "containerd 1.7 or later is required" }
+        guard let config = runtime.config else { return "containerd cannot print its configuration" }
+        do throws(InstallError) { _ = try Derivation(config, settings) } catch { return error.description }
+        return nil
+    }
+
+    static func plan(_ draft: inout Draft) throws(InstallError) {
+        let wish = draft.wish
+        if wish.mayRestart, !wish.isLeaving { draft.write(draft.paths.mayRestart, "") }
+        guard draft.isLive else { return prepare(&draft) }
+        if Recovery.resolveTrial(&draft) { return }
+        if wish.usesSnapshotter || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
+        if wish.usesSnapshotter, draft.runtime.health == .up { draft.add(.shareSettings) }
+        if draft.runtime.settings?.isDefault == true { draft.add(.keepOnOverlayfs) }
+        if wish.isLeaving { return try giveBack(&draft, hasClass: wish.hasClass) }
+        guard let settings = wished(draft) else {
+            try giveBack(&draft, hasClass: false)
+            if !unregister(&draft) {
+                draft.add(
+                    .say("containers use chunkd's snapshots: containerd keeps the snapshotter until they are gone"))
+            }
+            return
+        }
+        let isServed = draft.node.activeUnits.contains(Units.snapshotter)
+        if let obstacle = obstacle(draft, to: settings) ?? (isServed ? nil : "chunksnap is not running") {
+            forgetIfLost(&draft)
+            return draft.leaveIncomplete("containerd does not use chunkd: \(obstacle)")
+        }
+        try apply(settings, &draft)
+    }
+
+    private static func prepare(_ draft: inout Draft) {
+        guard let settings = wished(draft) else { return }
+        stage(settings, &draft)
+    }
+
+    /// Has containerd use these settings from its next start on.
+    private static func stage(_ settings: ContainerdSettings, _ draft: inout Draft) {
+        guard case .success(let launch) = draft.runtime.launch else { return }
+        let files = UnitFiles(wish: draft.wish, node: draft.node)
+        if settings.isDefault { draft.write(draft.paths.wasDefault, "") }
+        draft.write(draft.paths.containerd, settings.text)
+        draft.link(Paths.imageLink(root: draft.runtime.root), to: settings.stateDirectory)
+        draft.write(Paths.unit(Units.settler), files.settler)
+        draft.write(draft.runtime.platform.dropIn, files.containerd(launch))
+    }
+
+    /// Has containerd start without chunkd.
+    static func unstage(_ draft: inout Draft) {
+        let dropIn = draft.runtime.platform.dropIn
+        // The file is written at each start while the drop-in is in force, and only the drop-in names it.
+        let removal = draft.node.files[dropIn].flatMap(Launch.importedFile).map { Step.remove([$0]) }
+        if let removal { draft.add(removal) }
+        draft.remove(Paths.imageLink(root: draft.runtime.root))
+        draft.removeDropIn(dropIn)
+        prepareRestart(&draft)
+        if let removal { draft.add(removal) }
+    }
+
+    static func prepareRestart(_ draft: inout Draft) {
+        if draft.runtime.killsContainers {
+            draft.write(draft.runtime.platform.killModeDropIn, "[Service]\nKillMode=process\n")
+        }
+        draft.reloadSystemd()
+    }
+
+    private static func runs(with settings: ContainerdSettings, _ runtime: Node.Runtime) -> Bool {
+        guard runtime.settings == settings else { return false }
+        // An earlier release has left inline mirrors in place, which exclude the hosts directory.
+        let derivation = runtime.config.flatMap {
+            try? Derivation($0, settings, canDrop: runtime.platform.embedded == nil)
+        }
+        return derivation?.isTranslated != true || runtime.applied?.hasSuffix(ContainerdSettings.translatedLine) == true
+    }
+
+    private static func apply(_ settings: ContainerdSettings, _ draft: inout Draft) throws(InstallError) {
+        let (runtime, paths) = (draft.runtime, draft.paths)
+        let wasDefault = draft.node.has(paths.wasDefault)
+        // The consent to restart containerd came with the switch to the default.
+        let mayRestart = draft.wish.mayRestart || settings.isDefault || wasDefault
+        if runs(with: settings, runtime) {
+            stage(settings, &draft)
+            draft.reloadSystemd()
+            draft.remove(paths.trial)
+        } else if mayRestart {
+            guard try attempt(settings, &draft) else { return }
+        } else {
+            stage(settings, &draft)
+            draft.reloadSystemd()
+            return draft.leaveIncomplete("restart containerd to apply its new configuration, or set containerd.restart")
+        }
+        draft.remove(paths.rejected, Paths.due("containerd"))
+        if !settings.isDefault { finishGivingBack(&draft) }
+        if needsAdoption(settings, runtime), runs(with: settings, runtime) { draft.add(.adopt(isRequired: false)) }
+    }
+
+    /// Without their layers, images that plain pods have pulled could not be used in the class.
+    static func needsAdoption(_ settings: ContainerdSettings, _ runtime: Node.Runtime) -> Bool {
+        settings.isDefault || settings.hasClass && runtime.config?.discardsLayers == true
+    }
+
+    /// Plans the one restart. False if containerd has rejected the same settings before.
+    private static func attempt(_ settings: ContainerdSettings, _ draft: inout Draft) throws(InstallError) -> Bool {
+        let (runtime, paths) = (draft.runtime, draft.paths)
+        let fingerprint = fingerprint(settings, runtime)
+        guard draft.node.files[paths.rejected]?.lines.first != fingerprint else {
+            let rejection =
+                "containerd did not accept chunkd's settings, and got its previous ones back. Its log is in "
+                + "\(paths.rejected) on the node. Correct the chart's values, or containerd's configuration and restart "
+                + "it. To retry unchanged, delete that file"
+            forgetIfLost(&draft)
+            // A failure stops a rollout, but it must not leave containers or volumes without their agent.
+            guard draft.hasContainers || draft.node.hasVolumes else { throw InstallError(rejection) }
+            draft.leaveIncomplete(rejection)
+            return false
+        }
+        let trial = Trial(
+            fingerprint: fingerprint, instance: runtime.instance, wanted: settings, previous: runtime.settings)
+        draft.write(paths.trial, trial.text)
+        stage(settings, &draft)
+        prepareRestart(&draft)
+        draft.add(.requireQuiet(forgetsOtherwise: !runtime.hasSnapshotter))
+        // Before the restart, so that no creation of a container fails after it.
+        if runtime.settings?.isDefault == true, !settings.isDefault { draft.add(.forget) }
+        draft.add(.restartContainerd(.trying(settings)))
+        if needsAdoption(settings, runtime) { draft.add(.adopt(isRequired: settings.isDefault)) }
+        draft.remove(paths.trial)
+        return true
+    }
+
+    /// FNV-1a of all that decides whether containerd accepts the settings.
+    private static func fingerprint(_ settings: ContainerdSettings, _ runtime: Node.Runtime) -> String {
+        var config = runtime.config?.tree ?? .table([:])
+        // containerd 1.7 lists them in random order.
+        config[["imports"]] = nil
+        let launch: [String] =
+            switch runtime.launch {
+            case .success(.wrapped(let command)): [command]
+            case .success(.imported(let file, _, _)): [file]
+            case .failure: []
+            }
+        let text = ([settings.text, config.document, runtime.release?.text ?? "", chunkdVersion] + launch).joined(
+            separator: "\n")
+        return String(
+            text.utf8.reduce(0xCBF2_9CE4_8422_2325 as UInt64) { ($0 ^ UInt64($1)) &* 0x100_0000_01B3 }, radix: 16)
+    }
+
+    /// containerd may have started without chunkd, after its own configuration changed or the node lost /etc.
+    static func forgetIfLost(_ draft: inout Draft) {
+        if draft.runtime.health == .up, !draft.runtime.hasSnapshotter { draft.add(.forget) }
+    }
+
+    /// Has new containers start on overlayfs. The node is planned again after a restart.
+    static func giveBack(_ draft: inout Draft, hasClass: Bool) throws(InstallError) {
+        let runtime = draft.runtime
+        let staged = draft.node.files[draft.paths.containerd].flatMap(ContainerdSettings.init)
+        guard draft.node.has(draft.paths.wasDefault) || runtime.settings?.isDefault == true else { return }
+        guard runtime.health == .up else {
+            throw InstallError("containerd is not running, so chunkd stays its default")
+        }
+        let settings = draft.wish.settings(hasClass: hasClass, isDefault: false, hasHosts: false)
+        guard runtime.settings?.isDefault != true else {
+            if case .failure(let error) = runtime.launch { throw error }
+            guard try attempt(settings, &draft) else {
+                throw InstallError("containerd did not accept overlayfs as its default: see \(draft.paths.rejected)")
+            }
+            finishGivingBack(&draft)
+            return draft.add(.planAgain)
+        }
+        if staged?.isDefault == true { draft.write(draft.paths.containerd, (runtime.settings ?? settings).text) }
+        draft.remove(draft.paths.trial)
+        finishGivingBack(&draft)
+    }
+
+    /// Images may have been pulled until the restart.
+    private static func finishGivingBack(_ draft: inout Draft) {
+        guard draft.node.has(draft.paths.wasDefault) else { return }
+        draft.add(.forget)
+        draft.remove(draft.paths.wasDefault)
+        draft.add(.say("new containers start on overlayfs"))
+    }
+
+    /// Takes chunkd out of containerd altogether. False while containers have snapshots of chunksnap.
+    static func unregister(_ draft: inout Draft) -> Bool {
+        let (runtime, paths) = (draft.runtime, draft.paths)
+        guard isRegistered(draft) || draft.isDue("containerd") else { return true }
+        guard !draft.hasContainers, !runtime.hasSnapshots, runtime.health != .silent else { return false }
+        let isInUse =
+            runtime.health == .up && runtime.hasSnapshotter && (runtime.applied != nil || draft.isDue("containerd"))
+        let restarts = isInUse && draft.node.has(paths.mayRestart)
+        if restarts { draft.add(.requireQuiet(forgetsOtherwise: false)) }
+        if isInUse { draft.add(.forget, .purge) } else { forgetIfLost(&draft) }
+        draft.remove(paths.trial)
+        unstage(&draft)
+        if restarts { draft.add(.requireQuiet(forgetsOtherwise: false), .restartContainerd(.removal)) }
+        draft.add(.remove([Paths.applied]))
+        draft.disable(Units.settler)
+        draft.remove(Paths.unit(Units.settler), paths.mayRestart, Paths.due("containerd"), paths.containerd)
+        draft.reloadSystemd()
+        return true
+    }
+
+    /// Release 0.1.0 wrote marked lines into the node's file. False if it has none.
+    static func removeMarkedLines(_ draft: inout Draft) -> Bool {
+        draft.remove(Paths.formerImport)
+        let lines = draft.node.files[Paths.containerdConfig]?.lines ?? []
+        guard lines.contains(where: { $0.hasPrefix("# chunkd: begin") }) else { return false }
+        var (kept, isOurs) = ([String](), false)
+        for line in lines {
+            if line.hasPrefix("# chunkd: begin") { isOurs = true }
+            if !isOurs, !line.hasSuffix(" # chunkd") { kept.append(String(line.trimmingPrefix("# chunkd replaces: "))) }
+            if line.hasPrefix("# chunkd: end") { isOurs = false }
+        }
+        draft.note("containerd")
+        draft.add(.edit(Paths.containerdConfig, text: kept.joined(separator: "\n")))
+        return true
+    }
+}

@@ -1,0 +1,131 @@
+/// Plans an installation, an upgrade, or the repair of either.
+enum Installation {
+    static func plan(_ draft: inout Draft) throws(InstallError) {
+        // A node that was never set up has nothing to undo.
+        if draft.wish.isLeaving, !draft.node.isInstalled { return }
+        if let reason = refusal(draft) {
+            throw InstallError("\(reason). Nothing was changed on this node: see docs/install/platforms.md")
+        }
+        let options = try gateOptions(&draft)
+        writeFiles(&draft, gateOptions: options)
+        Services.writeSnapshotter(&draft)
+        Services.writeWatchdog(&draft)
+        if draft.isLive {
+            Services.writeDriver(&draft)
+            draft.reloadSystemd()
+            renewLease(&draft)
+            runGate(&draft, options: options)
+            // After the gate, which makes chunksnap's directory and socket.
+            for unit in [Units.snapshotter, Units.watchdog, Units.driver] where draft.node.has(Paths.enabling(unit)) {
+                draft.run(unit)
+            }
+            draft.add(draft.wish.installsMirror ? .installMirror : .removeMirror)
+        }
+        try ContainerdSwitch.plan(&draft)
+    }
+
+    private static func refusal(_ draft: Draft) -> String? {
+        let node = draft.node
+        if let defect = node.defect { return defect }
+        if node.isInstalled { return nil }
+        // SELinux denies confined containers chunkd's files and mounts. An unknown runtime is assumed to confine them.
+        if node.enforcesSELinux, node.runtime.config?.usesSELinux ?? true {
+            return "SELinux is enforcing for containers, which could not use chunkd's files"
+        }
+        if let unit = Paths.hostInstalls.first(where: node.has) {
+            return "\(unit) exists: this node has a host install of its own"
+        }
+        let version = node.kernel.split { !$0.isNumber }.prefix(2).compactMap { Int($0) }
+        if draft.isLive, version.lexicographicallyPrecedes([5, 12]) { return "Linux 5.12 or later is required" }
+        if let hindrance = node.hindrance { return hindrance }
+        let isNeeded = draft.wish.isDefault || !draft.isLive
+        return isNeeded ? ContainerdSwitch.wished(draft).flatMap { ContainerdSwitch.obstacle(draft, to: $0) } : nil
+    }
+
+    /// Nil if the gate keeps its previous options. Plans the end of a gate that cannot take the new ones.
+    private static func gateOptions(_ draft: inout Draft) throws(InstallError) -> String? {
+        let (wish, node) = (draft.wish, draft.node)
+        guard case .given(let given) = node.release.gateOptions else {
+            guard node.files[wish.paths.gateOptions]?.isEmpty == false else {
+                throw InstallError("error in the configuration: there are no options for the gate")
+            }
+            draft.add(.say("error in the configuration: the gate keeps its previous options"))
+            return nil
+        }
+        // The last one counts.
+        let options =
+            "\(given) --agent-user \(wish.uid):\(wish.gid) --snapshotter-user \(wish.snapshotterUser) "
+            + "--indexers \(wish.paths.indexers) --log-format json"
+        let running = lasting(node.gateCommand)
+        guard !node.gateCommand.isEmpty, running != lasting([wish.paths.program("chunkgate")] + options.words) else {
+            return options
+        }
+        let found = running.joined(separator: " ")
+        draft.add(
+            .say("chunkgate runs with another hostDir, stateDir, runDir or agent.uid (\(found)): it must be restarted"))
+        // With the default snapshotter, this very pod is on chunkd's snapshots.
+        let refusal =
+            "images are in use, so chunkgate is left unchanged: roll back to the old values, or "
+            + (wish.isDefault ? "uninstall first" : "drain and reboot this node")
+        guard !node.busyStateDirectories.contains(running[1]), !node.hasVolumes else { throw InstallError(refusal) }
+        draft.add(.stopGate(otherwise: refusal))
+        draft.node.activeUnits.subtract([Units.gate, Units.snapshotter])
+        return options
+    }
+
+    /// What a gate keeps as long as it runs.
+    private static func lasting(_ command: [String]) -> [String] {
+        [command.first, command.flag("state-dir"), command.flag("run-dir"), command.flag("agent-user")].map { $0 ?? "" }
+    }
+
+    private static func writeFiles(_ draft: inout Draft, gateOptions: String?) {
+        let (paths, files) = (draft.paths, UnitFiles(wish: draft.wish, node: draft.node))
+        let users = ["chunkgate": [Units.gate], "chunksnap": [Units.snapshotter, Units.driver, Units.watchdog]]
+        for name in Paths.programs where draft.node.release.newPrograms.contains(name) {
+            for unit in users[name] ?? [] where draft.node.activeUnits.contains(unit) { draft.note(unit) }
+            draft.add(.installProgram(name))
+        }
+        for name in Paths.formerPrograms { draft.remove(paths.program(name)) }
+        if !draft.node.has(paths.shared) { draft.add(.makeDirectory(paths.shared)) }
+        draft.add(.trustIndexers)
+        if let gateOptions { draft.write(paths.gateOptions, "OPTIONS=\(gateOptions)\n") }
+        draft.write(paths.settings, draft.wish.stored)
+        draft.write(Paths.unit(Units.remover), files.remover)
+        // The timer of an earlier lease would end at once when it is read again with 0 seconds, and at every boot.
+        if draft.wish.leaseSeconds == 0 { draft.disable(Units.lease) }
+        draft.write(Paths.unit(Units.lease), files.lease)
+        // Before the unit, which without it would be taken for a host install.
+        draft.write(Paths.podDropIn(Units.gate), files.gate)
+        draft.write(Paths.podDropIn(Units.snapshotter), files.snapshotter)
+        for path in [Paths.unit(Units.gate), Paths.unit(Units.snapshotter), Paths.udevRules] {
+            draft.write(path, draft.node.release.shipped[path.lastComponent] ?? "")
+        }
+        for path in Paths.formerUnits { draft.remove(path) }
+        draft.enable(Units.gate)
+    }
+
+    private static func renewLease(_ draft: inout Draft) {
+        guard draft.wish.leaseSeconds != 0 else { return }
+        // After a refused removal the timer tries again, whether it was restarted or not. The removal looks at this time.
+        draft.add(.write(Paths.note("lease"), text: ""))
+        draft.enable(Units.lease)
+        draft.add(.restart(Units.lease))
+    }
+
+    private static func runGate(_ draft: inout Draft, options: String?) {
+        if draft.node.activeUnits.contains(Units.gate) {
+            if draft.isDue(Units.gate) {
+                draft.add(.say("upgrading: replacing the worker process; the new one serves the blocked reads"))
+                draft.add(.reload(Units.gate))
+            }
+            if let options, !draft.node.gateCommand.isEmpty, Array(draft.node.gateCommand.dropFirst()) != options.words
+            {
+                draft.add(.say("the values under chunkd.gate changed: reboot this node to apply them (\(options))"))
+            }
+        } else {
+            draft.add(.start(Units.gate))
+        }
+        draft.remove(Paths.due(Units.gate))
+        draft.add(.awaitGate)
+    }
+}

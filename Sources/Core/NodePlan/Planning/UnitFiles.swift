@@ -1,0 +1,138 @@
+/// The drop-ins that make the units of a host install use what is in HOST_DIR, and the units that only nodes have.
+struct UnitFiles {
+    let wish: Wish
+    let node: Node
+
+    private var paths: Paths { wish.paths }
+
+    /// Of all file systems that a directory may be on. Its disk may be marked nofail, and is then not awaited otherwise.
+    private func mounts(_ directory: String) -> String {
+        sequence(first: node.resolved[directory] ?? directory, next: \.parentDirectory).prefix { $0 != "/" }
+            .map { UnitText.mountUnit(of: $0) + " " }.joined()
+    }
+
+    var gate: String {
+        """
+        [Unit]
+        After=\(mounts(wish.stateDirectory))
+        [Service]
+        RuntimeDirectory=
+        ExecStartPre=
+        EnvironmentFile=
+        EnvironmentFile=\(paths.gateOptions)
+        ExecStart=
+        ExecStart=\(paths.program("chunkgate")) $OPTIONS
+
+        """
+    }
+
+    /// The node knows no such user: chunksnap is started as root and becomes it.
+    var snapshotter: String {
+        """
+        [Service]
+        User=
+        Group=
+        StateDirectory=
+        ReadWritePaths=-\(wish.stateDirectory)/snapshotter
+        CapabilityBoundingSet=CAP_SETUID CAP_SETGID CAP_SETPCAP
+        SystemCallFilter=@setuid
+        ExecCondition=
+        EnvironmentFile=
+        EnvironmentFile=\(paths.snapshotOptions)
+        ExecStart=
+        ExecStart=\(paths.program("chunksnap")) $OPTIONS
+
+        """
+    }
+
+    func driver(kubeletDirectory: String) -> String {
+        """
+        [Unit]
+        After=chunkgate.service \(mounts(kubeletDirectory))
+        ConditionPathExists=\(paths.program("chunksnap"))
+        [Service]
+        EnvironmentFile=\(paths.driverOptions)
+        ExecStart=
+        ExecStart=\(paths.program("chunksnap")) --role csi --kubelet-dir ${KUBELET_DIR} $OPTIONS
+
+        """
+    }
+
+    func watchdog(options: [String]) -> String {
+        """
+        [Unit]
+        After=\(mounts(paths.directory))
+        ConditionPathExists=\(paths.program("chunksnap"))
+        [Service]
+        ExecStart=
+        ExecStart=\(paths.program("chunksnap")) watch \(options.joined(separator: " "))
+
+        """
+    }
+
+    var remover: String {
+        """
+        [Unit]
+        Description=Removes chunkgate, which no pod of this node has asked for any more
+        [Service]
+        Type=oneshot
+        ExecStart=/bin/sh \(paths.program("chunkgate-host")) remove \(paths.settings)
+
+        """
+    }
+
+    var lease: String {
+        """
+        [Unit]
+        Description=Lease of chunkgate: a pod renews it
+        [Timer]
+        OnActiveSec=\(wish.leaseSeconds)
+        OnUnitInactiveSec=\(min(wish.leaseSeconds, 300))
+        AccuracySec=1s
+        [Install]
+        WantedBy=timers.target
+
+        """
+    }
+
+    /// It is not ordered after k3s, whose start ends only when its kubelet runs.
+    var settler: String {
+        """
+        [Unit]
+        Description=Adopts images for chunkd after a start of containerd, or takes chunkd out if containerd fails
+        After=containerd.service chunksnap.service
+        Before=kubelet.service
+        StartLimitIntervalSec=0
+        [Service]
+        Type=oneshot
+        ExecStart=/bin/sh \(paths.program("chunkgate-host")) settle \(paths.settings)
+        TimeoutStartSec=10min
+        Restart=on-abort
+        RestartSec=5s
+        Environment=LIBDISPATCH_LOG=NO
+
+        """
+    }
+
+    func containerd(_ launch: Launch) -> String {
+        let entry = "/bin/sh \(paths.program("containerd-config"))"
+        let (order, service) =
+            switch launch {
+            case .wrapped(let command): ("", "ExecStart=\nExecStart=\(entry) run \(paths.containerd) \(command)")
+            case .imported(let file, let program, let config):
+                (
+                    "After=chunksnap.service chunkwatch.service\n",
+                    "ExecStartPre=-\(entry) import \(paths.containerd) \(file) \(program) -c \(config)"
+                )
+            }
+        return """
+            # Written by chunkd's chart, and removed with it. containerd's configuration files are not changed.
+            [Unit]
+            RequiresMountsFor=\(paths.directory)
+            Wants=\(Units.settler)
+            \(order)[Service]
+            \(service)
+
+            """
+    }
+}

@@ -1,0 +1,112 @@
+/// What the node is to become: the chart's environment variables, or the part of them that HOST_DIR/settings keeps.
+package struct Wish: Equatable, Sendable {
+    package enum Action: Equatable, Sendable {
+        /// In the chart's pod.
+        case install
+        /// In a node image's build: files only.
+        case prepareImage
+        /// On the node, after each start of containerd.
+        case settle
+        /// On the node. The timer tries again later, an administrator is told why not.
+        case remove(byTimer: Bool)
+    }
+
+    package var action: Action
+    package let paths: Paths
+    package let stateDirectory: String
+    package let runDirectory: String
+    package let snapshotterSocket: String
+    package let controlSocket: String
+    package let uid: UInt32
+    package let gid: UInt32
+    package let leaseSeconds: Int
+    package let removesState: Bool
+    package let hasClass: Bool
+    package let isDefault: Bool
+    package let mayRestart: Bool
+    package let hasRegistryAccess: Bool
+    package let installsMirror: Bool
+    package let isLeaving: Bool
+    package let hasDriver: Bool
+    package let progressSeconds: Int
+    package let kubeletDirectory: String?
+
+    /// After `helm uninstall` has prepared the node, nothing is gained by waiting.
+    package static let leavingLeaseSeconds = 20
+
+    package init(_ action: Action, variables: [String: String]) throws(InstallError) {
+        let given = variables.filter { !$0.value.isEmpty }
+        func path(_ name: String, _ standard: String) throws(InstallError) -> String {
+            try Self.check(path: given[name] ?? standard, name)
+        }
+        func flag(_ name: String, _ standard: Bool = false) throws(InstallError) -> Bool {
+            guard let text = given[name] else { return standard }
+            guard let value = Bool(text) else { throw InstallError("\(name)=\(text): expected true or false") }
+            return value
+        }
+        func number(_ name: String, _ standard: Int) throws(InstallError) -> Int {
+            guard let text = given[name] else { return standard }
+            guard let value = UInt32(text) else { throw InstallError("\(name)=\(text): expected a number") }
+            return Int(value)
+        }
+        self.action = action
+        paths = Paths(directory: try path("HOST_DIR", "/opt/chunkd"))
+        stateDirectory = try path("STATE_DIR", "/var/lib/chunkd")
+        runDirectory = try path("RUN_DIR", "/run/chunkd")
+        snapshotterSocket = try path("SNAPSHOTTER_SOCKET", runDirectory + "/snapshotter.sock")
+        controlSocket = given["CONTROL_SOCKET"] ?? runDirectory + "/control.sock"
+        let user = given["AGENT_USER"] ?? "64710:64710"
+        let ids = user.split(separator: ":", omittingEmptySubsequences: false).map { UInt32($0) }
+        guard ids.count == 2, let uid = ids[0], let gid = ids[1], uid < UInt32.max - 1 else {
+            throw InstallError("AGENT_USER=\(user): expected UID:GID")
+        }
+        (self.uid, self.gid) = (uid, gid)
+        // A node image is prepared for the chart's containerd.defaultSnapshotter=true.
+        isDefault = try flag("CONTAINERD_DEFAULT", action == .prepareImage)
+        removesState = try flag("REMOVE_STATE", true)
+        hasClass = try flag("CONTAINERD_REGISTER")
+        mayRestart = try flag("CONTAINERD_RESTART", isDefault)
+        hasRegistryAccess = try flag("CONTAINERD_REGISTRY_ACCESS", isDefault && action == .prepareImage)
+        installsMirror = try flag("CONTAINERD_MIRROR")
+        isLeaving = try flag("LEAVING")
+        hasDriver = try flag("CSI")
+        progressSeconds = try number("CSI_PROGRESS_SECONDS", 60)
+        kubeletDirectory = given["KUBELET_DIR"]
+        let lease = try number("LEASE_SECONDS", action == .prepareImage ? 0 : 3600)
+        leaseSeconds = isLeaving && lease != 0 ? Self.leavingLeaseSeconds : lease
+    }
+
+    /// Paths that are removed or written as root: only plain absolute ones, never a top directory.
+    @discardableResult
+    static func check(path: String, _ name: String) throws(InstallError) -> String {
+        let parts = path.split(separator: "/")
+        guard path.hasPrefix("/"), !path.hasSuffix("/"), path.consists(ofLettersDigitsOr: "._/-+"),
+            !parts.contains(".."), parts.count(where: { $0 != "." }) >= 2
+        else { throw InstallError("\(name)=\(path): not a plain absolute path below a directory") }
+        return path
+    }
+
+    package var usesSnapshotter: Bool { isDefault || hasClass }
+
+    /// chunksnap has the number after chunkd's, and chunkd's group.
+    var snapshotterUser: String { "\(uid + 1):\(gid)" }
+
+    func settings(hasClass: Bool, isDefault: Bool, hasHosts: Bool) -> ContainerdSettings {
+        ContainerdSettings(
+            socket: snapshotterSocket, stateDirectory: stateDirectory, hasClass: hasClass, isDefault: isDefault,
+            hostsDirectory: hasHosts ? paths.hosts : "")
+    }
+
+    /// The text of HOST_DIR/settings.
+    var stored: String {
+        """
+        HOST_DIR=\(paths.directory)
+        STATE_DIR=\(stateDirectory)
+        RUN_DIR=\(runDirectory)
+        LEASE_SECONDS=\(leaseSeconds)
+        REMOVE_STATE=\(removesState)
+        SNAPSHOTTER_SOCKET=\(snapshotterSocket)
+
+        """
+    }
+}

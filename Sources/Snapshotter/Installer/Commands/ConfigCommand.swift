@@ -1,0 +1,92 @@
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+internal import TOMLReading
+
+/// What the entry point `containerd-config` does. The node's own files are never edited: the configuration with chunkd is
+/// derived again at every start of containerd.
+struct ConfigCommand {
+    private let files = NodeFiles(root: "")
+    private let applied = Environment.all["CONTAINERD_APPLIED"] ?? Paths.applied
+
+    /// False for an invalid command line.
+    func run(_ verb: String, _ words: [String]) throws -> Bool {
+        switch (verb, words.count) {
+        case ("dump", 1...): print(try files.dump(words), terminator: "")
+        case ("get", 2): print(Self.setting(words[1], of: try config(read(words[0]))) ?? "")
+        case ("derive", 2):
+            let derivation = try Derivation(config(read(words[0])), settings(read(words[1])))
+            print(Derivation.header + derivation.config.document, terminator: "")
+        case ("prepare", 2...): try prepare(read(words[0]), importing: nil, command: Array(words[1...]))
+        case ("import", 3...): try prepare(read(words[0]), importing: words[1], command: Array(words[2...]))
+        default: return false
+        }
+        return true
+    }
+
+    private func read(_ path: String) throws -> String {
+        let file = path == "-" ? File(owning: dup(STDIN_FILENO)) : try File(path: path, flags: O_RDONLY)
+        return String(decoding: try file.readToEnd(limit: ContainerdConfig.maxBytes, path: path), as: UTF8.self)
+    }
+
+    private func config(_ dump: String) throws -> ContainerdConfig { ContainerdConfig(try TOML(parsing: dump)) }
+
+    private func settings(_ text: String) throws -> ContainerdSettings {
+        guard let settings = ContainerdSettings(text: text) else {
+            throw InstallError(
+                "expected the settings SOCKET, STATE_DIR, HOSTS_DIR, and CLASS and DEFAULT as true or false")
+        }
+        return settings
+    }
+
+    private static func setting(_ name: String, of config: ContainerdConfig) -> String? {
+        let settings = [
+            "snapshotter": config.snapshotter, "root": config.root, "hosts": config.hostsPath,
+            "sandbox": config.sandboxImage,
+            "address": config.address ?? ContainerdConfig.defaultAddress, "discard": "\(config.discardsLayers)",
+            "selinux": "\(config.usesSELinux)", "legacy": "\(config.hasInlineHosts)",
+        ]
+        return settings[name] ?? nil
+    }
+
+    /// Writes the files for one start. containerd parses the result first: if it exited on it, the node would be down.
+    private func prepare(_ text: String, importing file: String?, command: [String]) throws {
+        let (settings, dump) = (try settings(text), try files.dump(command))
+        let node = try config(dump)
+        let derivation = try Derivation(node, settings, canDrop: file == nil)
+        // The files may hold passwords of registries.
+        try files.makeDirectory(applied, mode: 0o700)
+        try files.write(applied + "/node.toml", dump, mode: 0o600)
+        if let file {
+            let changes = derivation.changes.merging(.table(["version": .literal("3")]))
+            try files.write(file, Derivation.header + changes.document, mode: 0o600)
+            try files.write(applied + "/config.toml", files.dump(command), mode: 0o600)
+        } else {
+            try files.write(applied + "/config.toml", Derivation.header + derivation.config.document, mode: 0o600)
+            _ = try files.dump(Self.withoutConfig(command) + ["--config", applied + "/config.toml"])
+        }
+        try linkHosts(settings.hostsDirectory, node, isTranslated: derivation.isTranslated, program: command[0])
+        let suffix = derivation.isTranslated ? ContainerdSettings.translatedLine : ""
+        try files.write(applied + "/settings", settings.text + suffix, mode: 0o600)
+    }
+
+    private static func withoutConfig(_ command: [String]) -> [String] {
+        let names = ["-c", "-config", "--config"]
+        return zip([""] + command, command).filter { previous, word in
+            !names.contains(previous) && !names.contains(String(word.prefix { $0 != "=" }))
+        }.map(\.1)
+    }
+
+    /// Until a pod has made the hosts directory, as on a node from a node image, it stands for the node's own.
+    private func linkHosts(_ path: String, _ node: ContainerdConfig, isTranslated: Bool, program: String) throws {
+        guard !path.isEmpty, files.linkTarget(path) != nil || !files.exists(path) else { return }
+        if isTranslated, let inline = InlineHosts(node) {
+            let directory = Paths(directory: path.parentDirectory).inlineHosts
+            try files.update(directory, to: inline)
+            return try files.link(path, to: directory)
+        }
+        let own = node.hostsDirectories(release: ContainerdRelease(try files.run([program, "--version"]).output))
+        guard let target = own.first(where: files.exists) ?? own.first else { return try files.remove(path) }
+        if target != path { try files.link(path, to: target) }
+    }
+}

@@ -1,0 +1,147 @@
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+
+/// The container `gate`: it keeps the node as wished for as long as the pod lives.
+struct Supervisor {
+    let machine: HostMachine
+    /// Between two looks at a node on which nothing seems to change.
+    let seconds: Int
+
+    /// Tells the agent's container that the node is as wished.
+    private static let marker = "/run/chunkd-doctor/installed"
+    /// `helm uninstall` waits for it.
+    private static let left = "/tmp/left"
+    /// Between two messages about a node that is never quiet.
+    private static let complaintSeconds = 300
+
+    private var log: InstallLog { machine.log }
+    private let pod = NodeFiles(root: "")
+
+    func run() async throws {
+        if machine.wish.isLeaving { return try await leave() }
+        try serveNode()
+        while true {
+            let authority = FileStamp(path: HostMachine.indexerAuthority)
+            // The issuer publishes its CA certificate shortly after the first install.
+            let isTrusting =
+                !pod.exists(HostMachine.indexerAuthority.parentDirectory)
+                || pod.read(HostMachine.indexerAuthority)?.isEmpty == false
+            let outcome = await converge()
+            mark(outcome == .done && isTrusting)
+            let socket = machine.files.local(machine.runtime.address)
+            let (containerd, end) = (
+                FileStamp(path: socket), Monotonic.now.adding(milliseconds: (outcome == nil ? 5 : seconds) * 1000)
+            )
+            while Monotonic.now < end, FileStamp(path: HostMachine.indexerAuthority) == authority {
+                try await Task.sleep(for: .milliseconds(isTrusting ? 1000 : 200))
+                guard FileStamp(path: socket) != containerd else { continue }
+                mark(false)
+                break
+            }
+        }
+    }
+
+    private func mark(_ isInstalled: Bool) {
+        guard pod.exists(Self.marker.parentDirectory), pod.exists(Self.marker) != isInstalled else { return }
+        do { try isInstalled ? pod.write(Self.marker, "") : pod.remove(Self.marker) } catch { log.sayOnce("\(error)") }
+    }
+
+    /// Runs the installer until it no longer waits for a quiet node. Nil after an error that may pass.
+    private func converge() async -> Plan.Outcome? {
+        let start = Monotonic.now
+        var complaints = 0
+        do {
+            while true {
+                switch try await machine.run() {
+                case .finished(.failed(let reason)):
+                    mark(false)
+                    InstallLog.fail(reason)
+                case .finished(let outcome): return outcome
+                case .waiting(let reason):
+                    mark(false)
+                    let waited = Monotonic.now.milliseconds(since: start) / 1000
+                    if waited >= complaints * Self.complaintSeconds {
+                        let advice =
+                            waited < Self.complaintSeconds
+                            ? "" : ". It has not been quiet for \(waited / 60) minutes: cordon the node"
+                        log.say("waiting to restart containerd: \(reason)\(advice)")
+                        complaints += 1
+                    }
+                    // The next run also renews the lease.
+                    let end = Monotonic.now.adding(milliseconds: seconds * 1000)
+                    repeat {
+                        try await Task.sleep(for: .milliseconds(waited < 60 ? 200 : 1000))
+                    } while await machine.reasonToWait() != nil && Monotonic.now < end
+                }
+            }
+        } catch {
+            log.say("\(error); trying again")
+            return nil
+        }
+    }
+
+    /// Runs the node's checks and credential providers for the agent, which cannot see the node.
+    private func serveNode() throws {
+        let command = machine.shipment.command(["serve-node", machine.files.root])
+        try LinuxSystem.Thread.start("serve-node") {
+            for attempt in 1... {
+                let status = (try? Program.start(command)).map { Program.reap($0) }
+                InstallLog().say("chunkctl serve-node has ended with status \(status ?? -1): starting it again")
+                usleep(useconds_t(min(attempt * attempt, 150) * 200_000))
+            }
+        }.detach()
+    }
+
+    /// Returns containerd to overlayfs, and completes the images in use. The node removes the rest when the lease is over
+    /// and its containers are gone.
+    private func leave() async throws {
+        if machine.files.exists(Paths.podDropIn(Units.gate)) {
+            try serveNode()
+            if machine.wish.leaseSeconds != 0 { try keepLease() }
+            while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
+            while true {
+                do {
+                    try completeImages()
+                    break
+                } catch { log.sayOnce("\(error)") }
+                try await Task.sleep(for: .milliseconds(500))
+            }
+            log.say("the images in use are complete")
+        }
+        try pod.write(Self.left, "")
+        while true { try await Task.sleep(for: .seconds(3600)) }
+    }
+
+    private func keepLease() throws {
+        let files = machine.files
+        try LinuxSystem.Thread.start("lease") {
+            while true {
+                utimes(files.local(Paths.note("lease")), nil)
+                try? Systemd(files).run(.restart, Units.lease)
+                sleep(UInt32(Wish.leavingLeaseSeconds / 4))
+            }
+        }.detach()
+    }
+
+    private struct Listing: Decodable {
+        struct Image: Decodable {
+            struct Blob: Decodable { let residentChunks: Int, chunks: Int }
+            let manifestDigest: String
+            let mounted: Bool
+            let blobs: [Blob]
+        }
+        let images: [Image]
+    }
+
+    /// Downloads what the mounted images lack, so that running containers no longer need the agent.
+    private func completeImages() throws {
+        let json = try machine.shipment.chunkctl("images", "-o", "json").result(of: "chunkctl images")
+        for image in try JSONDecoder().decode(Listing.self, from: Data(json.utf8)).images
+        where image.mounted && image.blobs.contains(where: { $0.residentChunks < $0.chunks }) {
+            log.say("completing image \(image.manifestDigest)")
+            _ = try machine.shipment.chunkctl("prefetch", image.manifestDigest, seconds: 86400).result(
+                of: "chunkctl prefetch")
+        }
+    }
+}

@@ -1,0 +1,280 @@
+internal import Containerd
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+
+/// The real node: it is read, and the steps of plans are performed on it.
+final class HostMachine: Machine {
+    let wish: Wish
+    let files: NodeFiles
+    let shipment: Shipment
+    let log = InstallLog()
+    /// As last observed.
+    private(set) var runtime = Node.Runtime()
+
+    /// The chart's volume with the CA of its indexers.
+    static let indexerAuthority = "/run/indexers/ca.crt"
+    /// Limit of waiting for another installer, which may be adopting images.
+    private static let lockSeconds = 900
+
+    private let observer: NodeObserver
+    private let runtimeObserver: RuntimeObserver
+    private let podUID: String?
+    /// The images of this pod's containers, once containerd has shown them.
+    private var ownImages: Set<String> = []
+    private var adoptionFailure: (instance: String, reason: String)?
+    private var keptImages: Set<String> = []
+    private var shared: (config: ContainerdConfig?, until: Monotonic)?
+    private var hasInstalledMirror = false
+
+    init(_ wish: Wish, root: String, variables: [String: String]) {
+        self.wish = wish
+        files = NodeFiles(root: root)
+        shipment = Shipment(configuration: variables["CHUNKD_CONFIG"])
+        observer = NodeObserver(wish: wish, files: files)
+        runtimeObserver = RuntimeObserver(files)
+        podUID = variables["POD_UID"]
+    }
+
+    var client: ContainerdClient { ContainerdClient(socket: files.local(runtime.address), timeout: .seconds(300)) }
+
+    /// Converges while no other installer does: a pod's, the removal and the settler take turns.
+    func run() async throws -> Ending {
+        // A directory that exists, so that a refused node stays unchanged.
+        let lock = try? Directory.open(files.local("/run/systemd/system"))
+        defer { withExtendedLifetime(lock) {} }
+        try await poll(seconds: Self.lockSeconds, "another installer is still at work on this node") {
+            lock.map { (try? $0.lock()) != nil } ?? true
+        }
+        return try await converge(to: wish)
+    }
+
+    private func poll(seconds: Int, _ failure: @autoclosure () -> String, until isDone: () throws -> Bool) async throws
+    {
+        let deadline = Monotonic.now.adding(milliseconds: seconds * 1000)
+        var pause = 5
+        while try !isDone() {
+            guard Monotonic.now < deadline else { throw InstallError(failure()) }
+            try await Task.sleep(for: .milliseconds(pause))
+            pause = min(pause + 2, 200)
+        }
+    }
+
+    // MARK: - Reading
+
+    func observe() async throws -> Node {
+        var node = observer.observeFiles()
+        guard node.defect == nil else { return node }
+        if [.install, .prepareImage].contains(wish.action) {
+            node.release = try shipment.release(for: wish.paths, on: files)
+        }
+        if wish.action == .prepareImage {
+            node.runtime = runtimeObserver.observeFiles()
+        } else {
+            try await observeRuntime(isOnTrial: node.has(wish.paths.trial))
+            node.runtime = runtime
+            try observer.observeProcesses(&node)
+        }
+        observer.observeImageLink(&node)
+        return node
+    }
+
+    private func observeRuntime(after former: String? = nil, isOnTrial: Bool) async throws {
+        runtime = try await runtimeObserver.observe(after: former, isOnTrial: isOnTrial)
+        guard runtime.health == .up else { return }
+        if adoptionFailure?.instance == runtime.instance { runtime.adoptionFailure = adoptionFailure?.reason }
+        if let podUID, ownImages.isEmpty {
+            let own = try await client.containers().filter { $0.labels["io.kubernetes.pod.uid"] == podUID }
+            ownImages = Set(own.map(\.image))
+            runtime.runsPod = !own.isEmpty
+        }
+        if runtime.hasSnapshotter, !wish.usesSnapshotter, wish.action != .settle {
+            // What cannot be known may be in use.
+            runtime.hasSnapshots = (try? await Snapshots(client: client).areInUse()) ?? true
+        }
+    }
+
+    /// Why containerd must not be restarted now.
+    func reasonToWait() async -> String? {
+        let socket = try? File(naming: files.local(runtime.address)).modificationSeconds()
+        do { return try await Activity(of: client, startedAt: socket ?? 0).reasonToWait } catch {
+            return "containerd does not say what it is doing: \(error)"
+        }
+    }
+
+    // MARK: - Changing
+
+    func perform(_ step: Step) async throws -> Continuation {
+        let mirror = MirrorFiles(paths: wish.paths, files: files, log: log)
+        switch step {
+        case .write(let path, let text): try files.write(path, text)
+        case .edit(let path, let text): try EditedFile(files.local(path)).write(Array(text.utf8), mode: 0o644)
+        case .link(let path, let target): try files.link(path, to: target)
+        case .makeDirectory(let path): try files.makeDirectory(path)
+        case .remove(let paths): try paths.forEach(files.remove)
+        case .removeIfEmpty(let path): files.removeIfEmpty(path)
+        case .installProgram(let name): try shipment.install(name, at: wish.paths.program(name), on: files)
+        case .reloadSystemd: try Systemd(files).reload()
+        case .start(let unit): try Systemd(files).run(.start, unit)
+        case .restart(let unit): try restart(unit)
+        case .reload(let unit): try Systemd(files).run(.reload, unit)
+        case .stop(let unit): try stop(unit)
+        case .stopGate(let refusal): try await stopGate(otherwise: refusal)
+        case .awaitGate: try await awaitGate()
+        case .requireQuiet(let forgets): return try await requireQuiet(forgetsOtherwise: forgets)
+        case .restartContainerd(let purpose): return try await restartContainerd(purpose)
+        case .recordRejection(let fingerprint): recordRejection(fingerprint)
+        case .adopt(let isRequired): return await adopt(isRequired: isRequired)
+        case .keepOnOverlayfs: await keepOnOverlayfs()
+        case .forget: try await forget()
+        case .purge: try await Snapshots(client: client).purge()
+        case .trustIndexers: try trustIndexers()
+        case .shareSettings: try shareSettings()
+        case .installMirror:
+            if !hasInstalledMirror { try mirror.install(shipment) }
+            hasInstalledMirror = true
+            try mirror.copyAuthorities()
+        case .removeMirror: try mirror.remove()
+        case .say(let text): log.sayOnce(text)
+        case .planAgain: return .planAgain
+        }
+        return .next
+    }
+
+    private func restart(_ unit: String) throws {
+        let systemd = try Systemd(files)
+        // A timer may be started only five times in ten seconds.
+        try systemd.resetFailed(unit)
+        try systemd.run(.restart, unit)
+    }
+
+    private func stop(_ unit: String) throws {
+        let systemd = try Systemd(files)
+        try systemd.run(.stop, unit)
+        try systemd.resetFailed(unit)
+    }
+
+    private func stopGate(otherwise refusal: String) async throws {
+        // A start of chunksnap would start the gate again.
+        try stop(Units.snapshotter)
+        try Systemd(files).terminate(Units.gate)
+        do {
+            try await poll(seconds: 30, refusal) { try Systemd(files).mainPID(of: Units.gate) == nil }
+        } catch {
+            if files.exists(Paths.enabling(Units.snapshotter)) { try Systemd(files).run(.start, Units.snapshotter) }
+            throw error
+        }
+        try Systemd(files).resetFailed(Units.gate)
+    }
+
+    private func awaitGate() async throws {
+        let failure = { [files] in
+            "chunkgate is not listening after 60 s. Its log:\n"
+                + files.journal(of: Units.gate, lines: 10).joined(separator: "\n")
+        }
+        // The last socket that it makes.
+        try await poll(seconds: 60, failure()) { files.kind(wish.runDirectory + "/snapshots.sock") == S_IFSOCK }
+    }
+
+    private func requireQuiet(forgetsOtherwise: Bool) async throws -> Continuation {
+        var reason = await reasonToWait()
+        if reason == nil {
+            // The kubelet may be between two calls for one pod.
+            try await Task.sleep(for: .milliseconds(100))
+            reason = await reasonToWait()
+        }
+        guard let reason else { return .next }
+        if forgetsOtherwise { try await forget() }
+        return .wait(reason)
+    }
+
+    private func restartContainerd(_ purpose: Step.Purpose) async throws -> Continuation {
+        log.say("restarting containerd; running containers continue")
+        let unit = runtime.platform.unit
+        do {
+            let systemd = try Systemd(files)
+            try systemd.resetFailed(unit)
+            // The start of k3s ends long after containerd's, and images must be adopted meanwhile.
+            try systemd.run(.restart, unit, waits: false)
+        } catch  where purpose == .removal {
+            throw InstallError("containerd did not restart without chunkd: \(error)")
+        }
+        try await observeRuntime(after: runtime.instance, isOnTrial: true)
+        switch purpose {
+        case .trying(let settings): return runtime.health == .up && runtime.settings == settings ? .next : .planAgain
+        case .rollback where runtime.health != .up:
+            log.say("containerd does not start with its previous settings either: see journalctl -u \(unit)")
+        case .removal where runtime.health != .up:
+            throw InstallError("containerd did not restart without chunkd: see journalctl -u \(unit)")
+        case .rollback, .removal: break
+        }
+        return .next
+    }
+
+    /// The log outlives the container's, and the journal's later lines. A full disk must not prevent the rollback.
+    private func recordRejection(_ fingerprint: String) {
+        let journal = files.journal(of: runtime.platform.unit, lines: 200).filter { !$0.contains("level=info") }
+        let text = (journal.suffix(20) + [runtime.adoptionFailure ?? ""]).joined(separator: "\n")
+        try? files.write(wish.paths.rejected, "\(fingerprint)\n\(text)", mode: 0o600)
+        log.say("containerd does not work with the new settings:\n\(text)")
+    }
+
+    /// The images without which this pod cannot start.
+    private var vitalImages: Set<String> { ownImages.union([runtime.config?.sandboxImage].compactMap(\.self)) }
+
+    private func adopt(isRequired: Bool) async -> Continuation {
+        let adoption = Adoption(client: client, files: files, from: "overlayfs", to: "chunkd")
+        do {
+            if isRequired {
+                try await Snapshots(client: ContainerdClient(socket: files.local(runtime.address))).awaitAnswer()
+            }
+            let failures = try await adoption.adoptAll(vital: vitalImages, log: log)
+            if let failure = failures.first(where: \.isVital) { throw InstallError(failure.reason) }
+            if let failure = failures.first {
+                log.sayOnce("\(failures.count) images were not adopted, trying again in a minute: \(failure.reason)")
+            }
+        } catch {
+            let reason = "chunksnap could not adopt the node's images: \(error)"
+            log.sayOnce(reason)
+            // Once containers run on chunksnap, the agent must run, whatever happens to a single image.
+            guard isRequired else { return .next }
+            adoptionFailure = (runtime.instance, reason)
+            return .planAgain
+        }
+        return .next
+    }
+
+    /// containerd may start without chunkd one day, and this pod must then start to repair that.
+    private func keepOnOverlayfs() async {
+        do {
+            let vital = try await client.images().filter { ImageName.isAmong(vitalImages, $0.name) }
+            let targets = Set(vital.map(\.target.digest))
+            guard !targets.isSubset(of: keptImages) else { return }
+            let images = try await client.storedImages().filter { targets.contains($0.target) && !$0.worksOnOverlayfs }
+            try await Adoption(client: client, files: files, from: "chunkd", to: "overlayfs").adopt(images)
+            keptImages = targets
+        } catch { log.sayOnce("chunkd's image or the sandbox image is not on overlayfs: \(error)") }
+    }
+
+    private func forget() async throws {
+        guard try await client.blobs().contains(where: { $0.labels[StoredImage.snapshotLabel + "chunkd"] != nil }),
+            try await !client.forget().isEmpty
+        else { return }
+        log.say("removed the records of images that overlayfs cannot unpack; running containers keep their files")
+    }
+
+    /// The node's own list, and the chart's CA. The gate reads the file at each use.
+    private func trustIndexers() throws {
+        let own = files.read("/etc/chunkd/indexers.pem").map { $0 + [UInt8(ascii: "\n")] } ?? []
+        try files.update(wish.paths.indexers, own + (NodeFiles(root: "").read(Self.indexerAuthority) ?? []))
+    }
+
+    private func shareSettings() throws {
+        // A run that waits for a quiet moment must not miss it over this.
+        if let shared, shared.config == runtime.config, Monotonic.now < shared.until { return }
+        let kubelet = try observer.kubelet(of: runtime.platform, Systemd(files))
+        try SharedSettings(wish: wish, files: files, shipment: shipment, runtime: runtime, log: log)
+            .update(containerd: runtimeObserver.pid, kubelet: kubelet)
+        shared = (runtime.config, Monotonic.now.adding(milliseconds: 30_000))
+    }
+}

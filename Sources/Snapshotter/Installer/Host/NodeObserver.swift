@@ -1,0 +1,94 @@
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+
+/// Reads a node into a value, apart from its containerd. It changes nothing.
+struct NodeObserver {
+    let wish: Wish
+    let files: NodeFiles
+
+    /// ST_NOEXEC of statvfs(3).
+    private static let noExecution: UInt = 8
+
+    private func look(_ path: String, _ node: inout Node) {
+        if files.exists(path) { node.files[path] = files.text(path) ?? "" }
+    }
+
+    func observeFiles() -> Node {
+        var node = Node()
+        for path in wish.paths.observed { look(path, &node) }
+        for path in [wish.stateDirectory, wish.paths.directory] { node.resolved[path] = files.resolved(path) }
+        node.kernel = HostSystem.release
+        node.enforcesSELinux = files.text("/sys/fs/selinux/enforce")?.words == ["1"]
+        node.hindrance = hindrance
+        let lease = try? File(path: files.local(Paths.note("lease")), flags: O_RDONLY).modificationSeconds()
+        node.leaseAge = lease.map { Int(WallClock.seconds) - $0 }
+        if files.kind("/bin/sh") == nil { node.defect = "this node has no shell" }
+        if wish.action != .prepareImage, files.kind("/run/systemd/system") == nil {
+            node.defect = "this node is not run by systemd, which chunkgate needs to outlive its pod"
+        }
+        return node
+    }
+
+    private var hindrance: String? {
+        for path in [wish.paths.directory, Paths.units] {
+            let existing =
+                sequence(first: path, next: \.parentDirectory).first { $0 == "/" || files.kind($0) != nil } ?? "/"
+            let cure = path == Paths.units ? "" : "; gate.hostDir selects another location for programs"
+            if access(files.local(existing), W_OK) != 0 { return "\(existing) is read-only\(cure)" }
+            var status = statvfs()
+            if !cure.isEmpty, statvfs(files.local(existing), &status) == 0, status.f_flag & Self.noExecution != 0 {
+                return "\(existing) is mounted with noexec\(cure)"
+            }
+        }
+        return nil
+    }
+
+    /// Adds units, processes and mounts, and the paths that depend on them and on `node.runtime`.
+    func observeProcesses(_ node: inout Node) throws {
+        let systemd = try Systemd(files)
+        for unit in Units.all where node.has(Paths.unit(unit)) || unit == Units.gate {
+            if try systemd.isActive(unit) { node.activeUnits.insert(unit) }
+        }
+        if node.activeUnits.contains(Units.gate), let pid = try systemd.mainPID(of: Units.gate) {
+            node.gateCommand = files.strings(of: pid, "cmdline")
+        }
+        node.kubeletCommand = try kubelet(of: node.runtime.platform, systemd).map { files.strings(of: $0, "cmdline") }
+        let mounts = try readProcFile(files.root + "/proc/1/mounts", limit: 256 << 20)
+        let overlays = String(decoding: mounts, as: UTF8.self).lines.filter { $0.hasPrefix("overlay ") }
+        for directory in [wish.stateDirectory, node.gateCommand.flag("state-dir") ?? wish.stateDirectory] {
+            // Mount tables have no symbolic links.
+            let path = files.resolved(directory) + "/"
+            if overlays.contains(where: { strstr($0, "=" + path) != nil || strstr($0, ":" + path) != nil }) {
+                node.busyStateDirectories.insert(directory)
+            }
+        }
+        let kubelet = node.kubeletDirectory(wish)
+        node.resolved[kubelet] = files.resolved(kubelet)
+        look(kubelet + "/plugins_registry", &node)
+        node.hasVolumes =
+            node.has(Paths.unit(Units.driver)) && node.installedKubeletDirectory(wish).map(hasVolumes) == true
+    }
+
+    func observeImageLink(_ node: inout Node) { look(Paths.imageLink(root: node.runtime.root), &node) }
+
+    /// The kubelet's own records also cover volumes that are still downloading, or not yet mounted after a reboot.
+    private func hasVolumes(in kubelet: String) -> Bool {
+        files.names(kubelet + "/pods").contains { pod in
+            let volumes = "\(kubelet)/pods/\(pod)/volumes/kubernetes.io~csi"
+            return files.names(volumes).contains {
+                files.text("\(volumes)/\($0)/vol_data.json")?.contains("\"csi.chunkd.dev\"") == true
+            }
+        }
+    }
+
+    /// The kubelet's process. RKE2 has it as a child, and k3s is the kubelet itself.
+    func kubelet(of platform: NodePlatform, _ systemd: Systemd) throws -> Int? {
+        guard platform.embedded != nil else { return try systemd.mainPID(of: "kubelet.service") }
+        guard let main = try systemd.mainPID(of: platform.unit) else { return nil }
+        let children = files.names("/proc/\(main)/task").flatMap {
+            files.text("/proc/\(main)/task/\($0)/children")?.words ?? []
+        }
+        return children.compactMap { Int($0) }.first { files.text("/proc/\($0)/comm") == "kubelet\n" } ?? main
+    }
+}

@@ -1,0 +1,196 @@
+internal import Containerd
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+internal import TOMLReading
+
+/// Finds the node's containerd, and reads its state.
+final class RuntimeObserver {
+    /// How long containerd may take to answer after a start. systemd gives a unit with Type=notify 90 s.
+    private static let startSeconds = 120
+    /// Where systemd looks for units, in order: systemd.unit(5).
+    private static let unitDirectories = [
+        "/etc/systemd/system.control", "/run/systemd/system.control", "/etc/systemd/system", "/run/systemd/system",
+        "/run/systemd/generator", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system",
+    ]
+
+    private let files: NodeFiles
+    /// containerd's process, as last seen.
+    private(set) var pid: Int?
+    private var parsed: [String: (text: String, tree: TOML?)] = [:]
+
+    init(_ files: NodeFiles) { self.files = files }
+
+    /// Parses a text of this kind only when it has changed.
+    private func tree(_ kind: String, _ text: String?) -> TOML? {
+        guard let text else { return nil }
+        // containerd 1.7 prints its imports in random order, and a dump's are not needed.
+        let stable = kind == "dump" ? text.lines.filter { !$0.hasPrefix("imports = [") }.joined(separator: "\n") : text
+        if parsed[kind]?.text != stable { parsed[kind] = (stable, try? TOML(parsing: stable)) }
+        return parsed[kind]?.tree
+    }
+
+    private func platform() throws -> NodePlatform {
+        if let staged = NodePlatform.all.first(where: { files.exists($0.dropIn) }) { return staged }
+        return try NodePlatform.all.first { platform in
+            guard let socket = platform.embedded?.socket, files.exists(socket) else { return false }
+            return try !["inactive", "failed"].contains(
+                Systemd(files).property("Unit", "ActiveState", of: platform.unit))
+        } ?? .standard
+    }
+
+    /// The unit as its files have it, without chunkd's drop-ins.
+    private func unitText(_ platform: NodePlatform) -> UnitText {
+        let ours = [platform.dropIn, platform.killModeDropIn].map(\.lastComponent)
+        var dropIns: [String: String] = [:]
+        for directory in Self.unitDirectories.reversed().map({ "\($0)/\(platform.unit).d" }) {
+            for name in files.names(directory) where name.hasSuffix(".conf") && !ours.contains(name) {
+                dropIns[name] = "\(directory)/\(name)"
+            }
+        }
+        let unit = Self.unitDirectories.map { "\($0)/\(platform.unit)" }.filter(files.exists).prefix(1)
+        let paths = unit + dropIns.sorted { $0.key < $1.key }.map(\.value)
+        return UnitText(paths.compactMap { files.text($0, limit: UnitText.maxBytes) })
+    }
+
+    private func start(_ platform: NodePlatform) -> Node.Runtime {
+        var runtime = Node.Runtime()
+        let unit = unitText(platform)
+        runtime.platform = platform
+        runtime.killsContainers = unit.killsContainers
+        if let embedded = platform.embedded {
+            runtime.address = embedded.socket
+        } else {
+            runtime.launch = Result { () throws(InstallError) in try Launch.wrapping(unit) }
+        }
+        return runtime
+    }
+
+    private func configure(_ runtime: inout Node.Runtime, dump: String?, command: [String]) {
+        runtime.config = tree("dump", dump).map(ContainerdConfig.init)
+        runtime.root = command.flag("root") ?? runtime.config?.root ?? runtime.root
+        guard runtime.platform.embedded == nil else { return }
+        runtime.address = command.flag("a", "address") ?? runtime.config?.address ?? runtime.address
+    }
+
+    /// The containerd that the next boot will start.
+    func observeFiles() -> Node.Runtime {
+        var runtime = start(.standard)
+        guard case .success(.wrapped(let line)) = runtime.launch else { return runtime }
+        // Only systemd knows the values of variables.
+        let words = line.words
+        let command = words.contains { $0.contains("$") } ? Array(words.prefix(1)) : words
+        configure(&runtime, dump: try? files.dump(command), command: command)
+        runtime.release = (try? files.run([command[0], "--version"])).flatMap { ContainerdRelease($0.output) }
+        return runtime
+    }
+
+    /// Waits for a containerd that is starting or restarting. Without Type=notify, systemd does not.
+    /// - Parameters:
+    ///   - former: the instance that must have gone.
+    ///   - isOnTrial: whether a single failed start counts.
+    func observe(after former: String? = nil, isOnTrial: Bool) async throws -> Node.Runtime {
+        let blank = start(try platform())
+        let unit = blank.platform.unit
+        let deadline = Monotonic.now.adding(milliseconds: Self.startSeconds * 1000)
+        var (runtime, fewestRestarts, pause) = (blank, Int.max, 10)
+        pid = nil
+        while true {
+            let state = try UnitState(unit, Systemd(files))
+            fewestRestarts = min(fewestRestarts, state.restarts)
+            if !state.isAboutToStop, let main = state.pid {
+                if blank.platform.embedded == nil, main != pid { identify(&runtime, pid: main) }
+                if pid != nil || blank.platform.embedded != nil, let found = await ask(runtime),
+                    found.instance != former
+                {
+                    return found
+                }
+            }
+            let hasFailed = state.active == "failed" && !state.hasJob || isOnTrial && state.sub == "auto-restart"
+            if hasFailed || state.restarts - fewestRestarts >= (isOnTrial ? 1 : 2) {
+                runtime.health = .broken
+            } else if state.active == "inactive", !state.hasJob {
+                runtime.health = .stopped
+            } else if Monotonic.now > deadline {
+                runtime.health = .silent
+            } else {
+                try await Task.sleep(for: .milliseconds(pause))
+                pause = min(pause + 2, 500)
+                continue
+            }
+            // Only to find the link in its root.
+            if runtime.config == nil {
+                configure(&runtime, dump: files.text(Paths.applied + "/node.toml"), command: [])
+            }
+            return runtime
+        }
+    }
+
+    private struct UnitState {
+        let active: String
+        let sub: String
+        let hasJob: Bool
+        let pid: Int?
+        let restarts: Int
+
+        /// The job is read first: a restart that ends meanwhile is then still seen.
+        init(_ unit: String, _ systemd: Systemd) throws {
+            hasJob = try systemd.property("Unit", "Job", of: unit) != "0"
+            active = try systemd.property("Unit", "ActiveState", of: unit)
+            sub = try systemd.property("Unit", "SubState", of: unit)
+            pid = try systemd.mainPID(of: unit)
+            restarts = Int(try systemd.property("Service", "NRestarts", of: unit)) ?? 0
+        }
+
+        var isAboutToStop: Bool { active == "deactivating" || active == "active" && hasJob }
+    }
+
+    /// Reads the configuration of a unit's process, once that has become containerd.
+    private func identify(_ runtime: inout Node.Runtime, pid main: Int) {
+        let command = files.strings(of: main, "cmdline")
+        pid = nil
+        guard command.first?.lastComponent.hasPrefix("containerd") == true else { return }
+        pid = main
+        let isDerived = files.text(Paths.applied + "/pid")?.words == ["\(main)"]
+        runtime.applied = isDerived ? files.text(Paths.applied + "/settings") : nil
+        let dump = isDerived ? files.text(Paths.applied + "/node.toml") : try? files.dump(command)
+        configure(&runtime, dump: dump, command: command)
+    }
+
+    /// Nil if containerd does not answer.
+    private func ask(_ runtime: Node.Runtime) async -> Node.Runtime? {
+        var runtime = runtime
+        let client = ContainerdClient(socket: files.local(runtime.address), timeout: .seconds(10))
+        guard let plugins = try? await client.plugins(), let version = try? await client.version(),
+            let process = try? await client.pid()
+        else { return nil }
+        let hasFailed = plugins.contains { plugin in
+            (plugin.type.contains("cri") || plugin.id == "cri") && plugin.hasInitErr
+                && !plugin.initErr.message.contains("skip plugin")
+        }
+        runtime.health = hasFailed ? .broken : .up
+        runtime.release = ContainerdRelease(version)
+        runtime.instance = "\(files.text("/proc/sys/kernel/random/boot_id")?.words.first ?? ""):\(process)"
+        runtime.hasSnapshotter = plugins.contains { $0.id == "chunkd" && !$0.hasInitErr }
+        if let embedded = runtime.platform.embedded { identify(&runtime, embedded, pid: process) }
+        return runtime
+    }
+
+    /// k3s hides containerd's command line. Its program is DATA/data/VERSION/bin/NAME.
+    private func identify(_ runtime: inout Node.Runtime, _ embedded: NodePlatform.Embedded, pid process: Int) {
+        pid = process
+        let directory = (files.linkTarget("/proc/\(process)/exe") ?? "").parentDirectory
+        let data = directory.parentDirectory.parentDirectory.parentDirectory
+        let program = files.exists(data + embedded.program) ? data + embedded.program : directory + "/containerd"
+        let config = data + embedded.config
+        runtime.applied = runtime.hasSnapshotter ? files.text(Paths.applied + "/settings") : nil
+        let dump =
+            runtime.applied == nil
+            ? try? files.dump([program, "-c", config]) : files.text(Paths.applied + "/node.toml")
+        configure(&runtime, dump: dump, command: ["--root", data + "/agent/containerd"])
+        runtime.launch = Result { () throws(InstallError) in
+            guard let file = tree("file", files.text(config)) else { throw InstallError("cannot read \(config)") }
+            return try Launch.importing(into: file, config: config, program: program)
+        }
+    }
+}

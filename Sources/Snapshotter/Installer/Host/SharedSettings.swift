@@ -1,0 +1,128 @@
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+
+/// Copies what decides how containerd reaches registries to HOST_DIR/node, which the agent's container mounts read-only.
+struct SharedSettings {
+    let wish: Wish
+    let files: NodeFiles
+    let shipment: Shipment
+    let runtime: Node.Runtime
+    let log: InstallLog
+
+    private var paths: Paths { wish.paths }
+
+    /// For root and the agent's group alone.
+    @discardableResult
+    private func share(_ name: String, _ bytes: some Sequence<UInt8>) throws -> Bool {
+        try files.update("\(paths.shared)/\(name)", Array(bytes), mode: 0o640, group: wish.gid)
+    }
+
+    func update(containerd: Int?, kubelet: Int?) throws {
+        let variables = containerd.map { files.strings(of: $0, "environ") } ?? []
+        try shareAuthorities(variables.joined(separator: "\n").assignments)
+        // Without its configuration, what was copied stays.
+        guard let config = runtime.config else { return }
+        try share("sandbox-image", "\(config.sandboxImage ?? "")\n".utf8)
+        guard wish.hasRegistryAccess else {
+            for path in [paths.shared + "/proxy", paths.shared + "/providers", paths.providers] {
+                try files.remove(path)
+            }
+            return
+        }
+        try shareProxy(variables)
+        try shareHosts(config)
+        if let kubelet { try shareProviders(of: kubelet) }
+    }
+
+    /// The CA certificates that a Go program trusts on this node: the first bundle, and the files of the usual directories.
+    private func shareAuthorities(_ variables: [String: String]) throws {
+        let given = variables.filter { !$0.value.isEmpty }
+        let bundles =
+            given["SSL_CERT_FILE"].map { [$0] } ?? [
+                "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem",
+                "/etc/ssl/cert.pem",
+            ]
+        var texts = Array(bundles.lazy.compactMap { [files] in files.text($0) }.filter { !$0.isEmpty }.prefix(1))
+        for directory in (given["SSL_CERT_DIR"] ?? "/etc/ssl/certs:/etc/pki/tls/certs").split(separator: ":") {
+            // The links there lead to certificates that the bundle has.
+            let local = files.local(String(directory))
+            for name in files.names(String(directory))
+            where FileMode(path: "\(local)/\(name)").map({ $0.mode & S_IFMT }) == S_IFREG {
+                texts.append(files.text("\(directory)/\(name)", limit: 1 << 20) ?? "")
+            }
+        }
+        texts.append(NodeFiles(root: "").text("/etc/ssl/certs/ca-certificates.crt") ?? "")
+        var (seen, bundle, block) = (Set<String>(), "", String?.none)
+        for line in texts.flatMap(\.lines).map({ $0.hasSuffix("\r") ? String($0.dropLast()) : $0 }) {
+            if line.hasPrefix("-----BEGIN CERTIFICATE-----") { block = "" }
+            block? += line + "\n"
+            guard line.hasPrefix("-----END CERTIFICATE-----"), let whole = block.take() else { continue }
+            if seen.insert(whole).inserted { bundle += whole }
+        }
+        try share("ca-certificates.crt", bundle.utf8)
+    }
+
+    private func shareProxy(_ variables: [String]) throws {
+        let proxy = variables.filter {
+            ["http_proxy=", "https_proxy=", "no_proxy="].contains(where: $0.lowercased().hasPrefix)
+        }
+        let wasThere = files.exists(paths.shared + "/proxy")
+        if try share("proxy", proxy.sorted().map { $0 + "\n" }.joined().utf8), wasThere {
+            log.say("containerd's proxy variables changed: the agent uses them from its next start")
+        }
+    }
+
+    private func shareHosts(_ config: ContainerdConfig) throws {
+        var sources = config.hostsDirectories(release: runtime.release)
+        if config.hasInlineHosts, runtime.platform.embedded == nil, let inline = InlineHosts(config) {
+            try files.update(paths.inlineHosts, to: inline)
+            sources = [paths.inlineHosts]
+        } else if config.hasInlineHosts {
+            log.sayOnce(
+                "containerd's registry.mirrors or registry.configs.*.tls cannot be moved to hosts.toml files: chunkd gets "
+                    + "neither these settings nor the credentials of pulls, and containerd pulls the images that need them"
+            )
+        }
+        // On a node from a node image, the directory is a link to the node's own, through which containerd pulls meanwhile.
+        let isLink = files.linkTarget(paths.hosts) != nil
+        let target = paths.hosts + (isLink ? ".new" : "")
+        let run = try shipment.chunkctl(
+            "mirror", "derive", "--root", files.root, "--from", sources.joined(separator: ":"), "--for-containerd",
+            target,
+            "--for-agent", paths.shared + "/certs.d", "--group", "\(wish.gid)")
+        _ = try run.result(of: "chunkctl mirror derive")
+        for line in run.errors.lines where !line.isEmpty { log.sayOnce(line) }
+        guard isLink else { return }
+        try files.remove(paths.hosts)
+        try Directory.rename(files.entry(target), to: files.entry(paths.hosts))
+    }
+
+    /// The plugins stay on the node, where `chunkctl serve-node` runs them with the kubelet's environment.
+    private func shareProviders(of kubelet: Int) throws {
+        try files.remove(paths.shared + "/providers/bin")
+        let (command, embedded) = (files.strings(of: kubelet, "cmdline"), runtime.platform.embedded)
+        // The kubelet may be restarting: what was copied stays.
+        guard let config = command.flag("image-credential-provider-config") ?? embedded?.providerConfig,
+            let plugins = command.flag("image-credential-provider-bin-dir") ?? embedded?.providerDirectory,
+            let kind = files.kind(config)
+        else { return }
+        let sources = kind == S_IFDIR ? files.names(config).map { ($0, "\(config)/\($0)") } : [("config.yaml", config)]
+        let contents = Dictionary(uniqueKeysWithValues: sources).compactMapValues { files.read($0) }
+        let variables = files.strings(of: kubelet, "environ").filter { $0.contains("=") }.map { "ENV=\($0)" }
+        let lines = (["CONFIG=\(config)", "BIN_DIR=\(plugins)"] + variables).filter { $0.lines.count == 1 }
+        try files.update(paths.providers, Array(lines.map { $0 + "\n" }.joined().utf8), mode: 0o600)
+        for (name, bytes) in contents { try share("providers/config/\(name)", bytes) }
+        for name in files.names(paths.shared + "/providers/config") where contents[name] == nil {
+            try files.remove("\(paths.shared)/providers/config/\(name)")
+        }
+    }
+}
+
+extension NodeFiles {
+    /// Makes a hosts directory have exactly these registries.
+    func update(_ directory: String, to hosts: InlineHosts) throws {
+        for (name, text) in hosts.files { try update("\(directory)/\(name)/hosts.toml", Array(text.utf8)) }
+        for name in names(directory) where hosts.files[name] == nil { try remove("\(directory)/\(name)") }
+    }
+}

@@ -1,0 +1,32 @@
+internal import Containerd
+internal import LinuxSystem
+internal import NodePlan
+internal import SwiftProtobuf
+
+extension Activity {
+    /// - Parameter startedAt: containerd's start, in seconds since 1970.
+    init(of client: ContainerdClient, startedAt: Int) async throws {
+        self.init()
+        let now = Int(WallClock.seconds)
+        func item(_ id: String, _ time: Google_Protobuf_Timestamp) -> Item { Item(id, age: now - Int(time.seconds)) }
+        uptime = now - startedAt
+        leases = try await client.leases().map { item($0.id, $0.createdAt) }
+        if !operations.isEmpty {
+            downloads = try await client.ingests().map { item($0.ref, $0.updatedAt) }
+            // The rest costs more, and most looks at a busy node end here.
+            guard reasonToWait == nil || downloads.isEmpty else { return }
+            for snapshotter in ["overlayfs", "chunkd"] {
+                let active = (try? await client.snapshots(of: snapshotter))?.filter { $0.kind == .active } ?? []
+                snapshots += active.map { item($0.name, $0.createdAt) }
+            }
+        }
+        containers = try await client.containers().map { item($0.id, $0.createdAt) }
+        let service = "/runtime.v1.RuntimeService/"
+        let pods: ListedPods = try await client.calls.call(service + "ListPodSandbox", Google_Protobuf_Empty())
+        let listed: ListedContainers = try await client.calls.call(service + "ListContainers", Google_Protobuf_Empty())
+        started = Set(pods.pods.map(\.id) + listed.containers.filter { $0.state != 0 }.map(\.id))
+        let inhabited = Set(listed.containers.map(\.pod))
+        emptyPods = pods.pods.filter { $0.state == 0 && !inhabited.contains($0.id) }
+            .map { Item($0.id, age: now - Int($0.createdAt / 1_000_000_000)) }
+    }
+}

@@ -1,0 +1,175 @@
+internal import Containerd
+internal import LinuxSystem
+internal import NodePlan
+
+/// Gives one snapshotter the layers that another has unpacked. The kubelet pulls only images that containerd does not list,
+/// and containerd lists an image even if it has discarded the layers that the snapshotter in use would have to unpack.
+struct Adoption: Sendable {
+    let client: ContainerdClient
+    let files: NodeFiles
+    let from: String
+    let to: String
+
+    /// The name of the lease, and the start of the names of temporary snapshots.
+    static let prefix = "chunkd-adopt"
+    /// Images at a time. Each mostly waits for containerd's and chunksnap's databases.
+    private static let width = 8
+    /// A pass fails for an image that is removed or unpacked at the same time. The next one lists the images again.
+    private static let maxPasses = 4
+
+    struct Failure: Sendable {
+        let isVital: Bool
+        let reason: String
+    }
+
+    /// An image by its config, and its layers' snapshots, lowest first.
+    private struct Chain: Sendable {
+        let config: String
+        let layers: [String]
+    }
+
+    /// Adopts all images: first the vital ones, then those of existing containers. Returns what the last pass has left.
+    func adoptAll(vital: Set<String>, log: InstallLog) async throws -> [Failure] {
+        var failures: [Failure] = []
+        for pass in 0..<Self.maxPasses {
+            var tops: [String: String] = [:]
+            for blob in try await client.blobs() where blob.labels[StoredImage.snapshotLabel + to] == nil {
+                tops[blob.digest] = blob.labels[StoredImage.snapshotLabel + from]
+            }
+            let chains = try await chains(tops)
+            guard !chains.isEmpty else { return [] }
+            try await Task.sleep(for: .milliseconds(pass * pass * 300))
+            log.sayOnce("making \(chains.count) images of \(from) available to chunksnap")
+            let used = Set(try await client.containers().map(\.image))
+            var ranks: [String: Int] = [:]
+            for image in try await client.storedImages() {
+                let rank = ImageName.isAmong(vital, image.name) ? 0 : used.contains(image.name) ? 1 : 2
+                ranks[image.config] = min(rank, ranks[image.config] ?? rank)
+            }
+            let errors = try await adopt(chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 })
+            failures = errors.map {
+                Failure(isVital: ranks[$0.key] == 0, reason: "the image with the config \($0.key): \($0.value)")
+            }
+            guard !failures.isEmpty else { break }
+        }
+        return failures
+    }
+
+    func adopt(_ images: [StoredImage]) async throws {
+        let chains = try await chains(images.reduce(into: [:]) { $0[$1.config] = $1.snapshots[from] })
+        if !chains.isEmpty, let error = try await adopt(chains).values.first { throw error }
+    }
+
+    /// - Parameter tops: the top snapshot of each config.
+    private func chains(_ tops: [String: String]) async throws -> [Chain] {
+        guard !tops.isEmpty else { return [] }
+        let committed = try await client.snapshots(of: from).filter { $0.kind == .committed }
+        let parents = Dictionary(committed.map { ($0.name, $0.parent) }) { first, _ in first }
+        return tops.sorted { $0.key < $1.key }.map { config, top in
+            let layers = sequence(first: top) { parents[$0] }.prefix(parents.count).prefix { parents[$0] != nil }
+            return Chain(config: config, layers: layers.reversed())
+        }.filter { !$0.layers.isEmpty }
+    }
+
+    /// Returns the errors by config.
+    private func adopt(_ chains: [Chain]) async throws -> [String: any Error] {
+        // What an interrupted installer has left. That of an earlier release used no lease.
+        try await client.removeLease(Self.prefix)
+        var present: Set<String> = []
+        for snapshotter in [from, to] {
+            for snapshot in try await client.snapshots(of: snapshotter) {
+                if snapshot.name.hasPrefix(Self.prefix) {
+                    try await client.removeSnapshot(snapshot.name, from: snapshotter)
+                }
+                if snapshotter == to, snapshot.kind == .committed { present.insert(snapshot.name) }
+            }
+        }
+        let leased = Adoption(
+            client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to)
+        let layers = Layers(leased, present: present)
+        let errors = await withTaskGroup(of: [String: any Error].self) { group in
+            var errors: [String: any Error] = [:]
+            for (index, chain) in chains.enumerated() {
+                if index >= Self.width { errors.merge(await group.next() ?? [:]) { $1 } }
+                group.addTask {
+                    do { try await leased.adopt(chain, layers) } catch { return [chain.config: error] }
+                    return [:]
+                }
+            }
+            return await group.reduce(into: errors) { $0.merge($1) { $1 } }
+        }
+        try await client.removeLease(Self.prefix, collecting: true)
+        return errors
+    }
+
+    private static var key: String { "\(prefix)-\(UInt64.random(in: 0...UInt64.max))" }
+
+    private func adopt(_ chain: Chain, _ layers: Layers) async throws {
+        guard let top = chain.layers.last else { return }
+        // The view holds all the layers, and names their directories.
+        let view = try await client.prepare(Self.key, parent: top, in: from, isView: true)
+        let sources = Array(try Self.directories(view, option: "lowerdir=").reversed())
+        guard sources.count == chain.layers.count else { throw InstallError("it is not unpacked in \(from)") }
+        for (index, layer) in chain.layers.enumerated() {
+            try await layers.ensure(layer, above: index == 0 ? "" : chain.layers[index - 1], from: sources[index])
+        }
+        // A layer that was there may have been collected since. This fails then, and holds it otherwise.
+        if await layers.wasPresent(top) { _ = try await client.prepare(Self.key, parent: top, in: to, isView: true) }
+        try await client.label(chain.config, StoredImage.snapshotLabel + to, top)
+    }
+
+    private func copy(_ layer: String, above parent: String, from source: String) async throws {
+        let key = Self.key
+        let target = try Self.directories(try await client.prepare(key, parent: parent, in: to), option: "upperdir=")[0]
+        try await LayerCopy.copy(source, to: target, on: files)
+        // containerd may have unpacked it meanwhile, for a container.
+        do { try await client.commit(key, as: layer, in: to) } catch let error as RPCError
+            where error.code == .alreadyExists
+        {}
+    }
+
+    /// The directories in an option of an overlay, or the source of a bind mount.
+    private static func directories(_ mounts: [WireMount], option: String) throws -> [String] {
+        let listed = mounts.first?.options.first { $0.hasPrefix(option) }?.dropFirst(option.count).split(separator: ":")
+        let directories = listed?.map(String.init) ?? mounts.map(\.source)
+        guard !directories.isEmpty, directories.allSatisfy({ $0.hasPrefix("/") && $0.hasSuffix("/fs") }) else {
+            throw InstallError("unexpected directories of its layers: \(directories)")
+        }
+        return directories
+    }
+
+    /// Copies each layer once, however many images have it.
+    private actor Layers {
+        private let adoption: Adoption
+        private let present: Set<String>
+        private var copies: [String: Task<Void, any Error>] = [:]
+
+        init(_ adoption: Adoption, present: Set<String>) { (self.adoption, self.present) = (adoption, present) }
+
+        func wasPresent(_ layer: String) -> Bool { present.contains(layer) }
+
+        func ensure(_ layer: String, above parent: String, from source: String) async throws {
+            guard !present.contains(layer) else { return }
+            let copy =
+                copies[layer] ?? Task { [adoption] in try await adoption.copy(layer, above: parent, from: source) }
+            copies[layer] = copy
+            try await copy.value
+        }
+    }
+}
+
+enum ImageName {
+    /// Whether a name has the repository of one of `images`, which may lack its registry.
+    static func isAmong(_ images: Set<String>, _ name: String) -> Bool {
+        images.contains { ("/" + repository(name)).hasSuffix("/" + repository($0)) }
+    }
+
+    private static func repository(_ name: String) -> String {
+        let untagged = name.prefix { $0 != "@" }
+        guard !name.hasPrefix("sha256:"), let colon = untagged.lastIndex(of: ":"), !untagged[colon...].contains("/")
+        else {
+            return String(untagged)
+        }
+        return String(untagged[..<colon])
+    }
+}

@@ -1,0 +1,339 @@
+# shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
+# The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
+# shellcheck disable=SC2034
+scenarios=(refuses rolls_back adopts survives_kills_and_boots uses_node_image replaces_release embeds)
+
+file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
+address=/run/containerd/containerd.sock
+
+make_node() {
+    # It counts starts, and /var/lib/before-start is what happens to a start with chunkd's settings.
+    install /dev/stdin "$root/usr/local/bin/containerd" <<'SH'
+#!/bin/sh
+case $* in *config\ d* | *--version) ;; *) echo >>/var/lib/starts ;; esac
+case $* in *chunkd-containerd/config.toml) [ ! -e /var/lib/before-start ] || . /var/lib/before-start ;; esac
+exec /t/containerd "$@"
+SH
+    # Without Type=notify and without Restart=, so systemd neither awaits nor repairs anything.
+    printf '%s\n' '[Unit]' StartLimitIntervalSec=0 '[Service]' ExecStart=/usr/local/bin/containerd KillMode=process \
+        >"$root/etc/systemd/system/containerd.service"
+    ln -s ../containerd.service "$root/etc/systemd/system/multi-user.target.wants/"
+    printf '%s\n' 'snapshotter: {enabled: true}' 'gate: {agentAwayDeadline: 10m}' 'mirror: {enabled: true, registries: "*"}' >"$root/etc/pod.yaml"
+    configure
+    boot
+    await has_plugin grpc.v1 cri
+    files >"$work/files"
+    : >"$work/disk/starts"
+}
+# configure [LINE…]: containerd's file. It collects garbage after every change.
+configure() { printf '%s\n' 'version = 2' '[plugins."io.containerd.gc.v1.scheduler"]' 'mutation_threshold = 1' 'pause_threshold = 0.5' "$@" >"$file"; }
+# restart [LINE…]: as an administrator would.
+restart() {
+    configure "$@"
+    on systemctl restart containerd
+    await has_plugin grpc.v1 cri
+    : >"$work/disk/starts"
+}
+ctr() { on CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=true /t/ctr -a $address -n k8s.io --connect-timeout 1s "$@"; }
+has_plugin() { ctr plugins ls | grep -E "^io.containerd.$1 +$2 .* ok *$" >/dev/null; }
+is_default() { has_plugin snapshotter.v1 chunkd && on grep -qx DEFAULT=true /run/chunkd-containerd/settings; }
+is_plain() { has_plugin grpc.v1 cri && ! has_plugin snapshotter.v1 chunkd; }
+has_settled() { [ "$(on systemctl list-jobs --no-legend | grep -c chunkd-settle)" = 0 ]; }
+files() {
+    on sh -c 'find /etc/systemd/system /etc/containerd /etc/udev /opt/chunkd /var/lib/chunkd /run/chunk* /run/systemd/system \
+        /var/lib/containerd/*chunkd /var/lib/rancher/k3s/agent/etc/containerd/*/* 2>/dev/null | sort'
+}
+
+# pod [NAME=VALUE…] COMMAND…: in a PID namespace of its own, with the node at /host and the variables of the README's command.
+pod() {
+    on unshare --mount --propagation slave sh -c 'mount --rbind / /host && eval "$0" && exec unshare --pid --fork --kill-child --mount-proc env "$@"' \
+        "${MOUNTS:-:}" CHUNKD_CONFIG=/etc/pod.yaml CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=true "$@" >"$work/said" 2>&1
+}
+installs() { pod "$@" chunkgate-host install || fail "the installation failed"; }
+# end_pod: kills the installer, which is the only chunksnap from /usr/bin on this node.
+end_pod() {
+    on sh -c 'for process in /proc/[0-9]*; do
+        case $(tr "\0" " " <$process/cmdline) in "/usr/bin/chunksnap installer "*) kill -KILL ${process#/proc/} ;; esac
+    done' 2>/dev/null || true
+    wait $! || true
+}
+said() { grep -q "$1" "$work/said" || fail "the installer did not say: $1"; }
+# restarts COUNT WHEN: since the last call.
+restarts() {
+    [ "$(wc -l <"$work/disk/starts")" = "$1" ] || fail "$2: containerd was started $(wc -l <"$work/disk/starts") times, expected $1"
+    : >"$work/disk/starts"
+}
+is_unchanged() { files | diff "$work/files" - || fail "$1: the node is not as it was"; }
+removes() {
+    on systemctl start chunkgate-remove || fail "the removal failed"
+    is_plain || fail "containerd still uses chunkd"
+    is_unchanged "after the removal"
+    [ -z "$(on systemctl list-units --failed --no-legend 'chunk*')" ] || fail "a unit has failed"
+    ctr images ls -q | while read -r name; do ctr images rm --sync "$name" >/dev/null; done
+    : >"$work/disk/starts"
+}
+# import COUNT [OPTION…]: registry.test/preloaded-1:1 and so on.
+import() { "$repository/cluster/kubernetes/preloaded-images" "$1" | ctr images import "${@:2}" - >/dev/null; }
+unpacked() { ctr images check --snapshotter "$1" | awk '/^registry.test/ && $NF == "true"' | wc -l; }
+has_unpacked() { [ "$(unpacked "$1")" = "$2" ]; }
+has_snapshots() { [ "$(ctr snapshots --snapshotter "$1" ls | tail -n +2 | wc -l)" = "$2" ]; }
+# discard: as discard_unpacked_layers does.
+discard() { ctr content ls | awk '$NF == "-" || /uncompressed=/ { print $1 }' | while read -r blob; do ctr content rm "$blob" >/dev/null; done; }
+tops() { ctr content ls | sed -n "s/.*gc.ref.snapshot.$1=\(sha256:[0-9a-f]*\).*/\1/p"; }
+# tree SNAPSHOTTER LAYER
+tree() {
+    ctr snapshots --snapshotter "$1" prepare --target /mnt tree "$2" | on sh
+    on sh -c 'cd /mnt && find . -mindepth 1 -printf "%p %y %m %U:%G %T@ %l\n" -type f -exec sha256sum {} +' | sort
+    on umount /mnt
+    ctr snapshots --snapshotter "$1" rm tree
+}
+
+refuses() {
+    local selinux='mount -t tmpfs tmpfs /host/sys/fs && mkdir /host/sys/fs/selinux && echo 1 >/host/sys/fs/selinux/enforce' default
+    restart "[$cri]" 'enable_selinux = true'
+    for default in true false; do
+        if MOUNTS=$selinux pod CONTAINERD_DEFAULT=$default chunkgate-host install; then fail "SELinux was accepted"; fi
+        said 'SELinux is enforcing.*Nothing was changed'
+    done
+    MOUNTS=${selinux/echo 1/echo 0} pod chunkgate-host plan || fail "permissive SELinux was refused"
+    restart
+    MOUNTS=$selinux pod chunkgate-host plan || fail "SELinux was refused although containerd does not use it"
+    for option in ro:read-only noexec:noexec; do
+        if MOUNTS="mount -t tmpfs -o ${option%:*} tmpfs /host/opt" pod chunkgate-host install; then fail "$option was accepted"; fi
+        said "/opt is.*${option#*:}.*gate.hostDir.*Nothing was changed"
+    done
+    pod chunkgate-host plan -o json
+    jq -e '.outcome == "done" and ([.steps[] | select(.action == "restart" and .subject == "containerd")] | length) == 1' "$work/said" >/dev/null ||
+        fail "the plan does not restart containerd once"
+    is_unchanged "after refusals and plans"
+    restarts 0 "on a refused node"
+}
+
+# is_rejected WHEN [NAME=VALUE…]: the first attempt restarts containerd twice, and the second not at all.
+is_rejected() {
+    for expected in 2 0; do
+        if pod "${@:2}" chunkgate-host install; then fail "$1: the installer succeeded"; fi
+        said 'did not accept.*delete that file'
+        await has_settled
+        restarts $expected "$1"
+        is_plain || fail "$1: containerd was left without its CRI"
+    done
+}
+
+rolls_back() {
+    echo 'echo "no such luck" >&2; exit 1' >"$work/disk/before-start"
+    is_rejected "containerd exits"
+    grep -q 'no such luck' "$root/opt/chunkd/containerd-rejected" || fail "containerd's log was not kept"
+    [ ! -e "$root/etc/systemd/system/containerd.service.d" ] || fail "the rejected settings stay for the next boot"
+    # Other values are tried.
+    echo "sed -i 's/default_runtime_name = .*/default_runtime_name = \"absent\"/' \"\$2\"" >"$work/disk/before-start"
+    is_rejected "the CRI does not load" CONTAINERD_REGISTER=true
+    rm "$work/disk/before-start"
+    installs CONTAINERD_REGISTRY_ACCESS=false
+    restarts 1 "settings that work"
+    [ ! -e "$root/opt/chunkd/containerd-rejected" ] || fail "an earlier rejection is still recorded"
+
+    installs CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false LEAVING=true
+    restarts 1 "returning to overlayfs"
+    printf '%s\n' '[Unit]' RefuseManualStop=yes >"$root/etc/systemd/system/containerd.service.d/refuse.conf"
+    if pod CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false chunkgate-host install; then fail "a failed restart counts as success"; fi
+    said 'did not restart without chunkd'
+    rm -r "$root/etc/systemd/system/containerd.service.d"
+    on systemctl daemon-reload
+    removes
+}
+
+adopts() {
+    local top start
+    restart "[$cri]" 'sandbox_image = "registry.test/preloaded-1:1"' "[$cri.registry.mirrors.\"docker.io\"]" 'endpoint = ["https://cache.test"]'
+    import "${IMAGES:-12}"
+    discard
+    on mkdir /run/chunkd-doctor /run/indexers
+    # A pull is under way.
+    ctr leases create --id 123456789-pull >/dev/null
+    installs
+    said 'waiting to restart containerd: an image is being pulled'
+    pod chunkgate-host supervise &
+    await grep -q 'waiting to restart containerd' "$work/said"
+    restarts 0 "during a pull"
+    start=$(date +%s%N)
+    ctr leases rm 123456789-pull >/dev/null
+    await grep -q 'making .* images' "$work/said"
+    # One image is removed meanwhile, under all its names.
+    ctr images ls | awk '$1 ~ /preloaded-2:/ { wanted = $3 } { names[$3] = names[$3] " " $1 } END { print names[wanted] }' >"$work/names"
+    # shellcheck disable=SC2046  # a list of names
+    ctr images rm --sync $(cat "$work/names") >/dev/null
+    await on test ! -e /opt/chunkd/containerd-trial
+    echo "check-installer: the switch with ${IMAGES:-12} images took $((($(date +%s%N) - start) / 1000000)) ms"
+    on test ! -e /run/chunkd-doctor/installed || fail "the node is announced without the indexers' CA"
+    on sh -c 'echo CERTIFICATE >/run/indexers/ca.crt'
+    await on test -e /run/chunkd-doctor/installed
+    grep -q CERTIFICATE "$root/opt/chunkd/indexers.pem" || fail "the gate lacks the indexers' CA"
+    end_pod
+    on rm -r /run/chunkd-doctor /run/indexers
+    restarts 1 "the first installation"
+    is_default || fail "chunkd is not the default"
+    ! on grep -q cache.test /run/chunkd-containerd/config.toml || fail "the inline mirror was not dropped"
+    grep -q cache.test "$root/opt/chunkd/certs.d/docker.io/hosts.toml" || fail "the inline mirror was lost"
+    has_unpacked chunkd $((${IMAGES:-12} - 1)) || fail "$(unpacked chunkd) images were adopted"
+    # The images share their first layer.
+    for snapshotter in chunkd overlayfs; do await has_snapshots $snapshotter $((${IMAGES:-12} * 4 - 3)); done
+    for top in $(tops chunkd | sed -n 1,2p); do
+        [ "$(tree chunkd "$top")" = "$(tree overlayfs "$top")" ] || fail "$top has other files than on overlayfs"
+        tree chunkd "$top" | grep layer-5 >/dev/null || fail "$top lacks its top layer"
+    done
+
+    # Images that only chunksnap has: that of the sandbox gets to overlayfs, and the other is forgotten.
+    ctr images ls -q | while read -r name; do ctr images rm --sync "$name" >/dev/null; done
+    import 2 --local --snapshotter chunkd
+    discard
+    installs
+    has_unpacked overlayfs 1 || fail "the sandbox image is not on overlayfs"
+    top=$(tops overlayfs)
+    [ "$(tree chunkd "$top")" = "$(tree overlayfs "$top")" ] || fail "the sandbox image has other files on overlayfs"
+    restarts 0 "a second installation"
+    installs LEAVING=true
+    [ "$(ctr images ls -q | grep registry.test)" = registry.test/preloaded-1:1 ] || fail "the wrong images were forgotten"
+    removes
+    restart
+}
+
+survives_kills_and_boots() {
+    import 2
+    # The installer is killed while containerd starts: the node undoes settings that fail, and completes the others.
+    for ending in 'exit 1' :; do
+        echo "touch /var/lib/starting; until [ -e /var/lib/killed ]; do sleep 0.1; done; $ending" >"$work/disk/before-start"
+        rm -f "$work"/disk/{starting,killed} "$root/opt/chunkd/containerd-rejected"
+        pod chunkgate-host install &
+        await test -e "$work/disk/starting"
+        end_pod
+        touch "$work/disk/killed"
+        await test ! -e "$root/opt/chunkd/containerd-trial"
+        await has_settled
+        [ "$ending" = : ] || is_plain || fail "containerd stays down without the pod"
+    done
+    restarts 3 "two interrupted installations"
+    if ! is_default || ! has_unpacked chunkd 2; then fail "the node did not complete the installation"; fi
+
+    # At a boot, containerd fails with settings that it can parse.
+    echo 'exit 1' >"$work/disk/before-start"
+    power_off
+    boot
+    await is_plain
+    await has_settled
+    rm "$work/disk/before-start"
+    installs
+    is_default || fail "the pod does not set up containerd again"
+
+    # chunksnap crashes.
+    power_off
+    printf '#!/bin/sh\nkill -SEGV $$\n' >"$root/opt/chunkd/bin/chunksnap"
+    boot
+    await is_plain
+    installs
+    is_default || fail "the pod does not repair chunksnap"
+    removes
+}
+
+uses_node_image() {
+    import 2
+    discard
+    mkdir -p "$root/etc/containerd/certs.d/own.test"
+    on unshare --mount sh -c 'mount --rbind / /host && chunkgate-host prepare-image' >"$work/said" 2>&1 || fail "prepare-image failed"
+    restarts 0 "in a node image's build"
+    power_off
+    # The node's configuration is written at its first boot.
+    configure "[$cri.registry]" 'config_path = "/etc/containerd/certs.d"'
+    boot
+    await is_default
+    await has_settled
+    has_unpacked chunkd 2 || fail "the node image's images were not adopted"
+    on test -d /opt/chunkd/certs.d/own.test || fail "without the chart, containerd lacks the node's hosts"
+    ! on systemctl is-active --quiet chunkgate-remove.timer || fail "without the chart, the node has a lease"
+    on systemctl show -P MainPID chunkgate chunksnap chunkwatch >"$work/pids"
+    installs
+    [ "$(cat "$work/said")" = 'chunkgate-host: chunkgate is running on this node' ] || fail "the chart's values differ from the image's"
+    on systemctl show -P MainPID chunkgate chunksnap chunkwatch | diff "$work/pids" - || fail "the chart restarted a unit"
+    restarts 1 "a boot and the chart"
+    if [ -L "$root/opt/chunkd/certs.d" ] || [ -n "$(ls "$root/etc/containerd/certs.d/own.test")" ]; then fail "the node's hosts were changed"; fi
+    rm -r "$root/etc/containerd/certs.d"
+    removes
+    restart
+}
+
+# The shell installer of release 0.2.0, with today's programs.
+release() {
+    on CHUNKD_CONFIG=/etc/pod.yaml CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=true unshare --mount --propagation slave \
+        sh -c 'mount --rbind / /host && /release/chunkgate-host install' >"$work/said" 2>&1 || fail "the release's installer failed"
+}
+replaces_release() {
+    mkdir "$root/release"
+    if ! git -C "$repository" archive 45590e44:packaging/image | tar -x -C "$root/release"; then
+        echo "check-installer: SKIPPED replaces_release, since this clone lacks the release"
+        return 0
+    fi
+    ln -s /t/ctr "$root/usr/local/bin/ctr"
+    ln -sf /usr/sbin/chroot "$root/usr/bin/chroot"
+    # That release needs Type=notify.
+    cp "$root/etc/systemd/system/containerd.service" "$work/unit"
+    echo Type=notify >>"$root/etc/systemd/system/containerd.service"
+    on systemctl daemon-reload
+    release
+    restarts 2 "the release's installation"
+    installs
+    [ ! -e "$root/opt/chunkd/bin/containerd.sh" ] || fail "the release's scripts are left"
+    restart
+    await has_settled
+    is_default || fail "the upgraded node does not start containerd with chunkd"
+    release
+    installs
+    restarts 0 "a rollback and an upgrade"
+    rm "$root/usr/local/bin/ctr"
+    cp "$work/unit" "$root/etc/systemd/system/containerd.service"
+    removes
+}
+
+# A stand-in of k3s: its unit's program writes containerd's configuration, and runs containerd as a child.
+embeds() {
+    local data=/var/lib/rancher/k3s
+    mkdir -p "$work/disk/rancher/k3s"/{data/v1/bin,agent/etc/containerd}
+    cp "$containerd/containerd" "$work/disk/rancher/k3s/data/v1/bin/"
+    ln -s v1 "$work/disk/rancher/k3s/data/current"
+    address=/run/k3s/containerd/containerd.sock
+    cat >"$root/etc/k3s.toml" <<TOML
+version = ${version/1.7/2}
+imports = ["$data/agent/etc/containerd/config-v3.toml.d/*.toml"]
+root = "$data/agent/containerd"
+state = "/run/k3s/containerd"
+[grpc]
+address = "$address"
+[plugins."io.containerd.cri.v1.images"]
+snapshotter = "overlayfs"
+disable_snapshot_annotations = true
+use_local_image_pull = true
+TOML
+    sed -i 's/^version = 2\..*/version = 3/' "$root/etc/k3s.toml"
+    printf '%s\n' '[Service]' "ExecStart=/bin/sh -c 'echo >>/var/lib/starts; cp /etc/k3s.toml $data/agent/etc/containerd/config.toml; \
+setpriv --pdeathsig KILL $data/data/v1/bin/containerd -c $data/agent/etc/containerd/config.toml; exit 1'" KillMode=process \
+        >"$root/etc/systemd/system/k3s-agent.service"
+    on systemctl start k3s-agent
+    await has_plugin grpc.v1 cri
+    files >"$work/files"
+    : >"$work/disk/starts"
+    if [ "$version" = 1.7 ]; then
+        if pod chunkgate-host install; then fail "k3s with containerd 1.7 was accepted"; fi
+        said 'upgrade k3s or RKE2.*Nothing was changed'
+        is_unchanged "a refused k3s"
+        return 0
+    fi
+    import 2
+    installs
+    restarts 1 "k3s"
+    if ! is_default || ! has_unpacked chunkd 2; then fail "k3s does not use chunkd"; fi
+    for line in "snapshotter = 'chunkd'" 'disable_snapshot_annotations = false' "config_path = '/opt/chunkd/certs.d'"; do
+        on grep -qF "$line" /run/chunkd-containerd/config.toml || fail "k3s's containerd lacks $line"
+    done
+    installs
+    restarts 0 "a second installation on k3s"
+    removes
+}
