@@ -170,11 +170,18 @@ let package = Package(
                 http1, nioCore,
                 nioPosix, nioSSL, nioTLS, protobuf,
             ], exclude: ["GossipWire/Protos"]),
+        ours("Kubernetes", ["Concurrency", "HTTPTransfer", "LinuxSystem"]),
         ours(
             "PKI",
             [
-                "CTLS", "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "PeerNetwork",
-                "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
+                "CTLS", "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes", "LinuxSystem",
+                "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
+            ]),
+        ours(
+            "ChartPrograms",
+            [
+                "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes", "LinuxSystem", "OCISpec",
+                "PKI", "PeerNetwork", "Settings", "Telemetry", logging,
             ]),
         ours(
             "Fetching",
@@ -216,6 +223,7 @@ let package = Package(
                 "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency", "ControlAPI",
                 "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
+                "ChartPrograms",
             ]),
 
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
@@ -255,7 +263,9 @@ let package = Package(
         executable(
             "chunksnap", ["CNoLocales", "Installer", "Snapshotter"], linkerSettings: staticExecutable + staticFoundation
         ),
-        executable("chunkd", ["Agent", "CNoLocales", "ControlTool"], linkerSettings: noExports + staticFoundation),
+        executable(
+            "chunkd", ["Agent", "CNoLocales", "ChartPrograms", "ControlTool"],
+            linkerSettings: noExports + staticFoundation),
         executable("chunkctl", []),
         executable(
             "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
@@ -303,7 +313,7 @@ let package = Package(
             dependencies: [
                 "AgentTelemetry", "ChunkModel", "Concurrency", "ControlTool", "Deflate", "Gossip", "ImageFormat",
                 "Integrity", "LazyIndex", "Mirror", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings",
-                "Snapshotter", "Zstandard",
+                "Snapshotter", "Zstandard", "ChartPrograms", "Kubernetes",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
@@ -319,8 +329,9 @@ let package = Package(
         tests(
             "IssuerTests",
             [
-                "ChunkModel", "HTTPServing", "HTTPTransfer", "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport",
-                "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
+                "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes",
+                "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", http1, logging,
+                nioPosix, nioSSL,
             ]),
         tests(
             "KernelTests",

@@ -170,7 +170,11 @@ def sections(schema: Json) -> dict[str, dict[str, str]]:
     """For each page, the text between `<!-- NAME -->` and `<!-- end of NAME -->`, by name."""
     return {
         "docs/reference/configuration.md": {"settings": settings(), "registries": registry_keys()},
-        "docs/reference/metrics.md": {"metrics": metrics("metrics"), "issuer metrics": metrics("issuerMetrics")},
+        "docs/reference/metrics.md": {
+            "metrics": metrics("metrics"),
+            "issuer metrics": metrics("issuerMetrics"),
+            "controller metrics": metrics("controllerMetrics"),
+        },
         "docs/reference/api.md": {"routes": routes(schema), "errors": errors()},
         "docs/reference/cli.md": {
             "index": command_index(),

@@ -72,6 +72,19 @@ import Testing
         }
     }
 
+    @Test func onlyAnAttemptThatNeverConnectedIsRetriedEagerly() async throws {
+        try await IssuerRig.run { rig in
+            let closed = try #require(PeerAddress(ip: "127.0.0.1", port: try Ports.free()))
+            for (address, isUnreachable) in [(closed, true), (rig.address, false)] {
+                let error = await #expect(throws: IssuerError.self) {
+                    try await IssuerClient(address: address, domain: rig.domain)
+                        .request(.node, for: try KeyPair(), token: "wrong", trusting: try rig.bundle())
+                }
+                #expect(error?.isUnreachable == isUnreachable)
+            }
+        }
+    }
+
     @Test func theScheduleRenewsAfterTwoThirdsAndBacksOff() {
         let start: Int64 = -IssuerProtocol.backdateSeconds
         #expect(RenewalSchedule.renewalTime(notBefore: start, notAfter: 86_400, jitter: 0) == 57_600)

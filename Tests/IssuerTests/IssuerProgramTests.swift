@@ -18,12 +18,19 @@ import Testing
             await Self.send(TransferRequest(url: "http://127.0.0.1:\(metricsPort)\(path)"))
         }
 
-        func certificateCheck() async -> String {
+        func certificateCheck() async -> String { await check("certificate") }
+
+        func check(_ name: String) async -> String {
             struct Reply: Decodable { let checks: [[String: String]] }
-            let request: TransferRequest = TransferRequest(
-                url: "http://chunkd/v1/doctor", unixSocketPath: state + "-run/control.sock")
-            let reply: Reply? = try? JSONDecoder().decode(Reply.self, from: Data(await Self.send(request).text.utf8))
-            return reply?.checks.first { $0["name"] == "certificate" }?["found"] ?? ""
+            let reply: Reply? = try? JSONDecoder().decode(Reply.self, from: Data(await control("doctor").utf8))
+            return reply?.checks.first { $0["name"] == name }?["found"] ?? ""
+        }
+
+        func control(_ route: String) async -> String {
+            await Self.send(
+                TransferRequest(url: "http://chunkd/v1/" + route, unixSocketPath: state + "-run/control.sock")
+            )
+            .text
         }
 
         private static let client: TransferClient = TransferClient()
@@ -52,7 +59,9 @@ import Testing
         func address(_ port: UInt16) -> String { host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)" }
 
         /// Every pod listens on the IPv4 wildcard, as by default.
-        func start(_ name: String, port: UInt16, _ arguments: [String]) throws -> Pod {
+        func start(
+            _ name: String, port: UInt16, _ arguments: [String], environment: [String: String]? = nil
+        ) throws -> Pod {
             let state: String = "\(directory.path)/\(name)"
             let metricsPort: UInt16 = try Ports.free()
             let common: [String] = [
@@ -61,7 +70,8 @@ import Testing
                 "--cluster-advertise", host,
             ]
             return Pod(
-                process: try ProcessFixture(common + arguments, environment: api.environment, logFile: state + ".log"),
+                process: try ProcessFixture(
+                    common + arguments, environment: environment ?? api.environment, logFile: state + ".log"),
                 state: state, peerPort: port, metricsPort: metricsPort)
         }
 
@@ -75,7 +85,9 @@ import Testing
                 ])
         }
 
-        func startClient(_ node: String, account: String, _ arguments: [String] = []) throws -> Pod {
+        func startClient(
+            _ node: String, account: String, _ arguments: [String] = [], environment: [String: String]? = nil
+        ) throws -> Pod {
             // The path of a unix socket is limited to 107 bytes.
             let name: String = String(node.prefix(16))
             let identity: String = "\(directory.path)/\(name)/agent/identity"
@@ -86,7 +98,7 @@ import Testing
                 identity + "/tls.key", "--cluster-seeds", address(seedPort), "--indexer-cert-file",
                 identity + "/signer.crt", "--indexer-key-file", identity + "/signer.key",
             ]
-            return try start(name, port: try Ports.free(), arguments + settings)
+            return try start(name, port: try Ports.free(), arguments + settings, environment: environment)
         }
 
         /// Forwards each connection to a random pod, as kube-proxy does.
@@ -127,6 +139,7 @@ import Testing
                 await eventually { await agent.certificateCheck().contains("has not arrived yet") },
                 "\(agent.process.log)")
         }
+        #expect(await agents[0].get("/startupz").status == 503)
         try #require(await eventually { await indexer.get("/livez").status == 200 }, "\(indexer.process.log)")
         #expect(await indexer.get("/readyz").text.contains("waiting for the issuer"))
 
@@ -143,6 +156,9 @@ import Testing
         }
         try #require(await eventually { await indexer.get("/readyz").status == 200 }, "\(indexer.process.log)")
 
+        #expect(await eventually { agents[0].process.log.contains("startup complete") })
+        #expect(await agents[0].get("/startupz").text == "not ready: no connection to chunkgate\n")
+
         for pod in agents + [indexer, issuer] {
             #expect(!pod.process.log.contains("signature-"), "tokens are never logged")
             pod.process.signal(SIGTERM)
@@ -150,6 +166,54 @@ import Testing
         for pod in agents + [indexer, issuer] {
             #expect(await eventually { pod.process.poll() != nil } && pod.process.poll() == 0, "\(pod.process.log)")
         }
+        await cluster.api.server.stop()
+    }
+
+    @Test func doctorReportsAnIssuerAndAnIndexerThatAreGone() async throws {
+        let cluster = try await Cluster(host: "127.0.0.1")
+        let issuer = try cluster.startIssuer()
+        let indexer = try cluster.startClient("indexer", account: "indexer", ["--role", "indexer"])
+        let agent = try cluster.startClient(
+            "node-1", account: "agent", ["--indexer-address", cluster.address(indexer.peerPort)])
+        defer { for pod in [issuer, indexer, agent] { pod.process.stop() } }
+        try #require(await eventually { await issuer.get("/readyz").status == 200 }, "\(issuer.process.log)")
+        try cluster.mountBundle()
+        for (name, pod) in [("indexer", indexer), ("issuer", issuer)] {
+            try #require(await eventually { await agent.check(name) == "responds" }, "\(agent.process.log)")
+            pod.process.stop()
+            #expect(await agent.check(name).hasPrefix("cannot reach the \(name)"))
+        }
+        await cluster.api.server.stop()
+    }
+
+    @Test func aVanishedMemberIsAProblemUntilItsNodeIsDeleted() async throws {
+        let cluster = try await Cluster(host: "127.0.0.1")
+        let objects = StandInCluster()
+        let api = try await StandInAPIServer(cluster: objects)
+        for name in ["a", "b"] { objects.set("/api/v1/nodes/\(name)", Fixture.node(name, taints: [])) }
+        let variables = ["NAMESPACE": "chunkd", "AGENT_SELECTOR": "a=b", "AGENT_PORT": "1", "TIMEOUT_SECONDS": "600"]
+        let controller = try cluster.start(
+            "controller", port: 1, ["--role", "controller", "--service-account-dir", api.directory.path],
+            environment: variables.merging(api.environment) { $1 })
+        let issuer = try cluster.startIssuer()
+        let service = ["CONTROLLER_SERVICE": "c", "C_PORT": "tcp://127.0.0.1:\(controller.metricsPort)"]
+        let agents = try ["a", "b"].map { try cluster.startClient($0, account: "agent", environment: service) }
+        let seed = try cluster.startSeed([agents[0]])
+        defer { for process in (agents + [controller, issuer]).map(\.process) + [seed] { process.stop() } }
+        try #require(await eventually { await issuer.get("/readyz").status == 200 }, "\(issuer.process.log)")
+        try cluster.mountBundle()
+        try #require(await eventually { await agents[0].check("peers") == "2 nodes in the cluster" })
+        #expect(await eventually { await agents[0].check("controller") == "responds" }, "\(controller.process.log)")
+
+        agents[1].process.signal(SIGKILL)
+        try #require(await eventually { await agents[0].control("cluster").contains(#""reason":"dead""#) })
+        #expect(await agents[0].check("peers (unreachable)").hasPrefix("b at "))
+        objects.set("/api/v1/nodes/b", nil)
+        #expect(await eventually { await agents[0].control("cluster").contains(#""unanswered":[]"#) })
+        #expect(await agents[0].check("peers") == "this is the only node")
+        let peers = await agents[0].control("peers")
+        #expect(peers.contains(#""state":"left""#) && peers.contains(#""problems":[]"#))
+        await api.server.stop()
         await cluster.api.server.stop()
     }
 

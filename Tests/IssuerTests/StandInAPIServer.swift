@@ -10,7 +10,8 @@ import TestSupport
 
 @testable import PKI
 
-/// A Kubernetes API server on loopback with one Secret, one ConfigMap and TokenReviews.
+/// A Kubernetes API server on loopback with one Secret, one ConfigMap and TokenReviews, or else the objects of a
+/// `StandInCluster`.
 final class StandInAPIServer: Sendable {
     struct Object {
         var version: Int = 1
@@ -39,7 +40,7 @@ final class StandInAPIServer: Sendable {
     private let host: String
     private let storage: Storage
 
-    init(host: String = "127.0.0.1") async throws {
+    init(host: String = "127.0.0.1", cluster: StandInCluster? = nil) async throws {
         self.host = host
         directory = try TemporaryDirectory(prefix: "chunkd-api")
         chmod(directory.path, 0o755)
@@ -57,7 +58,10 @@ final class StandInAPIServer: Sendable {
         self.storage = storage
         server = try await TLSEndpoint.start(
             host: host, port: 0, group: MultiThreadedEventLoopGroup.singleton, context: { context },
-            respond: { request in storage.state.withLock { Self.respond(to: request, &$0) } })
+            respond: { request in
+                if let cluster { return await cluster.respond(to: request) }
+                return storage.state.withLock { Self.respond(to: request, &$0) }
+            })
     }
 
     var environment: [String: String] {

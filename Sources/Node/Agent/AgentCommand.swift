@@ -1,4 +1,5 @@
 import ArgumentParser
+import ChartPrograms
 import ChunkModel
 import ControlAPI
 import Glibc
@@ -26,16 +27,20 @@ package struct AgentCommand: ParsableCommand {
             """,
         version: "chunkd \(chunkdVersion)")
 
-    enum Role: String, ExpressibleByArgument, CaseIterable { case node, indexer, issuer }
+    enum Role: String, ExpressibleByArgument, CaseIterable {
+        case node, indexer, issuer, controller
+
+        var hasState: Bool { self == .node || self == .indexer }
+    }
 
     @Option(
         help: """
-            node; indexer: creates lazy indexes of OCI images at the request of nodes; or issuer: issues certificates \
-            to the pods of a Kubernetes cluster.
+            node; indexer: creates lazy indexes of OCI images at the request of nodes; issuer: issues certificates \
+            to the pods of a Kubernetes cluster; or controller: removes the startup taints of its nodes.
             """)
     var role = Role.node
 
-    @Option(help: "For the issuer: the directory with the token and ca.crt for the Kubernetes API server.")
+    @Option(help: "For the issuer and the controller: the directory with the token and ca.crt for the API server.")
     var serviceAccountDir: String = "/var/run/secrets/kubernetes.io/serviceaccount"
 
     @Option(help: "The user to run as when started as root, instead of gate.agentUser.")
@@ -107,7 +112,7 @@ package struct AgentCommand: ParsableCommand {
                     "no user \"\(name)\" to run as (or it is root): create one, or specify another with --user")
                 throw ExitCode(SettingsError.exitCode)
             }
-            if role != .issuer {
+            if role.hasState {
                 try Privileges.prepareDirectories(state: settings.stateDirectory, run: settings.runDirectory, for: user)
             }
             try Privileges.become(uid: user.uid, gid: user.gid)
@@ -125,7 +130,7 @@ package struct AgentCommand: ParsableCommand {
         _ signals: borrowing Signals, _ log: Log
     ) throws {
         let (requests, reload) = AsyncStream.makeStream(of: Void.self, bufferingPolicy: .bufferingNewest(1))
-        if role != .issuer, try !Self.isThere(configuration.settings.stateDirectory + "/agent", signals, reload) {
+        if role.hasState, try !Self.isThere(configuration.settings.stateDirectory + "/agent", signals, reload) {
             log.flush()
             return
         }
@@ -151,6 +156,11 @@ package struct AgentCommand: ParsableCommand {
             let runtime: IssuerRuntime = try IssuerRuntime(
                 configuration.settings, serviceAccountDirectory: serviceAccountDir, logger: logger)
             (run, stop) = Self.stoppedByCancelling { try await runtime.run() }
+        case .controller:
+            let controller = try Controller(
+                PodEnvironment(), serviceAccountDirectory: serviceAccountDir, logger: logger)
+            let address = configuration.settings.metricsAddress.map { (host: $0.host, port: $0.port) }
+            (run, stop) = Self.stoppedByCancelling { try await controller.run(address: address) }
         }
         Task.detached {
             var status: Int32 = 0

@@ -1,5 +1,6 @@
 import AgentTelemetry
 import Catalogue
+import ChartPrograms
 import ChunkModel
 import ChunkResolution
 import Cluster
@@ -60,13 +61,16 @@ package final class AgentRuntime: Sendable {
     let mirror: MirrorEndpoint?
     /// Nil unless an indexer stores indexes in registries.
     private let indexRequests: IndexRequests?
-    /// Both are nil unless an indexer keeps the cluster's indexes.
+    /// Nil without an indexer.
     private let indexerHTTP: IndexerHTTP?
+    /// Nil unless an indexer keeps the cluster's indexes.
     private let indexOffers: IndexOffers?
     /// Nil when no metrics are served.
     private let metricsEndpoint: MetricsEndpoint?
     private let preheater: Preheater
     private let ports: PortKeeper
+    private let services: ClusterServices
+    private let startup: NodeStartup
     private let stopping: (stream: AsyncStream<Never>, continuation: AsyncStream<Never>.Continuation) =
         AsyncStream.makeStream()
 
@@ -113,8 +117,11 @@ package final class AgentRuntime: Sendable {
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger) : nil
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
-        indexerHTTP = settings.indexer.store == .cluster ? link.map { IndexerHTTP($0.address, store: $0.store) } : nil
-        let indexer: IndexerClient? = indexerHTTP.map { IndexerClient($0) }
+        indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
+        let indexer: IndexerClient? = settings.indexer.store == .cluster ? indexerHTTP.map { IndexerClient($0) } : nil
+        let pod = PodEnvironment()
+        services = ClusterServices(settings, cluster: cluster, indexer: indexerHTTP, controller: pod.controllerAddress)
+        startup = NodeStartup(gate: gate, cluster: cluster, services: services, pod: pod, logger: logger)
         let indexRequests =
             indexer == nil
             ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
@@ -154,7 +161,7 @@ package final class AgentRuntime: Sendable {
             auditor: images.auditor)
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
-            spans: spans)
+            spans: spans, services: services)
         try Thread.start("fetch", stackSize: 512 << 10) { [decoders] in
             FetchEngine(
                 fetching, pipeline: pipeline, sources: sources, catalogue: catalogue, arena: arena,
@@ -205,7 +212,7 @@ package final class AgentRuntime: Sendable {
         let control = try await ControlServer.start(
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
             onShortage: onShortage)
-        await metricsEndpoint?.run(gate: gate, onShortage: onShortage)
+        await metricsEndpoint?.run(gate: gate, obstacle: { [startup] in startup.obstacle }, onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         await mirror?.run(onShortage: onShortage)
         try gate.start()
@@ -225,7 +232,14 @@ package final class AgentRuntime: Sendable {
             tasks.addTask { await self.service.clusterStatus.recordHistory() }
             if let scrubber { tasks.addTask { await scrubber.run() } }
             if let cluster { tasks.addTask { await cluster.maintain() } }
-            tasks.addTask { for await _ in self.stopping.stream {} }
+            tasks.addTask {
+                await withDiscardingTaskGroup { background in
+                    background.addTask { await self.startup.run() }
+                    background.addTask { await self.services.followRemovals() }
+                    for await _ in self.stopping.stream {}
+                    background.cancelAll()
+                }
+            }
             let first: Result<Void, any Error>? = await tasks.nextResult()
             // Readers are served up to this point, so that a successor can take over a moment later.
             await cluster?.leave()

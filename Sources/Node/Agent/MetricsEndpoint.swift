@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import Cluster
 import Fetching
 import HTTPServing
@@ -23,11 +24,16 @@ final class MetricsEndpoint: Sendable {
     /// Nil until the port could be opened.
     var port: Int? { telemetry.withLock { $0?.port } }
 
-    func run(gate: GateClient, onShortage: @escaping @Sendable () -> Void) async {
+    /// `obstacle` says what the node's start waits for.
+    func run(
+        gate: GateClient, obstacle: @escaping @Sendable () -> String?, onShortage: @escaping @Sendable () -> Void
+    ) async {
+        let startup: TelemetryServer.Page = { _ in obstacle().map { (503, "not ready: \($0)\n") } ?? (200, "ok\n") }
         await servedPort.open { [self] in
             let server = try await TelemetryServer.start(
                 host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,
-                onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage
+                onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage,
+                pages: [ControllerProtocol.startupPath: startup]
             ) {
                 gate.current == nil ? .notReady(reason: "no connection to chunkgate") : .ready
             }

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import Cluster
 import ControlAPI
 import Mirror
@@ -49,6 +50,7 @@ struct SelfDescription: Encodable {
     }
     let metrics: [MetricsRegistry.Declaration]
     let issuerMetrics: [MetricsRegistry.Declaration] = issuerMetricDeclarations
+    let controllerMetrics: [MetricsRegistry.Declaration] = ControllerMetrics().registry.declarations
 
     init() {
         let registry: MetricsRegistry = AgentMetrics().registry

@@ -36,6 +36,7 @@ extension ClusterNode {
         var summary = PeerSummary(
             name: name.text, state: name == own ? "self" : "\(member.state)", zone: member.record.zone,
             address: member.record.address, version: member.record.version)
+        if view.removed.withLock({ $0.contains(member) }) { summary.state = "\(MemberState.left)" }
         summary.commit = member.record.commit.isEmpty ? nil : member.record.commit
         summary.roundTripSeconds = member.roundTrip.map { $0 / .seconds(1) }
         let sent: PeerBytes = responder.given.withLock { $0[name] } ?? PeerBytes()

@@ -82,6 +82,7 @@ package final class ClusterNode: Sendable {
     package let files: FileSharing
     let view: ClusterView
     let advertised: Mutex<AdvertisedAddress>
+    private let zone: Mutex<String>
     let blobs: SharedBlobs
     let responder: PeerResponder
     private let gossip: GossipShell
@@ -114,6 +115,7 @@ package final class ClusterNode: Sendable {
         }
         listen = settings.listen.accepting(advertise)
         advertised = Mutex(AdvertisedAddress(advertise, settings))
+        zone = Mutex(settings.zone)
         port = ServedPort(.peers, listen, parts.metrics, parts.logger)
         client = PeerClient(store: store, observer: observer)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
@@ -162,6 +164,17 @@ package final class ClusterNode: Sendable {
 
     /// Whether this node knows no other one that lives.
     package var isAlone: Bool { view.isAlone }
+
+    /// The number of members that are alive, including this node.
+    package var memberCount: Int { view.state.withLock { $0.membership.counts.alive } }
+
+    /// Moves this node to a zone that was unknown at its start. A name that is too long is ignored.
+    package func setZone(_ name: String) {
+        guard name.utf8.count <= MembershipLimits.maxZoneBytes else { return }
+        zone.withLock { $0 = name }
+        view.state.withLock { [now = view.now] in _ = $0.index.setMember(own, zone: name, now: now) }
+        checkRecord()
+    }
 
     private static func observer(_ parts: Dependencies) -> PeerTransportObserver {
         let (metrics, clusterMetrics, logger) = (parts.metrics, parts.clusterMetrics, parts.logger)
@@ -246,7 +259,7 @@ package final class ClusterNode: Sendable {
     package func maintain() async {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.again(every: Self.identityInterval) { await self.checkIdentity() } }
-            group.addTask { await self.again(every: Self.addressInterval) { self.checkAddress() } }
+            group.addTask { await self.again(every: Self.addressInterval) { self.checkRecord() } }
             group.addTask { await self.again(every: TrackerSchedule.announceInterval) { self.announce() } }
             group.addTask { await self.again(every: Self.identityInterval) { self.view.updateMetrics() } }
             group.addTask {
@@ -279,8 +292,8 @@ package final class ClusterNode: Sendable {
         server.withLock { $0 }?.setMembers(Set(addresses.compactMap { PeerAddress($0)?.host }))
     }
 
-    /// Announces the host's new address once it has lost the advertised one.
-    private func checkAddress() {
+    /// Announces the host's new address once it has lost the advertised one, and a new zone.
+    private func checkRecord() {
         let isAssigned: Bool = AdvertisedAddress.isAssigned(advertised.withLock { $0.current })
         let candidates: [String] = isAssigned ? [] : OutgoingAddress.all()
         let address: String = advertised.withLock { advertised in
@@ -288,10 +301,13 @@ package final class ClusterNode: Sendable {
             return advertised.current.text
         }
         let record: NodeRecord = view.state.withLock { $0.membership.own }
-        guard record.address != address, !record.hasLeft, store.current != nil else { return }
-        parts.logger.notice(
-            "advertising a new address", metadata: ["address": "\(address)", "previous": "\(record.address)"])
-        gossip.post(.update(address: address, zone: record.zone, version: record.version))
+        let zone = zone.withLock { $0 }
+        guard record.address != address || record.zone != zone, !record.hasLeft, store.current != nil else { return }
+        if record.address != address {
+            parts.logger.notice(
+                "advertising a new address", metadata: ["address": "\(address)", "previous": "\(record.address)"])
+        }
+        gossip.post(.update(address: address, zone: zone, version: record.version))
     }
 
     static func uploadLimits(_ settings: AgentSettings.Cluster) -> UploadLimits {

@@ -15,6 +15,9 @@ package enum TelemetryServer {
         case notReady(reason: String)
     }
 
+    /// Answers a further path, given the query. It is called on an event loop.
+    package typealias Page = @Sendable (_ query: Substring) -> (status: Int, text: String)
+
     /// Connections at once: a few scrapers and probes.
     static let maxConnections = 64
     private static let limits = RequestFlowLimits(idle: .seconds(30), stall: .seconds(10))
@@ -26,7 +29,7 @@ package enum TelemetryServer {
     package static func start(
         host: String, port: Int, group: any EventLoopGroup, registry: MetricsRegistry,
         onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void = { _ in },
-        onShortage: @escaping @Sendable () -> Void = {},
+        onShortage: @escaping @Sendable () -> Void = {}, pages: [String: Page] = [:],
         readiness: @escaping @Sendable () -> Readiness
     ) async throws -> HTTPServer {
         let page = MetricsPage(registry)
@@ -34,7 +37,7 @@ package enum TelemetryServer {
             host: host, port: port, group: group, maxConnections: maxConnections, limits: limits,
             sendBuffer: sendBuffer,
             onLoss: onLoss, onShortage: onShortage
-        ) { TelemetryHandler(page: page, readiness: readiness) }
+        ) { TelemetryHandler(page: page, pages: pages, readiness: readiness) }
     }
 }
 
@@ -63,11 +66,16 @@ private final class TelemetryHandler: ChannelInboundHandler {
     typealias OutboundOut = HTTPServerResponsePart
 
     private let page: MetricsPage
+    private let pages: [String: TelemetryServer.Page]
     private let readiness: @Sendable () -> TelemetryServer.Readiness
     private var request: HTTPRequestHead?
 
-    init(page: MetricsPage, readiness: @escaping @Sendable () -> TelemetryServer.Readiness) {
+    init(
+        page: MetricsPage, pages: [String: TelemetryServer.Page],
+        readiness: @escaping @Sendable () -> TelemetryServer.Readiness
+    ) {
         self.page = page
+        self.pages = pages
         self.readiness = readiness
     }
 
@@ -109,7 +117,11 @@ private final class TelemetryHandler: ChannelInboundHandler {
         guard request.method == .GET || request.method == .HEAD else {
             return (.methodNotAllowed, "only GET and HEAD\n")
         }
-        switch request.uri.split(separator: "?", maxSplits: 1).first ?? "" {
+        let path = request.uri.prefix { $0 != "?" }
+        if let (status, text) = pages[String(path)]?(request.uri[path.endIndex...].dropFirst()) {
+            return (HTTPResponseStatus(statusCode: status), text)
+        }
+        switch path {
         case "/livez": return (.ok, "ok\n")
         case "/readyz":
             switch readiness() {

@@ -14,9 +14,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         pass
 
     def do_GET(self) -> None:
-        good = self.headers["Authorization"] == "Bearer secret" and self.path == "/api/v1/nodes/node-1?pretty=true"
+        good = self.headers["Authorization"] == "Bearer secret" and self.path == "/api/v1/nodes/node-1?resourceVersion=0"
         labels = {"xtopology.kubernetes.io/zone": "b", "topology.kubernetes.io/zone": "eu-1a", "zone": "c"}
-        body = json.dumps({"metadata": {"annotations": {"zone": "d"}, "labels": labels}}, indent=2).encode()
+        body = json.dumps({"metadata": {"name": "node-1", "annotations": {"zone": "d"}, "labels": labels}}, indent=2).encode()
         self.send_response(200 if good else 403)
         self.end_headers()
         self.wfile.write(body if good else b"no")

@@ -25,13 +25,15 @@ package final class AgentService: ControlService {
     private let diagnostics: ReadDiagnostics
     private let maps: ResidencyMaps
     private let examiner: Doctor
+    private let services: ClusterServices
     private let spans: SpanRecorder
     private let node: ImageDependencies
 
     init(
         images: ImageService, settings: AgentSettings, stores: [String], mirror: MirrorEndpoint?, scrubber: Scrubber?,
-        spans: SpanRecorder
+        spans: SpanRecorder, services: ClusterServices
     ) {
+        self.services = services
         (node, cluster, self.spans) = (images.parts, images.parts.cluster, spans)
         let (gate, pipeline, events): (GateClient, FetchPipeline, EventLog) = (
             node.gate, node.pipeline, node.metrics.events
@@ -135,7 +137,10 @@ package final class AgentService: ControlService {
         try await answering { try await clusterStatus.survey(request) }
     }
     package func residency() async throws -> ResidencyReply { try await answering(maps.all) }
-    package func doctor() async throws -> DoctorReply { await examiner.examine() }
+    package func doctor() async throws -> DoctorReply {
+        async let remote = services.checks()
+        return DoctorReply(checks: await examiner.examine().checks + remote)
+    }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }
     package func explain(_ request: ExplainRequest) async throws -> ExplainReply {

@@ -20,7 +20,7 @@ extension ClusterNode {
 
     func diagnosis(_ state: ClusterState) -> PeerDiagnosis {
         PeerDiagnosis(
-            members: state.membership.members.filter { $0.record.name != own }, selector: state.selector,
+            members: view.members(of: state).filter { $0.record.name != own }, selector: state.selector,
             contacts: view.contacts.withLock { $0 }, denied: store.current?.denied ?? [], now: view.now,
             unixSeconds: WallClock.seconds)
     }

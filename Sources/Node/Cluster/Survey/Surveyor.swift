@@ -38,7 +38,7 @@ package final class Surveyor: Sendable {
         var result: SurveyResult = SurveyResult(tally: ClusterTally(unixSeconds: UInt64(max(0, WallClock.seconds))))
         let status: LocalStatus = await reporter.status()
         result.entries = status.preheat
-        let members: [Member] = cluster?.view.snapshot.membership.members ?? []
+        let members: [Member] = cluster.map { $0.view.members(of: $0.view.snapshot) } ?? []
         result.tally.add(
             reporter.report(status, isForPeers: false), name: cluster?.own.text ?? HostSystem.nodeName,
             zone: members.first { $0.record.name == cluster?.own }?.record.zone ?? "", version: chunkdVersion)

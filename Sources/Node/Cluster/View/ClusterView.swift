@@ -17,6 +17,7 @@ final class ClusterView: Sendable {
     let state: Mutex<ClusterState>
     let contacts: Mutex<ContactLog> = Mutex(ContactLog())
     let namesakes: Mutex<Namesakes> = Mutex(Namesakes())
+    let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
     let logger: Logger
@@ -48,6 +49,12 @@ final class ClusterView: Sendable {
     /// A copy of the state, from which large clusters are described without the lock. Gossip, serving and the event
     /// loops need that. The copy shares its memory with the original until that changes.
     var snapshot: ClusterState { state.withLock { $0 } }
+
+    /// The members of a snapshot, without those that were removed from the cluster.
+    func members(of state: ClusterState) -> [Member] {
+        let removed = removed.withLock { $0 }
+        return state.membership.members.filter { !removed.contains($0) }
+    }
 
     /// Nil when the peer is not a member.
     func endpoint(of peer: NodeName) -> PeerEndpoint? {

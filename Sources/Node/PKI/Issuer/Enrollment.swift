@@ -31,6 +31,28 @@ package struct Enrollment: Sendable {
             self.bundleFile = bundleFile
         }
 
+        /// Why the issuer cannot be reached; nil if it responds.
+        package func problem() async -> String? {
+            do {
+                let bundle = try await NIOThreadPool.singleton.runIfActive { try readBundle() }
+                try await client.ping(trusting: bundle)
+                return nil
+            } catch { return "\(error)" }
+        }
+
+        /// Blocks on file I/O.
+        func readBundle() throws(IssuerError) -> TrustBundle {
+            let pem: [UInt8]
+            do throws(IssuerError) { pem = try SmallFile.read(bundleFile) } catch {
+                throw IssuerError(
+                    .unavailable,
+                    "the issuer's CA certificate has not arrived yet, which can take two minutes: \(error)")
+            }
+            do throws(IdentityError) { return try TrustBundle(pem: pem) } catch {
+                throw IssuerError(.malformed, "the CA file \(bundleFile) is unusable: \(error.message)")
+            }
+        }
+
         /// The name that the issuer will give this process among its peers. Blocks on file I/O.
         ///
         /// A node must start even without a readable token. It then assumes that Kubernetes knows it by its host name.
@@ -83,18 +105,23 @@ package struct Enrollment: Sendable {
         files.start()
         var last: Event?
         var failures: Int = 0
+        let start = ContinuousClock.now
         while !Task.isCancelled {
+            let isEager = ContinuousClock.now - start < RenewalSchedule.eagerTime
             var pause: Duration = Self.waitInterval
             let event: Event
             do {
-                let bundle: TrustBundle = try await files.runIfActive { try readBundle() }
+                let bundle: TrustBundle = try await files.runIfActive { try source.readBundle() }
                 // Only attempts that may have reached the issuer back off.
                 failures += 1
                 pause = RenewalSchedule.retryPause(failures: failures, jitter: Double.random(in: 0..<1))
-                event = try await renewIfDue(bundle, files)
+                event = try await renewIfDue(bundle, files, isEager: isEager)
                 (failures, pause) = (0, Self.checkInterval)
             } catch {
                 if Task.isCancelled { break }
+                if isEager, (error as? IssuerError)?.isUnreachable == true {
+                    (failures, pause) = (0, RenewalSchedule.eagerPause)
+                }
                 event = .failed(error as? IssuerError ?? IssuerError(.unavailable, "\(error)"))
             }
             if event != last {
@@ -107,14 +134,16 @@ package struct Enrollment: Sendable {
         try? await files.shutdownGracefully()
     }
 
-    private func renewIfDue(_ bundle: TrustBundle, _ files: NIOThreadPool) async throws -> Event {
+    private func renewIfDue(_ bundle: TrustBundle, _ files: NIOThreadPool, isEager: Bool) async throws -> Event {
         let stored: TrustBundle.Leaf? = try await files.runIfActive {
             try? verify(certificate: SmallFile.read(certificateFile), key: SmallFile.read(keyFile), bundle)
         }
         if let stored, !isDue(stored) { return .current }
         let token: String = try await files.runIfActive { try BoundToken.read(source.tokenFile).text }
         let pair = try KeyPair()
-        let certificate: [UInt8] = try await source.client.request(kind, for: pair, token: token, trusting: bundle)
+        let certificate: [UInt8] = try await source.client.request(
+            kind, for: pair, token: token, trusting: bundle,
+            connectTimeout: isEager ? RenewalSchedule.eagerConnectTimeout : IssuerClient.connectTimeout)
         let key: [UInt8] = Array(pair.pem.utf8)
         guard !isDue(try verify(certificate: certificate, key: key, bundle)) else {
             throw IssuerError(
@@ -126,17 +155,6 @@ package struct Enrollment: Sendable {
             try SmallFile.write(certificateFile, certificate, mode: 0o644)
         }
         return .issued(wasUsable: stored != nil)
-    }
-
-    private func readBundle() throws(IssuerError) -> TrustBundle {
-        let pem: [UInt8]
-        do throws(IssuerError) { pem = try SmallFile.read(source.bundleFile) } catch {
-            throw IssuerError(
-                .unavailable, "the issuer's CA certificate has not arrived yet, which can take two minutes: \(error)")
-        }
-        do throws(IdentityError) { return try TrustBundle(pem: pem) } catch {
-            throw IssuerError(.malformed, "the CA file \(source.bundleFile) is unusable: \(error.message)")
-        }
     }
 
     private func verify(certificate: [UInt8], key: [UInt8], _ bundle: TrustBundle) throws(IssuerError)

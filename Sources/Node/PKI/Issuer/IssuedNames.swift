@@ -5,7 +5,7 @@ import Integrity
 ///
 /// A Kubernetes node name is a DNS subdomain (RFC 1123), so it never has a hyphen next to a dot. Every derived name has
 /// one, and therefore cannot be the name of a real node.
-enum IssuedNames {
+package enum IssuedNames {
     /// 128 bits of SHA-256.
     private static let hashDigits: Int = 32
 
@@ -13,7 +13,7 @@ enum IssuedNames {
     static let signer: NodeName = valid("cluster")
 
     /// The node's own name if chunkd can use it, otherwise `PREFIX.-HASH`.
-    static func node(_ name: String) -> NodeName {
+    package static func node(_ name: String) -> NodeName {
         if let plain: NodeName = NodeName(name), !name.contains(".-"), !name.contains("-.") { return plain }
         let label: [UInt8] = Array(name.utf8.prefix { $0 != UInt8(ascii: ".") })
         var prefix: [UInt8] = Array(label.prefix(NodeName.maxByteCount - hashDigits - ".-".count))

@@ -19,9 +19,11 @@ package struct IssuerError: Error, Sendable, Equatable, CustomStringConvertible 
 
     package let code: Code
     package let message: String
+    /// Whether no connection to the issuer was established, so that the attempt cost it nothing.
+    let isUnreachable: Bool
 
-    init(_ code: Code, _ message: String) {
-        self.code = code
+    init(_ code: Code, _ message: String, isUnreachable: Bool = false) {
+        (self.code, self.isUnreachable) = (code, isUnreachable)
         let bytes: [UInt8] = message.utf8.prefix(Self.maxMessageBytes).map { (32...126).contains($0) ? $0 : 63 }
         self.message = String(decoding: bytes, as: UTF8.self)
     }

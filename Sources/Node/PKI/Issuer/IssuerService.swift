@@ -4,7 +4,6 @@ import LinuxSystem
 import Logging
 import NIOCore
 import NIOHTTP1
-import NIOPosix
 import NIOSSL
 import PeerNetwork
 import Synchronization
@@ -48,7 +47,6 @@ package final class IssuerService: Sendable {
     private let storage: AuthorityStorage
     private let logger: Logger
     private let metrics: IssuerMetrics = IssuerMetrics()
-    private let files: NIOThreadPool = NIOThreadPool(numberOfThreads: 1)
     private let state: Mutex<State> = Mutex(State())
 
     package init(_ configuration: Configuration, logger: Logger) throws(IssuerError) {
@@ -67,7 +65,7 @@ package final class IssuerService: Sendable {
             )
         }
         api = try KubernetesAPI(
-            environment: configuration.environment, directory: configuration.serviceAccountDirectory, files: files)
+            environment: configuration.environment, directory: configuration.serviceAccountDirectory)
         storage = AuthorityStorage(
             api: api, secret: secret, configMap: configMap, domain: configuration.domain, logger: logger)
     }
@@ -85,7 +83,6 @@ package final class IssuerService: Sendable {
             host: host, port: port, group: group, context: { [self] in state.withLock { $0.context } },
             onLoss: { [metrics] in metrics.droppedConnections[$0.rawValue].increment() },
             respond: { [self] in await respond(to: $0) })
-        files.start()
         logger.info("listening", metadata: ["role": "issuer", "port": "\(server.port)"])
         while !Task.isCancelled {
             let isSynchronized: Bool = await synchronize()
@@ -93,7 +90,6 @@ package final class IssuerService: Sendable {
         }
         await server.stop()
         await api.shutDown()
-        try? await files.shutdownGracefully()
     }
 
     // MARK: - The CA

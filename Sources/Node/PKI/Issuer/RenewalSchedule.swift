@@ -3,6 +3,12 @@ enum RenewalSchedule {
     private static let firstRetry: Duration = .seconds(1)
     private static let longestRetry: Duration = .seconds(30)
 
+    /// A new node's Services begin to work at an unknown moment. For this long after its start, a client gives up on a
+    /// connection quickly, and soon tries again.
+    static let eagerTime: Duration = .seconds(120)
+    static let eagerConnectTimeout: Duration = .seconds(1)
+    static let eagerPause: Duration = .milliseconds(250)
+
     /// After two thirds of the lifetime plus up to a tenth, in seconds since 1970. Backdating does not count.
     static func renewalTime(notBefore: Int64, notAfter: Int64, jitter: Double) -> Int64 {
         let issued: Int64 = min(notBefore + IssuerProtocol.backdateSeconds, notAfter)

@@ -1,0 +1,85 @@
+import ChartPrograms
+import Cluster
+import Fetching
+import Logging
+import PeerNetwork
+import Synchronization
+
+/// Decides when a new node has joined well enough to look up holders. A value: time is an argument.
+struct JoinWait {
+    /// Members arrive in rounds of 50 ms, and the trackers of a blob follow from the whole list.
+    static let quietTime: Duration = .milliseconds(200)
+    /// Limit of the wait for a first peer, which is at least five attempts, and again of the wait for a quiet moment.
+    static let patience: Duration = .seconds(5)
+
+    private var members = 1
+    private var lastChange: Duration = .zero
+    private var joined: Duration?
+
+    /// `count` includes this node. `now` is the time since it got its certificate.
+    mutating func isOver(members count: Int, now: Duration) -> Bool {
+        if count != members { (members, lastChange) = (count, now) }
+        if count > 1, joined == nil { joined = now }
+        guard let joined else { return now >= Self.patience }
+        return now - lastChange >= Self.quietTime || now - joined >= Self.patience
+    }
+}
+
+/// Follows the first moments of an agent, and answers `/startupz`: whether a pull would now be served by peers, as far
+/// as they have the image. Thread-safe.
+final class NodeStartup: Sendable {
+    private let gate: GateClient
+    private let cluster: ClusterNode?
+    private let services: ClusterServices
+    private let pod: PodEnvironment
+    private let logger: Logger
+    /// Nil once the node has joined.
+    private let step: Mutex<String?>
+    private let start = ContinuousClock.now
+
+    init(gate: GateClient, cluster: ClusterNode?, services: ClusterServices, pod: PodEnvironment, logger: Logger) {
+        (self.gate, self.cluster, self.services, self.pod, self.logger) = (gate, cluster, services, pod, logger)
+        step = Mutex(cluster == nil ? nil : "waiting for a certificate")
+    }
+
+    /// What the node waits for; nil if it has started. It looks only at files in memory, so an event loop may call it.
+    var obstacle: String? {
+        if pod.isInstalling { return "waiting for the installer (kubectl logs POD -c gate)" }
+        if gate.current == nil { return "no connection to chunkgate" }
+        guard let step = step.withLock({ $0 }) else { return nil }
+        return step + (cluster?.issuerProblem.withLock { $0 }.map { ": " + $0 } ?? "")
+    }
+
+    /// Returns when the node has joined and knows its zone, or the task is cancelled.
+    func run() async {
+        guard let cluster else { return }
+        async let zone: Void = learnZone(cluster)
+        guard await poll(until: { cluster.store.current.map { $0.timeError == nil } ?? false }) else { return }
+        step.withLock { $0 = "joining the cluster" }
+        // This also opens the connection that the first pull will use.
+        async let indexer = services.indexerProblem()
+        var wait = JoinWait()
+        let began = ContinuousClock.now
+        guard await poll(until: { wait.isOver(members: cluster.memberCount, now: .now - began) }) else { return }
+        step.withLock { $0 = "contacting the indexer" }
+        let problem = await indexer
+        step.withLock { $0 = nil }
+        logger.info(
+            "startup complete", metadata: ["members": "\(cluster.memberCount)", "indexer": "\(problem ?? "ok")"])
+        await zone
+    }
+
+    private func learnZone(_ cluster: ClusterNode) async {
+        guard pod.expectsZone, await poll(until: { pod.zone != nil && cluster.store.current != nil }) else { return }
+        if let zone = pod.zone { cluster.setZone(zone) }
+    }
+
+    /// Looks often while the agent is young, and once a second after three minutes. False if the task is cancelled.
+    private func poll(until condition: () -> Bool) async -> Bool {
+        while !condition() {
+            let pause = min(max((ContinuousClock.now - start) / 180, .milliseconds(20)), .seconds(1))
+            guard (try? await Task.sleep(for: pause)) != nil else { return false }
+        }
+        return true
+    }
+}

@@ -1,0 +1,80 @@
+import Glibc
+import LinuxSystem
+import OCISpec
+
+/// `agent-start`: starts chunkd with the settings that are known only in the pod. The chart sets a variable only if
+/// the values leave its setting to this program.
+struct AgentStart {
+    /// The installer's copies of the node's settings.
+    private static let nodeDirectory: String = "/etc/chunkd/node"
+
+    let pod: PodEnvironment
+
+    /// Replaces this process. Returns only by an error.
+    func execute(_ arguments: [String]) throws {
+        for (name, value) in try variables() { setenv(name, value, 1) }
+        let command = ["chunkd", "--config", "/etc/chunkd/config.yaml"] + arguments
+        let program = Directory.resolved("/proc/self/exe")
+        execv(program, command.map { strdup($0) } + [nil])
+        throw SystemError(errno, "execv", program)
+    }
+
+    /// The variables to add.
+    func variables() throws(ProgramError) -> [String: String] {
+        var added = nodeVariables()
+        let services = [
+            "SEED_SERVICE": "CHUNKD_CLUSTER_SEEDS", "ISSUER_SERVICE": "CHUNKD_ISSUER_ADDRESS",
+            "INDEXER_SERVICE": "CHUNKD_INDEXER_ADDRESS",
+        ]
+        for (variable, setting) in services {
+            guard let service = pod[variable] else { continue }
+            guard let address = pod.address(ofService: service) else {
+                throw ProgramError("the kubelet does not know the Service \(service) yet; the container will restart")
+            }
+            added[setting] = address
+        }
+        let own = try pod.required("POD_IP")
+        let wildcard = own.contains(":") ? "::" : "0.0.0.0"
+        added["CHUNKD_CLUSTER_LISTEN"] = pod["LISTEN_PORT"].map { socketAddress(wildcard, $0) }
+        added["CHUNKD_CLUSTER_ADVERTISE"] = pod["ADVERTISE_PORT"].map { socketAddress(own, $0) }
+        added["CHUNKD_METRICS_ADDRESS"] = pod["METRICS_PORT"].map { socketAddress(wildcard, $0) }
+        added["CHUNKD_CLUSTER_ZONE"] = pod.zone
+        added["CHUNKD_SNAPSHOTTER_UNPACKED"] = unpacked()
+        return added
+    }
+
+    /// The node's CAs and proxy, unless the pod has its own.
+    private func nodeVariables() -> [String: String] {
+        var added: [String: String] = [:]
+        let bundle = Self.nodeDirectory + "/ca-certificates.crt"
+        if pod["SSL_CERT_FILE"] == "/etc/ssl/certs/ca-certificates.crt", pod.text(of: bundle) != nil {
+            added["SSL_CERT_FILE"] = bundle
+        }
+        let proxies = ["http_proxy", "https_proxy"]
+        guard !pod.variables.keys.contains(where: { proxies.contains($0.lowercased()) }) else { return added }
+        for line in pod.text(of: Self.nodeDirectory + "/proxy")?.split(separator: "\n") ?? [] {
+            let name = String(line.prefix { $0 != "=" })
+            if (proxies + ["no_proxy"]).contains(name.lowercased()) {
+                added[name] = String(line.dropFirst(name.count + 1))
+            }
+        }
+        return added
+    }
+
+    /// The sandbox image must never depend on the agent, whose own pod needs it.
+    private func unpacked() -> String? {
+        guard let listed = pod["UNPACKED"], let image = pod.text(of: Self.nodeDirectory + "/sandbox-image") else {
+            return nil
+        }
+        let first = image.prefix { $0 != "/" }
+        let hasRegistry = image.contains("/") && (first.contains { ".:".contains($0) } || first == "localhost")
+        let prefix = hasRegistry ? "" : image.contains("/") ? "docker.io/" : "docker.io/library/"
+        guard let sandbox = try? Reference(prefix + image) else { return nil }
+        var patterns = [listed, sandbox.name]
+        // GKE serves gke.gcr.io from a host in the node's region, and no pattern matches all of those.
+        if listed.split(separator: ",").contains("gke.gcr.io/*"), sandbox.repository.hasPrefix("gke-release/") {
+            patterns.append(sandbox.registry + "/gke-release/*")
+        }
+        return patterns.joined(separator: ",")
+    }
+}

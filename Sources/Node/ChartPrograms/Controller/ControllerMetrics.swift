@@ -1,0 +1,20 @@
+import Telemetry
+
+/// The controller's metrics.
+package struct ControllerMetrics: Sendable {
+    package let registry = MetricsRegistry()
+    let ready: Gauge
+    let taintedNodes: Gauge
+    let removals: MetricFamily<Counter>
+    let errors: Counter
+
+    package init() {
+        ready = registry.gauge("chunkd_controller_ready", "1 while the controller is watching nodes and pods.")
+        taintedNodes = registry.gauge("chunkd_controller_tainted_nodes", "Nodes that have a startup taint.")
+        removals = registry.counters(
+            "chunkd_controller_taint_removals_total", "Nodes whose startup taints this replica removed, by reason.",
+            labels: [MetricLabel("reason", values: TaintRemoval.Reason.allCases.map(\.rawValue))])
+        errors = registry.counter("chunkd_controller_api_errors_total", "Failed requests to the API server.")
+        ProcessMetrics.declare(in: registry)
+    }
+}

@@ -1,0 +1,84 @@
+import Glibc
+import HTTPTransfer
+import Kubernetes
+
+/// `node-labels`: copies the zone and the labels of NODE to files for the agent, which has no API token. LABEL names
+/// the zone's label. It asks the API server only while the zone is unknown, or the preheat list selects nodes.
+struct LabelReader: Sendable {
+    private static let listFile: String = "/etc/chunkd/preheat/images.yaml"
+    private static let labelsFile: String = "/run/labels/labels"
+
+    private let pod: PodEnvironment
+    private let node: String
+    private let client: KubernetesClient
+    private let say: @Sendable (String) -> Void
+
+    init(_ pod: PodEnvironment, say: @escaping @Sendable (String) -> Void) throws {
+        (self.pod, self.say) = (pod, say)
+        node = try pod.required("NODE")
+        client = try pod.client()
+    }
+
+    /// The time until the next request. A new node's network and zone label usually come within seconds, so the pause
+    /// grows with the age of this process. Nodes that never get a zone then cost 5,000 / 600 s = 8 requests a second.
+    static func pause(age: Duration, hasFailed: Bool, lacksZone: Bool, selectsNodes: Bool) -> Duration {
+        let longest: Duration = hasFailed ? .seconds(15) : selectsNodes ? .seconds(60) : .seconds(600)
+        return hasFailed || lacksZone ? min(max(age / 8, .seconds(1)), longest) : longest
+    }
+
+    /// Runs until the task is cancelled.
+    func follow() async throws {
+        let start = ContinuousClock.now
+        var (due, list, lacksZone) = (start, "", pod["LABEL"] != nil)
+        var problem: String?
+        while true {
+            if let current = pod.text(of: Self.listFile), current != list { (list, due) = (current, .now) }
+            let selectsNodes = list.contains("nodeSelector:") || list.contains("zones:")
+            // Labels that are no longer updated must not decide about a later entry.
+            if !selectsNodes { unlink(pod.root + Self.labelsFile) }
+            if lacksZone || selectsNodes, due <= .now {
+                do {
+                    let labels = try await labels()
+                    let text = labels.map { "\($0)=\($1)\n" }.sorted().joined()
+                    if selectsNodes { try pod.write(text, to: Self.labelsFile) }
+                    if lacksZone { lacksZone = try !writeZone(in: labels) }
+                    problem = nil
+                } catch {
+                    if problem != "\(error)" { say("cannot read the node \(node); retrying: \(error)") }
+                    problem = "\(error)"
+                }
+                let now = ContinuousClock.now
+                due =
+                    now
+                    + Self.pause(
+                        age: now - start, hasFailed: problem != nil, lacksZone: lacksZone, selectsNodes: selectsNodes)
+            }
+            try await Task.sleep(for: .seconds(lacksZone ? 1 : 3))
+        }
+    }
+
+    /// `node-zone`, the init container of earlier charts. It never fails, since readers may be waiting for the agent.
+    func readZoneOnce() async {
+        for attempt in 1...4 {
+            do {
+                if try !writeZone(in: await labels()) { say("\(node) has no zone") }
+                return
+            } catch { say("attempt \(attempt) of 4: \(error)") }
+            try? await Task.sleep(for: .seconds(1))
+        }
+    }
+
+    private func labels() async throws(KubernetesError) -> [String: String] {
+        // resourceVersion=0 spares etcd.
+        var request = KubernetesClient.Request(.get, "\(Node.path)/\(KubernetesClient.escaped(node))?resourceVersion=0")
+        request.accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
+        return try await client.fetch(Node.self, request).metadata.labels ?? [:]
+    }
+
+    private func writeZone(in labels: [String: String]) throws -> Bool {
+        guard let label = pod["LABEL"], let zone = labels[label], !zone.isEmpty else { return false }
+        try pod.write(zone + "\n", to: PodEnvironment.zoneFile)
+        say("\(node) is in zone \"\(zone)\"")
+        return true
+    }
+}

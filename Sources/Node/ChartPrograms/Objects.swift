@@ -1,0 +1,122 @@
+import Glibc
+
+/// The fields of Kubernetes objects that the chart's programs read. A field that is absent decodes as nil.
+struct Metadata: Decodable, Sendable {
+    let name: String
+    let uid: String?
+    let generation: Int?
+    let creationTimestamp: String?
+    let deletionTimestamp: String?
+    let labels: [String: String]?
+    let annotations: [String: String]?
+
+    /// Seconds since 1970. The API server writes RFC 3339 in UTC, without a fraction.
+    var created: Double? {
+        let numbers = (creationTimestamp ?? "").split { !$0.isNumber }.compactMap { Int16($0).map { Int32($0) } }
+        guard numbers.count == 6 else { return nil }
+        var parts = tm()
+        (parts.tm_year, parts.tm_mon, parts.tm_mday) = (numbers[0] - 1900, numbers[1] - 1, numbers[2])
+        (parts.tm_hour, parts.tm_min, parts.tm_sec) = (numbers[3], numbers[4], numbers[5])
+        return Double(timegm(&parts))
+    }
+}
+
+struct Condition: Decodable, Sendable {
+    let type: String
+    let status: String
+    let reason: String?
+}
+
+struct Node: Decodable, Sendable {
+    struct Taint: Decodable, Sendable { let key: String }
+    struct Spec: Decodable, Sendable { let taints: [Taint]? }
+    struct Status: Decodable, Sendable { let conditions: [Condition]? }
+
+    static let path: String = "/api/v1/nodes"
+
+    let metadata: Metadata
+    let spec: Spec?
+    let status: Status?
+
+    /// In the order of `spec.taints`.
+    var taintKeys: [String] { spec?.taints?.map(\.key) ?? [] }
+    /// `True`, `False` or `Unknown`.
+    var readiness: String { status?.conditions?.first { $0.type == "Ready" }?.status ?? "Unknown" }
+}
+
+struct Pod: Decodable, Sendable {
+    struct Spec: Decodable, Sendable {
+        let nodeName: String?
+        let affinity: Affinity?
+    }
+
+    struct Affinity: Decodable, Sendable {
+        struct Field: Decodable, Sendable { let values: [String]? }
+        struct Term: Decodable, Sendable { let matchFields: [Field]? }
+        struct Selector: Decodable, Sendable { let nodeSelectorTerms: [Term]? }
+        struct OfNodes: Decodable, Sendable { let requiredDuringSchedulingIgnoredDuringExecution: Selector? }
+
+        let nodeAffinity: OfNodes?
+    }
+
+    struct Container: Decodable, Sendable {
+        struct Waiting: Decodable, Sendable { let reason: String? }
+        struct State: Decodable, Sendable { let waiting: Waiting? }
+
+        let name: String
+        let ready: Bool?
+        let imageID: String?
+        let state: State?
+    }
+
+    struct Status: Decodable, Sendable {
+        let podIP: String?
+        let conditions: [Condition]?
+        let initContainerStatuses: [Container]?
+        let containerStatuses: [Container]?
+    }
+
+    /// The uninstaller's mark on the agents' pods.
+    static let leavingAnnotation: String = "chunkd.dev/leaving"
+
+    let metadata: Metadata
+    let spec: Spec?
+    let status: Status?
+
+    /// A DaemonSet's pod that is not scheduled yet names its node in its affinity.
+    var node: String? {
+        let terms = spec?.affinity?.nodeAffinity?.requiredDuringSchedulingIgnoredDuringExecution?.nodeSelectorTerms
+        return spec?.nodeName ?? terms?.first?.matchFields?.first?.values?.first
+    }
+
+    var containers: [Container] { status?.containerStatuses ?? [] }
+    var isReady: Bool { status?.conditions?.contains { $0.type == "Ready" && $0.status == "True" } ?? false }
+    var isUnschedulable: Bool { status?.conditions?.contains { $0.reason == "Unschedulable" } ?? false }
+    var isLeaving: Bool { metadata.annotations?[Self.leavingAnnotation] == "true" }
+
+    /// How far the pod has started, for people.
+    var progress: String {
+        if isUnschedulable { return "is unschedulable" }
+        for container in (status?.initContainerStatuses ?? []) + containers where container.ready != true {
+            return "waits for its container \(container.name) (\(container.state?.waiting?.reason ?? "running"))"
+        }
+        return isReady ? "is ready" : "has not started"
+    }
+}
+
+struct DaemonSet: Decodable, Sendable {
+    struct Selector: Decodable, Sendable { let matchLabels: [String: String] }
+    struct Spec: Decodable, Sendable { let selector: Selector }
+    struct Status: Decodable, Sendable {
+        let observedGeneration: Int?
+        let desiredNumberScheduled: Int?
+    }
+
+    let metadata: Metadata
+    let spec: Spec
+    let status: Status?
+
+    var selector: String { spec.selector.matchLabels.map { "\($0)=\($1)" }.sorted().joined(separator: ",") }
+    /// Whether its status describes its current spec.
+    var isObserved: Bool { (status?.observedGeneration ?? 0) >= (metadata.generation ?? 0) }
+}

@@ -1,0 +1,90 @@
+import Glibc
+import Kubernetes
+import LinuxSystem
+
+/// Why one of the chart's programs ends.
+struct ProgramError: Error, CustomStringConvertible {
+    let description: String
+    /// 2 tells Kubernetes that another attempt would fail too.
+    let exitStatus: Int32
+
+    init(_ description: String, exitStatus: Int32 = 1) {
+        (self.description, self.exitStatus) = (description, exitStatus)
+    }
+}
+
+/// The variables and files that the chart gives a container. File access blocks.
+package struct PodEnvironment: Sendable {
+    /// The container `labels` writes the node's zone here.
+    static let zoneFile: String = "/run/zone/zone"
+    /// The containers `gate` and `agent` share this directory.
+    private static let sharedDirectory: String = "/run/chunkd-doctor"
+    private static let maxFileBytes: Int = 4 << 20
+
+    let variables: [String: String]
+    /// Precedes every path.
+    let root: String
+
+    package init(variables: [String: String] = Environment.all, root: String = "") {
+        (self.variables, self.root) = (variables, root)
+    }
+
+    /// Nil if the variable is unset or empty.
+    subscript(name: String) -> String? { variables[name].flatMap { $0.isEmpty ? nil : $0 } }
+
+    func required(_ name: String) throws(ProgramError) -> String {
+        guard let value = self[name] else { throw ProgramError("\(name) is not set", exitStatus: 2) }
+        return value
+    }
+
+    func number(_ name: String, in range: ClosedRange<Int>) throws(ProgramError) -> Int {
+        let text = try required(name)
+        guard let value = Int(text), range.contains(value) else {
+            throw ProgramError("\(name): expected a number in \(range), found \(text)", exitStatus: 2)
+        }
+        return value
+    }
+
+    func words(_ name: String) -> [String] { self[name]?.split(separator: " ").map(String.init) ?? [] }
+
+    func client() throws(KubernetesError) -> KubernetesClient {
+        try KubernetesClient(environment: variables, directory: root + KubernetesClient.accountDirectory)
+    }
+
+    /// The contents without final newlines; nil if the file is missing, unreadable or empty.
+    func text(of path: String) -> String? {
+        var bytes = (try? File(path: root + path, flags: O_RDONLY).contents(limit: Self.maxFileBytes)) ?? []
+        while bytes.last == UInt8(ascii: "\n") { bytes.removeLast() }
+        return bytes.isEmpty ? nil : String(decoding: bytes, as: UTF8.self)
+    }
+
+    func write(_ text: String, to path: String) throws(SystemError) {
+        try Directory.replaceFile(root + path, Array(text.utf8), mode: 0o644)
+    }
+
+    // MARK: - For the agent
+
+    /// Whether the node's zone is expected from the API server.
+    package var expectsZone: Bool { Directory.exists(root + "/run/zone") }
+
+    package var zone: String? { text(of: Self.zoneFile) }
+
+    /// Whether this is the chart's pod, and its installer has not finished.
+    package var isInstalling: Bool {
+        Directory.exists(root + Self.sharedDirectory) && !Directory.exists(root + Self.sharedDirectory + "/installed")
+    }
+
+    /// `ip:port` of the controller's Service.
+    package var controllerAddress: String? { self["CONTROLLER_SERVICE"].flatMap(address(ofService:)) }
+
+    /// From the variables that the kubelet sets, which need no cluster DNS.
+    func address(ofService name: String) -> String? {
+        let variable = String(name.uppercased().map { $0 == "." || $0 == "-" ? "_" : $0 }) + "_PORT"
+        return self[variable].flatMap { $0.hasPrefix("tcp://") ? String($0.dropFirst("tcp://".count)) : nil }
+    }
+}
+
+/// `host:port`, with an IPv6 address in brackets.
+func socketAddress(_ host: String, _ port: some CustomStringConvertible) -> String {
+    host.contains(":") ? "[\(host)]:\(port)" : "\(host):\(port)"
+}

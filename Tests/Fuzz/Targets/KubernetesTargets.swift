@@ -1,0 +1,34 @@
+@testable import ChartPrograms
+@testable import Kubernetes
+
+let kubernetesFuzzTargets: [FuzzTarget] = [
+    FuzzTarget(name: "kubernetes-watch", run: fuzzWatch), FuzzTarget(name: "controller-text", run: fuzzControllerText),
+]
+
+/// The same events serve as those of nodes and of pods. Whatever they say, only startup taints are removed.
+@Sendable private func fuzzWatch(_ bytes: [UInt8]) {
+    var cluster = ClusterNodes(StartupTaints(keys: ["startup"], limit: .seconds(180)))
+    var (nodes, pods) = (WatchDecoder<Node>(version: ""), WatchDecoder<Pod>(version: ""))
+    var latest: [String: Node] = [:]
+    for case .changed(let node) in nodes.decode(bytes) {
+        cluster.note(node, age: .seconds(node.metadata.created ?? 0), now: .zero)
+        latest[node.metadata.name] = node
+    }
+    for case .changed(let pod) in pods.decode(bytes) { cluster.pods.note(pod, now: .zero) }
+    let actions = cluster.taints.actions(pods: cluster.pods, arePodsCurrent: true, now: .seconds(180))
+    require(actions.count == min(cluster.taints.count, StartupTaints.maxPatches), "a taint outlasts the limit")
+    for case .remove(let removal) in actions {
+        let keys = latest[removal.node]?.taintKeys ?? []
+        require(removal.taints.map(\.index) == keys.indices.filter { keys[$0] == "startup" }, "the wrong taints go")
+    }
+}
+
+/// What the controller and the agents send each other.
+@Sendable private func fuzzControllerText(_ bytes: [UInt8]) {
+    let names = ControllerProtocol.names(in: String(decoding: bytes, as: UTF8.self))
+    require(names.count <= ControllerProtocol.maxNames, "too many names")
+    guard case .waiting(let text) = ControllerProtocol.answer(status: 503, body: bytes) else {
+        return require(false, "a refusal counts as another answer")
+    }
+    require(text.utf8.count <= 512 && text.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for an event")
+}

@@ -1,0 +1,179 @@
+import ChunkModel
+import LinuxSystem
+import PeerNetwork
+import PeerTestSupport
+import Synchronization
+import TestSupport
+import Testing
+
+@testable import ChartPrograms
+@testable import PKI
+
+@Suite(.serialized, .timeLimit(.minutes(2))) struct ChartProgramTests {
+    private final class Output: Sendable {
+        private let lines = Mutex("")
+
+        var text: String { lines.withLock { $0 } }
+        func say(_ line: String) { lines.withLock { $0 += line + "\n" } }
+    }
+
+    private static let daemonSet = "/apis/apps/v1/namespaces/chunkd/daemonsets/chunkd"
+
+    private let cluster = StandInCluster()
+    private let output = Output()
+    private let root: TemporaryDirectory
+    private let api: StandInAPIServer
+
+    init() async throws {
+        root = try TemporaryDirectory()
+        api = try await StandInAPIServer(cluster: cluster)
+        let path = root.path
+        let account = path + "/var/run/secrets/kubernetes.io"
+        let folders = ["run/zone", "run/labels", "etc/chunkd/preheat", "etc/chunkd/node", "etc/chunkd/tls", "tmp"]
+        _ = try await blocking { [source = api.directory.path] in
+            for folder in folders { _ = try Command.run("mkdir", "-p", account, "\(path)/\(folder)") }
+            return try Command.run("ln", "-s", source, account + "/serviceaccount")
+        }
+    }
+
+    private func pod(_ variables: [String: String]) -> PodEnvironment {
+        PodEnvironment(variables: variables.merging(api.environment) { $1 }, root: root.path)
+    }
+
+    private func hook(_ variables: [String: String]) throws -> ChartHook {
+        try ChartHook(pod(variables.merging(["NAMESPACE": "chunkd", "DAEMONSET": "chunkd"]) { $1 }), say: output.say)
+    }
+
+    /// The agents' DaemonSet wants a pod on `a`, and on `down`, which is not ready.
+    private func addAgents() {
+        cluster.set(
+            Self.daemonSet,
+            """
+            {"metadata":{"name":"chunkd","generation":1},"spec":{"selector":{"matchLabels":{"a":"b"}}},
+            "status":{"observedGeneration":1,"desiredNumberScheduled":2}}
+            """)
+        cluster.set("\(Node.path)/a", Fixture.node("a"))
+        cluster.set("\(Node.path)/down", Fixture.node("down", taints: [], ready: "Unknown"))
+        for node in ["a", "down"] { cluster.set("\(StandInCluster.pods)/\(node)", Fixture.pod(on: node)) }
+    }
+
+    @Test func aNodeWhoseNetworkAndLabelComeLateLearnsItsZone() async throws {
+        cluster.state.withLock { $0.isDown = true }
+        cluster.set("\(Node.path)/a", Fixture.node("a"))
+        let pod = pod(["NODE": "a", "LABEL": "zone"])
+        let reader = try LabelReader(pod, say: output.say)
+        let task = Task { try await reader.follow() }
+        defer { task.cancel() }
+        try #require(await eventually { output.text.contains("503") })
+        let reads = cluster.state.withLock { state in
+            state.isDown = false
+            return state.reads
+        }
+        try #require(await eventually { cluster.state.withLock { $0.reads } > reads })
+        cluster.set("\(Node.path)/a", Fixture.node("a", metadata: #""labels":{"zone":"eu-1a","pool":"gpu"},"#))
+        #expect(await eventually { pod.zone == "eu-1a" })
+        #expect(pod.text(of: "/run/labels/labels") == nil)
+        try pod.write("- {image: r.example/a, nodeSelector: {pool: gpu}}", to: "/etc/chunkd/preheat/images.yaml")
+        #expect(await eventually { pod.text(of: "/run/labels/labels") == "pool=gpu\nzone=eu-1a" })
+        try pod.write("[]", to: "/etc/chunkd/preheat/images.yaml")
+        #expect(await eventually { pod.text(of: "/run/labels/labels") == nil })
+    }
+
+    @Test func aNodeWithoutAZoneAsksRarely() {
+        let pauses = [0, 80, 86_400].map {
+            LabelReader.pause(age: .seconds($0), hasFailed: false, lacksZone: true, selectsNodes: false)
+        }
+        #expect(pauses == [.seconds(1), .seconds(10), .seconds(600)])
+        #expect(
+            LabelReader.pause(age: .seconds(900), hasFailed: true, lacksZone: true, selectsNodes: false) == .seconds(15)
+        )
+    }
+
+    @Test func anUpgradeChecksTheSettingsAndWaitsForReadyNodes() async throws {
+        addAgents()
+        let error = await #expect(throws: ProgramError.self) {
+            try await hook(["CONFIGURATION": "quot: 1"]).run(["pulled"])
+        }
+        #expect(error?.exitStatus == 2)
+        let valid = try hook(["CONFIGURATION": "{}"])
+        let task = Task { try await valid.run(["pulled"]) }
+        defer { task.cancel() }
+        try #require(await eventually { output.text.contains("waiting for 1 nodes to pull the image: a") })
+        let pulled = #""containerStatuses":[{"name":"pull","imageID":"sha256:1"}],"#
+        cluster.set("\(StandInCluster.pods)/a", Fixture.pod(on: "a", status: pulled))
+        try await task.value
+        #expect(output.text.hasSuffix("skipped, not ready: down\ndone\n") && cluster.writes.isEmpty)
+    }
+
+    @Test func anUninstallWaitsForTheNodesAndSaysWhatToDoAboutTheTaint() async throws {
+        addAgents()
+        try await hook(["ONLY_HELM_RELEASE": "true"]).run(["leave"])
+        #expect(output.text.contains("no uninstall") && cluster.writes.isEmpty)
+        let uninstaller = try hook(["STARTUP_TAINTS": Fixture.taint])
+        let task = Task { try await uninstaller.run(["leave"]) }
+        defer { task.cancel() }
+        try #require(await eventually { output.text.contains("waiting for 1 nodes to complete") })
+        #expect(cluster.writes.count == 1 && cluster.writes[0].hasPrefix("PATCH \(Self.daemonSet) "))
+        let left = Fixture.pod(
+            on: "a", metadata: #""annotations":{"chunkd.dev/leaving":"true"},"#,
+            status: #""containerStatuses":[{"name":"gate","ready":true}],"#)
+        cluster.set("\(StandInCluster.pods)/a", left)
+        try await task.value
+        #expect(cluster.writes.count { $0.hasPrefix("DELETE") } == 4)
+        #expect(output.text.contains("\(Fixture.taint) from your node pools") && output.text.contains("KEY-: a\n"))
+    }
+
+    @Test func theAgentGetsThePodsAddressesAndTheNodesSettings() throws {
+        var variables = [
+            "POD_IP": "fd00::1", "LISTEN_PORT": "4710", "ADVERTISE_PORT": "4710", "SEED_SERVICE": "my.chunkd-seed",
+            "SSL_CERT_FILE": "/etc/ssl/certs/ca-certificates.crt",
+        ]
+        #expect(throws: ProgramError.self) { try AgentStart(pod: pod(variables)).variables() }
+        variables["MY_CHUNKD_SEED_PORT"] = "tcp://[fd79::5]:4710"
+        try pod([:]).write("CA", to: "/etc/chunkd/node/ca-certificates.crt")
+        try pod([:]).write("HTTPS_PROXY=http://p/?a=b\nno_proxy=x\nPATH=/\n", to: "/etc/chunkd/node/proxy")
+        try pod([:]).write("eu-1a\n", to: PodEnvironment.zoneFile)
+        #expect(
+            try AgentStart(pod: pod(variables)).variables() == [
+                "CHUNKD_CLUSTER_SEEDS": "[fd79::5]:4710", "CHUNKD_CLUSTER_LISTEN": "[::]:4710",
+                "CHUNKD_CLUSTER_ADVERTISE": "[fd00::1]:4710", "CHUNKD_CLUSTER_ZONE": "eu-1a",
+                "SSL_CERT_FILE": "/etc/chunkd/node/ca-certificates.crt", "HTTPS_PROXY": "http://p/?a=b",
+                "no_proxy": "x",
+            ])
+        variables["http_proxy"] = "http://own"
+        #expect(try AgentStart(pod: pod(variables)).variables()["HTTPS_PROXY"] == nil)
+    }
+
+    @Test(arguments: [
+        ("pause:3", "docker.io/library/pause"), ("rancher/mirrored-pause:3.6", "docker.io/rancher/mirrored-pause"),
+        ("localhost/kubernetes/pause", "localhost/kubernetes/pause"), ("r:5000/pause:1", "r:5000/pause"),
+        (
+            "eu-artifactregistry.gcr.io/gke-release/gke-release/pause:3.8@sha256:" + String(repeating: "0", count: 64),
+            "eu-artifactregistry.gcr.io/gke-release/gke-release/pause,eu-artifactregistry.gcr.io/gke-release/*"
+        ),
+    ])
+    func theSandboxImageIsUnpacked(image: String, added: String) throws {
+        let pod = pod(["POD_IP": "10.0.0.1", "UNPACKED": "gke.gcr.io/*"])
+        try pod.write(image + "\n", to: "/etc/chunkd/node/sandbox-image")
+        #expect(try AgentStart(pod: pod).variables()["CHUNKD_SNAPSHOTTER_UNPACKED"] == "gke.gcr.io/*," + added)
+    }
+
+    @Test func aGeneratedCertificateIsAccepted() throws {
+        let domain = try IssuerRig.trustDomain()
+        _ = try DevelopmentAuthority.create(
+            directory: root.path + "/run/authority", trustDomain: domain, validity: .days(2))
+        try NodeCertificate.issue(in: pod(["NODE": "a", "TRUST_DOMAIN": "\(domain)", "DAYS": "1"]))
+        let tls = root.path + "/etc/chunkd/tls"
+        let files = IdentityFiles(bundle: tls + "/ca.crt", certificate: tls + "/tls.crt", key: tls + "/tls.key")
+        #expect(try IdentityStore(files: files, trustDomain: domain).require().name.text == "a")
+    }
+
+    @Test func theTestReadsMountsAndMetrics() {
+        #expect(ChartTest.isOnChunkd(mounts: "overlay / overlay rw,upperdir=/var/lib/chunkd/gate/snapshots/1/fs 0 0"))
+        #expect(!ChartTest.isOnChunkd(mounts: "overlay / overlay rw,lowerdir=/gate/snapshots/1,upperdir=/c/1/fs 0 0"))
+        let metrics = "chunkd_gate_connected 1\n" + #"chunkd_cluster_members{state="alive"} 2"#
+        #expect(ChartTest.problem(metrics: metrics, members: 2) == nil)
+        #expect(ChartTest.problem(metrics: metrics, members: 3)?.hasPrefix("sees 2 of 3") == true)
+        #expect(ChartTest.problem(metrics: "", members: 0)?.contains("not connected") == true)
+    }
+}
