@@ -163,6 +163,8 @@ def sources():
         "a top directory": {"gate": {"hostDir": "/opt"}}, "root": {"agent": {"uid": 0}},
         "a relative kubelet directory": {"csi": {"kubeletDir": "kubelet"}},
         "a wait beyond the kubelet's timeout": {"csi": {"progressSeconds": 120}},
+        "a taint of Kubernetes itself": {"controller": {"startupTaints": ["node.kubernetes.io/not-ready"]}},
+        "a taint with its effect": {"controller": {"startupTaints": ["example.com/a:NoSchedule"]}},
         "a mode there is not": {"certificates": {"mode": "magic"}},
     }.items():
         expect(schema_errors(values_with(over)), f"the schema takes {name}")

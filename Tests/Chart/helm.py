@@ -18,15 +18,17 @@ ROLE = "node-role.kubernetes.io/control-plane"
 
 # Helm looks up every kind that the chart renders.
 KINDS = {
-    "v1": ["ConfigMap", "Node", "Pod", "Secret", "Service", "ServiceAccount"],
+    "v1": ["ConfigMap", "Node", "Pod", "ResourceQuota", "Secret", "Service", "ServiceAccount"],
     "apps/v1": ["DaemonSet", "Deployment"],
     "batch/v1": ["Job"],
     "networking.k8s.io/v1": ["NetworkPolicy"],
     "node.k8s.io/v1": ["RuntimeClass"],
+    "policy/v1": ["PodDisruptionBudget"],
+    "scheduling.k8s.io/v1": ["PriorityClass"],
     "storage.k8s.io/v1": ["CSIDriver"],
     "rbac.authorization.k8s.io/v1": ["ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"],
 }
-CLUSTER_SCOPED = {"ClusterRole", "ClusterRoleBinding", "CSIDriver", "Node", "RuntimeClass"}
+CLUSTER_SCOPED = {"ClusterRole", "ClusterRoleBinding", "CSIDriver", "Node", "PriorityClass", "RuntimeClass"}
 
 Objects = dict[tuple[str, str], Any]
 
@@ -50,12 +52,16 @@ class APIServer(http.server.BaseHTTPRequestHandler):
 
     secret: Any = None
     nodes: ClassVar[list[Any]] = []
+    daemon_set: Any = None
+    pods: ClassVar[list[Any]] = []
 
     def do_GET(self) -> None:
         body = {
             **discovery(),
             "/api/v1/nodes": {"apiVersion": "v1", "kind": "NodeList", "items": APIServer.nodes},
             "/api/v1/namespaces/chunkd/secrets/chunkd-ca": APIServer.secret,
+            "/api/v1/namespaces/chunkd/pods": {"apiVersion": "v1", "kind": "PodList", "items": APIServer.pods},
+            "/apis/apps/v1/namespaces/chunkd/daemonsets/chunkd": APIServer.daemon_set,
         }.get(self.path.split("?")[0])
         self.send_response(200 if body else 404)
         self.send_header("Content-Type", "application/json")
@@ -99,7 +105,8 @@ def hook_events(item: Any) -> list[str]:
 
 def node(labels: dict[str, str], taint: str | None = None) -> Any:
     spec = {"taints": [{"key": taint, "effect": "NoSchedule"}]} if taint else {}
-    return {"apiVersion": "v1", "kind": "Node", "metadata": {"labels": {"kubernetes.io/os": "linux", **labels}}, "spec": spec}
+    labels = {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64", **labels}
+    return {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node", "labels": labels}, "spec": spec}
 
 
 NODES = {

@@ -14,6 +14,9 @@ image:
   digest: ""
   # -- Image pull policy.
   pullPolicy: IfNotPresent
+  # -- Architectures that the image was built for; no pod runs on another. If empty, those of `make push` in a chart
+  # that it published. Otherwise amd64, the one in `nodeSelector`, and those on which this release already runs.
+  architectures: []
 # -- Secrets for pulling chunkd's own image.
 imagePullSecrets: []
 
@@ -29,9 +32,10 @@ agent:
   uid: 64710
   # -- Group ID of the agent.
   gid: 64710
-  # -- Resource requests and limits of the agent.
+  # -- Resource requests and limits of the agent. The requests also cover chunkd's services on the node, which run
+  # outside the pod.
   resources:
-    requests: {cpu: 100m, memory: 128Mi}
+    requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 2Gi}
   # -- Additional environment variables for the agent, such as proxy settings.
   extraEnv: []
@@ -51,7 +55,7 @@ gate:
   # -- Resource requests and limits of the containers that install and supervise chunkgate and read the node's labels.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
-    limits: {memory: 128Mi}
+    limits: {memory: 256Mi}
 
 containerd:
   # -- Make chunkd the snapshotter for all pods, so that unmodified pods start lazily and download from peers. This
@@ -104,6 +108,46 @@ indexer:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 1Gi}
+  # -- Size limit of the indexer's volume. If empty, twice `chunkd.indexer.cacheSize`.
+  storageLimit: ""
+  # -- Node selector of the indexer. If null, `nodeSelector`.
+  nodeSelector: null
+  # -- Affinity of the indexer.
+  affinity: {}
+  # -- Tolerations of the indexer. If null, `tolerations`. The startup taints are always tolerated.
+  tolerations: null
+  # -- Priority class of the indexer. If null, its own, which is high and preempts nothing, or
+  # `priorityClassName` if that is not one of the system's classes.
+  priorityClassName: null
+  podDisruptionBudget:
+    # -- Create a PodDisruptionBudget for the indexer.
+    enabled: true
+    # -- Number of its pods that may be evicted at once. 0 blocks drains and scale-downs.
+    maxUnavailable: 1
+
+controller:
+  # -- Run the controller, which removes startup taints and tells the agents which nodes were removed. It is the only
+  # pod that may change Nodes. See docs/install/autoscaling.md.
+  enabled: true
+  # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.
+  startupTaints: []
+  # -- A node loses its startup taints this many seconds after it registered, even if chunkd is not ready there.
+  timeoutSeconds: 180
+  # -- Number of controller pods. They prefer different nodes.
+  replicas: 2
+  # -- Resource requests and limits of the controller.
+  resources:
+    requests: {cpu: 10m, memory: 64Mi}
+    limits: {memory: 256Mi}
+  # -- Node selector of the controller. If null, `nodeSelector`.
+  nodeSelector: null
+  # -- Affinity of the controller.
+  affinity: {}
+  # -- Tolerations of the controller. If null, `tolerations`. The startup taints are always tolerated.
+  tolerations: null
+  # -- Priority class of the controller. If null, `system-cluster-critical`, or
+  # `priorityClassName` if that is not one of the system's classes.
+  priorityClassName: null
 
 preheat:
   # -- Images that nodes download ahead of their use, and keep. An entry is a full reference, or has the keys `image`,
@@ -113,7 +157,7 @@ preheat:
   #   - {image: "registry.example/team/model:7", nodeSelector: {pool: gpu}, zones: [eu-west-1a]}
 
 zone:
-  # -- Source of a node's zone: `nodeLabel` (read from the API server at startup), `podLabel` (copied to the pod by
+  # -- Source of a node's zone: `nodeLabel` (read from the API server), `podLabel` (copied to the pod by
   # Kubernetes 1.35 or later), `value` or `none`.
   from: nodeLabel
   # -- Node or pod label that holds the zone.
@@ -135,6 +179,20 @@ certificates:
     resources:
       requests: {cpu: 10m, memory: 64Mi}
       limits: {memory: 512Mi}
+    # -- Node selector of the issuer. If null, `nodeSelector`.
+    nodeSelector: null
+    # -- Affinity of the issuer.
+    affinity: {}
+    # -- Tolerations of the issuer. If null, `tolerations`. The startup taints are always tolerated.
+    tolerations: null
+    # -- Priority class of the issuer. If null, `system-cluster-critical`, or
+    # `priorityClassName` if that is not one of the system's classes.
+    priorityClassName: null
+    podDisruptionBudget:
+      # -- Create a PodDisruptionBudget for the issuer.
+      enabled: true
+      # -- Number of its pods that may be evicted at once. 0 blocks drains and scale-downs.
+      maxUnavailable: 1
   generated:
     # -- Validity of the CA and the node certificates, in days. Each new pod gets a new certificate.
     days: 825
@@ -168,13 +226,17 @@ serviceAccount:
   # -- Annotations of the ServiceAccount.
   annotations: {}
 
-# -- Priority class of the pods.
+# -- Priority class of the agents.
 priorityClassName: system-node-critical
+resourceQuota:
+  # -- Create the ResourceQuota that GKE requires for the system's priority classes. It limits nothing.
+  enabled: true
 # -- Node selector of the pods.
 nodeSelector: {kubernetes.io/os: linux}
-# -- Affinity of the pods.
+# -- Affinity of the agents.
 affinity: {}
-# -- Tolerations of the pods. If null, the agents tolerate every taint but avoid a tainted control plane.
+# -- Tolerations of the pods. If null, the agents tolerate every taint but avoid a tainted control plane. The
+# startup taints are always tolerated.
 tolerations: null
 # -- Update strategy of the DaemonSet. Reads survive a rollout, because chunkgate runs outside the pod.
 updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
@@ -182,7 +244,7 @@ updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
 terminationGracePeriodSeconds: 30
 # -- Use the node's network and address instead of the pod's.
 hostNetwork: false
-# -- Share the node's PID namespace. The installer needs this to reach systemd on nodes without D-Bus.
+# -- Share the node's PID namespace. The installer does not need it.
 hostPID: false
 # -- Annotations of the pods.
 podAnnotations: {}

@@ -310,12 +310,28 @@ tests:
   - name: peers are lost
     interval: 1m
     input_series:
-      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 9x10 2x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 5x10 1x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n2", job="c"}', values: 5x10 4x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n3", job="c"}', values: 5x10 4x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n4", job="c"}', values: 5x10 4x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n5", job="c"}', values: 5x10 4x50}
     promql_expr_test:
       - eval_time: 25m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdPeersLost"}', value: 1}
+  - name: the cluster scales down
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_cluster_members{state="alive", instance="n1", job="c"}', values: 5x10 2x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n2", job="c"}', values: 5x10 2x50}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n3", job="c"}', values: 5x10 stale}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n4", job="c"}', values: 5x10 stale}
+      - {series: 'chunkd_cluster_members{state="alive", instance="n5", job="c"}', values: 5x10 stale}
+    promql_expr_test:
+      - eval_time: 25m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
   - name: a peer is lost
     interval: 1m
     input_series:
@@ -582,3 +598,40 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdIndexingFailing"}', value: 1}
+  - name: the controller never started
+    interval: 1m
+    input_series:
+      - {series: 'up{component="chunkd-controller", instance="a", job="k"}', values: 0x30}
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdControllerDown"}', value: 1}
+  - name: one replica of the controller is enough
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_controller_ready{instance="a", job="k"}', values: 0x30}
+      - {series: 'chunkd_controller_ready{instance="b", job="k"}', values: 1x30}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: a webhook keeps the taints
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_controller_api_errors_total{instance="a", job="k"}', values: 0+9x30}
+      - {series: 'chunkd_controller_tainted_nodes{instance="a", job="k"}', values: 1x30}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdTaintNotRemoved"}', value: 1}
+  - name: new nodes time out
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_controller_taint_removals_total{reason="timed_out", instance="a", job="k"}', values: 0+1x30}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdStartupTimeouts"}', value: 1}

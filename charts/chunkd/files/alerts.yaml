@@ -153,12 +153,14 @@ groups:
           summary: The certificate of {{ $labels.instance }} expires in less than a week
           description: It should have been renewed by now.
       - alert: ChunkdPeersLost
+        # Nodes that were scaled down are no longer scraped either.
         expr: >-
           chunkd_cluster_members{state="alive"} < 0.5 * max_over_time(chunkd_cluster_members{state="alive"}[6h])
+          < on (job) group_left () 0.5 * count by (job) (chunkd_cluster_members{state="alive"})
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} sees {{ $value }} peers, less than half of its six-hour maximum'
+          summary: '{{ $labels.instance }} sees {{ $value }} peers, less than half of the running agents'
           description: The network is partitioned, or the other nodes reject the certificates.
       - alert: ChunkdPeersRefused
         expr: sum by (instance, reason) (increase(chunkd_peer_refusals_total[15m])) > 20
@@ -275,3 +277,27 @@ groups:
         annotations:
           summary: Indexing failed at least three times on {{ $labels.instance }} in the last hour
           description: The affected images do not start lazily. The indexer's log names them.
+  - name: chunkd-controller
+    rules:
+      - alert: ChunkdControllerDown
+        expr: >-
+          count by (job) (up{component="chunkd-controller"} or count_over_time(chunkd_controller_ready[1d]))
+          unless count by (job) (chunkd_controller_ready == 1)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No replica of the controller {{ $labels.job }} is ready
+          description: New nodes keep their startup taint, and run no workloads.
+      - alert: ChunkdTaintNotRemoved
+        expr: increase(chunkd_controller_api_errors_total[5m]) > 0 and chunkd_controller_tainted_nodes > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The requests of the controller {{ $labels.instance }} keep failing while nodes are tainted
+          description: The API server or an admission webhook rejects them. The controller's log has the reason.
+      - alert: ChunkdStartupTimeouts
+        expr: sum by (job) (increase(chunkd_controller_taint_removals_total{reason="timed_out"}[1h])) > 2.5
+        labels: {severity: warning}
+        annotations:
+          summary: chunkd was not ready in time on at least three new nodes in the last hour
+          description: Their pods waited for the time limit, and then started without chunkd. The nodes' events say why.

@@ -6,13 +6,30 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- if not (hasKey .Values "_cluster") -}}
 {{- $nodes := lookup "v1" "Node" "" "" -}}
 {{- $isOpen := false -}}
+{{- $otherArchitectures := dict -}}
 {{- range $nodes.items -}}
+{{- $architecture := dig "labels" "kubernetes.io/arch" "amd64" .metadata -}}
+{{- if ne $architecture "amd64" -}}
+{{- $_ := set $otherArchitectures (.metadata.name | default "") $architecture -}}
+{{- end -}}
 {{- $isControlPlane := hasKey (.metadata.labels | default dict) "node-role.kubernetes.io/control-plane" -}}
 {{- if and $isControlPlane (not (contains "node-role.kubernetes.io/" (toJson .spec.taints))) -}}
 {{- $isOpen = true -}}
 {{- end -}}
 {{- end -}}
-{{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "hasSchedulableControlPlane" $isOpen) -}}
+{{- /* The annotation remembers an architecture while its pool is scaled to zero. */ -}}
+{{- $agents := lookup "apps/v1" "DaemonSet" .Release.Namespace (include "chunkd.fullname" .) | default dict -}}
+{{- $inUse := dig "metadata" "annotations" "chunkd.dev/architectures" "" $agents | splitList "," -}}
+{{- if and $agents $otherArchitectures -}}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{- $owner := dig "ownerReferences" list .metadata | first | default dict -}}
+{{- if and (eq ($owner.uid | default "") $agents.metadata.uid) (eq (dig "status" "phase" "" .) "Running") -}}
+{{- $inUse = append $inUse (get $otherArchitectures .spec.nodeName) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "hasSchedulableControlPlane" $isOpen
+    "architectures" (values $otherArchitectures | uniq | sortAlpha) "architecturesInUse" (uniq $inUse)) -}}
 {{- end -}}
 {{- toYaml (get .Values "_cluster") -}}
 {{- end -}}
@@ -31,7 +48,7 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{/*
 Not empty if the control plane has a DaemonSet of its own. By default the agents run on all nodes but a tainted control
 plane, which one pod template cannot express. If the chart cannot see the nodes, the main DaemonSet tolerates everything
-and avoids the control plane, and a second one selects it and tolerates nothing.
+and avoids the control plane, and a second one selects it and tolerates only the startup taints.
 */}}
 {{- define "chunkd.separatesControlPlane" -}}
 {{- if and (kindIs "invalid" .Values.tolerations) (not (fromYaml (include "chunkd.cluster" .)).isVisible) -}}true{{- end -}}
@@ -40,30 +57,4 @@ and avoids the control plane, and a second one selects it and tolerates nothing.
 {{/* The label that distinguishes the pods of that second DaemonSet. */}}
 {{- define "chunkd.controlPlaneLabel" -}}
 chunkd.dev/nodes: control-plane
-{{- end -}}
-
-{{/* The nodes of a DaemonSet. Argument: root, and isControlPlane for the second DaemonSet. */}}
-{{- define "chunkd.placement" -}}
-{{- $isControlPlane := .isControlPlane -}}
-{{- with .root -}}
-{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
-{{- $tolerations := .Values.tolerations -}}
-{{- if kindIs "invalid" $tolerations -}}
-{{- $tolerations = ternary list (list (dict "operator" "Exists")) $isControlPlane -}}
-{{- if not (fromYaml (include "chunkd.cluster" .)).hasSchedulableControlPlane -}}
-{{- $role := dict "key" "node-role.kubernetes.io/control-plane" "operator" (ternary "Exists" "DoesNotExist" $isControlPlane) -}}
-{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" -}}
-{{- $terms := dig "nodeAffinity" $required "nodeSelectorTerms" (list dict) $affinity -}}
-{{- range $terms -}}
-{{- $_ := set . "matchExpressions" (append (.matchExpressions | default list) $role) -}}
-{{- end -}}
-{{- $affinity = mergeOverwrite $affinity (dict "nodeAffinity" (dict $required (dict "nodeSelectorTerms" $terms))) -}}
-{{- end -}}
-{{- end -}}
-nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
-affinity: {{- toYaml $affinity | nindent 2 }}
-{{- with $tolerations }}
-tolerations: {{- toYaml . | nindent 2 }}
-{{- end -}}
-{{- end -}}
 {{- end -}}

@@ -115,7 +115,7 @@ caFile: /etc/chunkd/tls/ca.crt
 {{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
 {{- $_ := unset $all.preheat "images" -}}
 {{- if dig "snapshotter" "enabled" false $all -}}
-{{- $unpacked := dig "snapshotter" "unpacked" (list "registry.k8s.io/*") $all -}}
+{{- $unpacked := dig "snapshotter" "unpacked" (.Files.Get "files/system-images.yaml" | fromYamlArray) $all -}}
 {{- if kindIs "string" $unpacked -}}
 {{- $unpacked = splitList "," $unpacked -}}
 {{- end -}}
@@ -129,6 +129,17 @@ caFile: /etc/chunkd/tls/ca.crt
 {{- $all := fromYaml (include "chunkd.configuration" .) -}}
 {{- $_ := set $all "cluster" (pick $all.cluster "listen" "trustDomain") -}}
 {{- toYaml (pick $all "cluster" "issuer" "log" "metrics") -}}
+{{- end -}}
+
+{{- define "chunkd.controllerConfiguration" -}}
+{{- toYaml (pick (fromYaml (include "chunkd.configuration" .)) "log" "metrics") -}}
+{{- end -}}
+
+{{/* The limit of the indexer's volume. By default it is twice its cache, which the indexer keeps within bounds itself. */}}
+{{- define "chunkd.indexerStorageLimit" -}}
+{{- $cache := dig "indexer" "cacheSize" "4GiB" .Values.chunkd | toString -}}
+{{- $unit := regexFind "[KMGTP]i?" $cache -}}
+{{- .Values.indexer.storageLimit | default (print (regexFind "^[0-9.]+" $cache | mulf 2 | ceil | int64) (ternary "k" $unit (eq $unit "K"))) -}}
 {{- end -}}
 
 {{/* The preheat list, as YAML. */}}

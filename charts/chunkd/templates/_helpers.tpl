@@ -109,20 +109,6 @@ image: {{ include "chunkd.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end -}}
 
-{{/* The part of a pod's spec that all pods except the agents share. */}}
-{{- define "chunkd.servicePod" -}}
-{{- with .Values.imagePullSecrets -}}
-imagePullSecrets: {{- toYaml . | nindent 2 }}
-{{ end -}}
-nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
-{{- with .Values.tolerations }}
-tolerations: {{- toYaml . | nindent 2 }}
-{{- end }}
-securityContext:
-  fsGroup: {{ .Values.agent.gid | int64 }}
-  seccompProfile: {type: RuntimeDefault}
-{{- end -}}
-
 {{/* The containers that put chunkgate on the host. They open no network sockets. */}}
 {{- define "chunkd.host" -}}
 {{- $mode := fromYaml (include "chunkd.mode" .) -}}

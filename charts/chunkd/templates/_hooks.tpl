@@ -64,6 +64,10 @@ subjects: {{- $subjects | nindent 2 }}
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "chunkd.hook" (dict "root" $root "name" $job "events" $events "weight" 1) | nindent 2 }}
+    {{- if eq $action "leave" }}
+    # Its log says what is left to do.
+    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
+    {{- end }}
 spec:
   backoffLimit: 3
   podFailurePolicy:
@@ -76,7 +80,7 @@ spec:
       restartPolicy: Never
       enableServiceLinks: false
       terminationGracePeriodSeconds: 1
-      {{- include "chunkd.servicePod" $root | nindent 6 }}
+      {{- include "chunkd.servicePod" (dict "root" $root) | nindent 6 }}
       containers:
         - name: hook
           command: [/usr/bin/chart-hook, {{ $action }}]
@@ -89,6 +93,9 @@ spec:
             {{- else }}
             # Hooks that nobody asked for may have reached kubectl, as from `helm template --dry-run=server`.
             - {name: ONLY_HELM_RELEASE, value: {{ ne "true" (get ($root.Values.hooks | default dict) "enabled" | toString) | quote }}}
+            {{- with include "chunkd.startupTaints" $root }}
+            - {name: STARTUP_TAINTS, value: {{ quote . }}}
+            {{- end }}
             {{- end }}
           securityContext: {{- include "chunkd.unprivileged" $root | nindent 12 }}
           resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 256Mi}}

@@ -23,6 +23,13 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- $resources := dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "512Mi") -}}
 {{- $_ := set .Values.certificates "issuer" (mergeOverwrite (dict "replicas" 1 "resources" $resources) $issuer) -}}
 {{- end -}}
+{{- $controller := .Values.controller | default dict -}}
+{{- if not (and (hasKey $controller "enabled") (hasKey $controller "replicas") (hasKey $controller "timeoutSeconds")) -}}
+{{- $resources := dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "256Mi") -}}
+{{- $defaults := dict "enabled" true "replicas" 2 "timeoutSeconds" 180 "resources" $resources -}}
+{{- $_ := set .Values "controller" (mergeOverwrite $defaults $controller) -}}
+{{- end -}}
+{{- $_ := set .Values "resourceQuota" (mergeOverwrite (dict "enabled" true) (.Values.resourceQuota | default dict)) -}}
 
 {{- /* A release that has a generated CA keeps it. Otherwise Helm would delete the CA that its nodes trust. */ -}}
 {{- if eq .Values.certificates.mode "auto" -}}

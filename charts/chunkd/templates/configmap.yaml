@@ -11,3 +11,7 @@ data:
   issuer.yaml: |
     {{- include "chunkd.issuerConfiguration" . | nindent 4 }}
   {{- end }}
+  {{- if include "chunkd.startupTaints" . }}
+  controller.yaml: |
+    {{- include "chunkd.controllerConfiguration" . | nindent 4 }}
+  {{- end }}

@@ -14,6 +14,8 @@ metadata:
   name: {{ $name }}{{ if $isControlPlane }}-control-plane{{ end }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "chunkd.labels" . | nindent 4 }}
+  annotations:
+    chunkd.dev/architectures: {{ include "chunkd.architectures" . | quote }}
 spec:
   selector:
     matchLabels:
@@ -34,7 +36,7 @@ spec:
     spec:
       serviceAccountName: {{ include "chunkd.serviceAccountName" . }}
       automountServiceAccountToken: false
-      # The addresses of the seed, the issuer and the indexer.
+      # The addresses of the seed, the issuer, the indexer and the controller.
       enableServiceLinks: true
       priorityClassName: {{ .Values.priorityClassName | quote }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | int64 }}
@@ -56,19 +58,6 @@ spec:
         - name: install
           command: [/usr/bin/chunkgate-host, install]
           {{- include "chunkd.host" . | nindent 10 }}
-        {{- if $fromNode }}
-        - name: zone
-          command: [/usr/bin/node-zone]
-          {{- include "chunkd.imageFields" . | nindent 10 }}
-          env:
-            - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: LABEL, value: {{ .Values.zone.label | quote }}}
-          securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
-          resources: {{- toYaml .Values.gate.resources | nindent 12 }}
-          volumeMounts:
-            - {name: zone, mountPath: /run/zone}
-            - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
-        {{- end }}
         {{- if eq $mode "generated" }}
         - name: certificate
           command: [/usr/bin/node-certificate]
@@ -117,6 +106,9 @@ spec:
             {{- if and $is.indexer (not (dig "indexer" "address" "" .Values.chunkd)) }}
             - {name: INDEXER_SERVICE, value: {{ $name }}-indexer}
             {{- end }}
+            {{- if and $is.peers (include "chunkd.startupTaints" .) }}
+            - {name: CONTROLLER_SERVICE, value: {{ $name }}-controller}
+            {{- end }}
             {{- if $is.snapshots }}
             - {name: UNPACKED, value: {{ join "," $configuration.snapshotter.unpacked | quote }}}
             {{- end }}
@@ -134,8 +126,8 @@ spec:
             - {name: metrics, containerPort: {{ include "chunkd.metricsPort" . }}}
           startupProbe:
             httpGet: {path: /livez, port: metrics}
-            periodSeconds: 2
-            failureThreshold: 60
+            periodSeconds: 1
+            failureThreshold: 120
           # It only checks that the process runs, and has a long timeout, since a restart helps no blocked reader.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
@@ -172,9 +164,15 @@ spec:
           {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- if $fromNode }}
+            - {name: LABEL, value: {{ .Values.zone.label | quote }}}
+            {{- end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.gate.resources | nindent 12 }}
           volumeMounts:
+            {{- if $fromNode }}
+            - {name: zone, mountPath: /run/zone}
+            {{- end }}
             - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
             - {name: labels, mountPath: /run/labels}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}

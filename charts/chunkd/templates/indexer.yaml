@@ -3,6 +3,20 @@
 {{- $mode := $is.certificates }}
 {{- $labels := include "chunkd.roleLabels" (dict "root" . "role" "indexer") }}
 {{- $signer := ternary (printf "%s/agent/signer" (include "chunkd.stateDir" .)) "/etc/chunkd/signer" (eq $mode "issuer") }}
+{{- $ownClass := printf "%s-indexer-%s" (include "chunkd.fullname" .) .Release.Namespace }}
+{{- $class := include "chunkd.priorityClass" (dict "root" . "own" .Values.indexer "usual" $ownClass) }}
+{{- if eq $class $ownClass }}
+# The kubelet enforces no storage limit on pods of the system's classes.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: {{ $ownClass }}
+  labels: {{- include "chunkd.labels" . | nindent 4 }}
+description: Workloads do not preempt chunkd's indexer, and it preempts none of them.
+value: 1000000000
+preemptionPolicy: Never
+---
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -19,13 +33,17 @@ spec:
       labels: {{- $labels | nindent 8 }}
       annotations:
         checksum/config: {{ include "chunkd.configuration" . | sha256sum }}
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
     spec:
       automountServiceAccountToken: false
       {{- if eq $mode "issuer" }}
       serviceAccountName: {{ include "chunkd.fullname" . }}-indexer
       {{- end }}
       enableServiceLinks: {{ eq $mode "issuer" }}
-      {{- include "chunkd.servicePod" . | nindent 6 }}
+      {{- with $class }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- include "chunkd.servicePod" (dict "root" . "own" .Values.indexer) | nindent 6 }}
       {{- if eq $mode "generated" }}
       initContainers:
         {{- range $kind, $volume := dict "node" "tls" "indexer" "signer" }}
@@ -77,8 +95,8 @@ spec:
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
-        # The cache of indexes, and the compressed layers that are being indexed.
-        - {name: state, emptyDir: {}}
+        # The cache of indexes. Layers that are being indexed are unlinked files, which the kubelet does not count.
+        - {name: state, emptyDir: {sizeLimit: {{ include "chunkd.indexerStorageLimit" . | quote }}}}
         {{- if eq $mode "generated" }}
         - {name: authority, secret: {secretName: {{ include "chunkd.fullname" . }}-ca, defaultMode: 0444}}
         - {name: tls, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
@@ -94,6 +112,7 @@ spec:
         {{- with .Values.agent.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
 {{ include "chunkd.peerService" (dict "root" . "role" "indexer" "selector" $labels) }}
+{{- include "chunkd.disruptionBudget" (dict "root" . "role" "indexer" "own" .Values.indexer) }}
 {{- if eq $mode "issuer" }}
 ---
 {{ include "chunkd.serviceAccount" (dict "root" . "role" "indexer") }}

@@ -74,11 +74,16 @@ spec:
       labels: {{- $labels | nindent 8 }}
       annotations:
         checksum/config: {{ include "chunkd.issuerConfiguration" . | sha256sum }}
+        cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
       enableServiceLinks: false
-      {{- include "chunkd.servicePod" . | nindent 6 }}
+      {{- with include "chunkd.priorityClass" (dict "root" . "own" .Values.certificates.issuer "usual" "system-cluster-critical") }}
+      priorityClassName: {{ quote . }}
+      {{- end }}
+      {{- include "chunkd.servicePod" (dict "root" . "own" .Values.certificates.issuer) | nindent 6 }}
+      {{- include "chunkd.spread" $labels | nindent 6 }}
       containers:
         - name: issuer
           command: [/usr/bin/agent-start, --role=issuer]
@@ -96,4 +101,5 @@ spec:
       volumes:
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
         - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+{{- include "chunkd.disruptionBudget" (dict "root" . "role" "issuer" "own" .Values.certificates.issuer) }}
 {{- end }}

@@ -20,7 +20,7 @@ spec:
       interval: {{ .Values.serviceMonitor.interval }}
       relabelings:
         - {sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
-        # Alerts use this to recognize an issuer or indexer that has never answered.
+        # Alerts use this to recognize an issuer, indexer or controller that has never answered.
         - {sourceLabels: [__meta_kubernetes_pod_container_name], targetLabel: component, replacement: chunkd-$1}
 {{- $is := fromYaml (include "chunkd.mode" .) }}
 {{- range $role, $isUsed := dict "indexer" $is.indexer "issuer" (eq $is.certificates "issuer") }}

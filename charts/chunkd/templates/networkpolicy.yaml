@@ -19,8 +19,10 @@ spec:
       {{- with .Values.networkPolicy.metricsFrom }}
       from:
         {{- toYaml . | nindent 8 }}
+        {{- range list "test" "controller" }}
         - podSelector:
-            matchLabels: {{- include "chunkd.roleLabels" (dict "root" $ "role" "test") | nindent 14 }}
+            matchLabels: {{- include "chunkd.roleLabels" (dict "root" $ "role" .) | nindent 14 }}
+        {{- end }}
       {{- end }}
   {{- if .Values.networkPolicy.restrictEgress }}
   egress:
@@ -36,6 +38,10 @@ spec:
       ports: [{protocol: TCP, port: peers}]
     {{- end }}
     {{- end }}
+    - to:
+        - podSelector:
+            matchLabels: {{- include "chunkd.roleLabels" (dict "root" . "role" "controller") | nindent 14 }}
+      ports: [{protocol: TCP, port: metrics}]
     - ports: [{protocol: UDP, port: 53}, {protocol: TCP, port: 53}]
     {{- with .Values.networkPolicy.egress }}{{ toYaml . | nindent 4 }}{{ end }}
   {{- end }}

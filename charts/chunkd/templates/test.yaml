@@ -24,8 +24,9 @@ spec:
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
   nodeSelector: {{- toYaml .Values.nodeSelector | nindent 4 }}
-  tolerations: {{- toYaml (.Values.tolerations | default list) | nindent 4 }}
+  tolerations: {{- include "chunkd.tolerations" (dict "root" . "tolerations" .Values.tolerations) | nindent 4 }}
   affinity:
+    {{- include "chunkd.affinity" (dict "root" .) | nindent 4 }}
     podAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
         - topologyKey: kubernetes.io/hostname
@@ -41,7 +42,5 @@ spec:
         - {name: PEERS, value: {{ $is.peers | quote }}}
         - {name: SNAPSHOTS, value: {{ $is.snapshots | quote }}}
       securityContext: {{- include "chunkd.unprivileged" . | nindent 8 }}
-      resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 64Mi}}
-      volumeMounts: [{name: tmp, mountPath: /tmp}]
-  volumes: [{name: tmp, emptyDir: {medium: Memory, sizeLimit: 8Mi}}]
+      resources: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 128Mi}}
 {{- end }}
