@@ -27,6 +27,16 @@ import Testing
         #expect(requests.map(\.status) == [status, 302, 206, 206])
     }
 
+    @Test func parallelRangesReplaceAnExpiredURLOnce() async throws {
+        let blob = try HostedBlob(.ecr)
+        try await blob.push()
+        try await blob.read()
+        try blob.registry.set(["url_generation": "1"])
+        let requests = try await blob.registry.requests { try await blob.readInParallel() }
+        #expect(requests.count { $0.path.hasPrefix("/v2/") } == 1)
+        #expect(requests.count { $0.status == 206 } == 8)
+    }
+
     @Test func aSignedURLOutlivesAFailureOfItsStoreWhileTheRegistryIsThrottled() async throws {
         let blob: HostedBlob = try HostedBlob(.ecr)
         try await blob.push()

@@ -27,6 +27,9 @@ package final class RegistryClient: Sendable {
     let observer: @Sendable (RegistryEvent) -> Void
     let transfers: TransferClient
     let redirects = Mutex(RedirectCache())
+    /// The blobs whose expired redirect is being replaced.
+    let renewing = Mutex<Set<RedirectCache.Key>>([])
+    let renewed = Signal()
     let authorityBundles = AuthorityBundles()
     let blobs: Mutex<BlobHistory> = Mutex(BlobHistory())
     let blobsChanged: Signal = Signal()

@@ -13,9 +13,6 @@ final class HubState: Sendable {
         maxBytes: Int(HubListing.maxGitBytes), lifetime: .seconds(600))
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let turns: Turns = Turns(each: 1, all: 4)
-    /// The files whose expired redirect is being replaced.
-    let renewing: Mutex<Set<RedirectCache.Key>> = Mutex([])
-    let renewed: Signal = Signal()
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)
 }

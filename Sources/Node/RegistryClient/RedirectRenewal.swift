@@ -3,31 +3,31 @@ import HTTPTransfer
 import OCISpec
 import Synchronization
 
-/// Lets one request replace a file's expired redirect while the parallel ones wait, since the Hub counts each.
+/// Lets one request replace a blob's expired redirect while the parallel ones wait, since rate limits count each.
 struct RedirectRenewal {
     private let client: RegistryClient
     private let key: RedirectCache.Key
     private var isOwner: Bool = false
     private var hasReplaced: Bool = false
 
-    /// Nil unless the call reads from the Hub and may use a remembered redirect.
+    /// Nil unless the call may use a remembered redirect.
     init?(_ client: RegistryClient, _ call: RegistryCall) {
-        guard call.hub != nil, call.reusesRedirect, let key = call.redirectKey else { return nil }
+        guard call.reusesRedirect, let key = call.redirectKey else { return nil }
         (self.client, self.key) = (client, key)
     }
 
     func waitForOthers() async {
-        await client.hub.renewed.wait(atMost: client.configuration.timeouts.firstByte / 2) {
-            client.hub.renewing.withLock { !$0.contains(key) }
+        await client.renewed.wait(atMost: client.configuration.timeouts.firstByte / 2) {
+            client.renewing.withLock { !$0.contains(key) }
         }
     }
 
-    /// The redirect that another request got in place of a refused one; nil if this request has to ask the Hub.
+    /// The redirect that another request got in place of a refused one; nil if this request has to ask the origin.
     mutating func replace(_ refused: HTTPURL) async -> RedirectPolicy? {
         if hasReplaced { return nil }
         hasReplaced = true
         if let known = other(than: refused) { return known }
-        isOwner = client.hub.renewing.withLock { [key] in $0.insert(key).inserted }
+        isOwner = client.renewing.withLock { [key] in $0.insert(key).inserted }
         if !isOwner { await waitForOthers() }
         return other(than: refused)
     }
@@ -37,7 +37,7 @@ struct RedirectRenewal {
     }
 
     /// Releases the waiting requests.
-    func noteAnswer() { if client.hub.renewing.withLock({ $0.remove(key) }) != nil { client.hub.renewed.wake() } }
+    func noteAnswer() { if client.renewing.withLock({ $0.remove(key) }) != nil { client.renewed.wake() } }
 
     func end() { if isOwner { noteAnswer() } }
 }
