@@ -39,7 +39,13 @@ struct KernelDefectTests {
         for name in try Directory.names(descriptors) {
             guard let file = try? File(naming: "\(descriptors)/\(name)") else { continue }
             let ramfs = FileSystemKind(magic: 0x8584_58F6)
-            #expect(![.erofs, ramfs].contains(try file.fileSystem()))
+            do throws(SystemError) {
+                let kind = try file.fileSystem()
+                #expect(![.erofs, ramfs].contains(kind))
+            } catch {
+                // The FUSE mount of the device files has no statfs.
+                #expect(TestSupport.EngineChoice.isFuse && error.errno == ENOSYS)
+            }
         }
     }
 
