@@ -11,7 +11,7 @@ final class ImageAdmin: Sendable {
     let mounts: ImageMounts
     let remover: ImageRemover
     let verification: Verification
-    private let opener: ImageOpener
+    let opener: ImageOpener
     private let outbox: Outbox
     private let log: GateLog
     /// Held while images are changed. The value is true once this process is about to end.

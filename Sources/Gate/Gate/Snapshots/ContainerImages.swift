@@ -1,6 +1,7 @@
 import ChunkModel
 import Glibc
 import Integrity
+import LinuxSystem
 import Synchronization
 
 /// The images that are mounted for containerd because chunksnap asked for it. chunkd may not unmount them: between the
@@ -63,6 +64,9 @@ final class ContainerImages: Sendable {
                     throw StoreError(.notFound, "no image has exactly the layers \(chain)", errno: ENOENT)
                 }
                 answer(.image(try open(digest, mount: mount)))
+            case .openOrdinary(let chain, let mount):
+                let digest = if let known = try image(of: chain) { known } else { try buildBase(chain) }
+                answer(.image(try open(digest, mount: mount)))
             case .closeImage(let digest):
                 try close(digest)
                 answer(.done())
@@ -123,6 +127,23 @@ final class ContainerImages: Sendable {
             if let chains = try? chains(of: digest), chains.last == chain { return digest }
         }
         return nil
+    }
+
+    /// Builds an image from the lower layers of another, as chunkd does when it runs. They must be complete.
+    private func buildBase(_ chain: Digest) throws(StoreError) -> Digest {
+        for digest in try images.store.directory.imageDigests() {
+            guard let last = (try? chains(of: digest))?.firstIndex(of: chain),
+                let parts = try images.store.records.ordinaryParts(of: digest)
+            else { continue }
+            let layers = Array(parts.layers[...last])
+            guard try OrdinaryParts.blobs(of: layers).map(images.store.blobs.blob).allSatisfy(\.isGraduated) else {
+                continue
+            }
+            let base = BaseImage(layers)
+            let files = try attempt("describe the layers \(chain)") { () throws(SystemError) in try base.files() }
+            return try images.opener.openOrdinary(base.digest, files, mount: false).digest
+        }
+        throw StoreError(.notFound, "no image begins with the complete layers \(chain)", errno: ENOENT)
     }
 
     private func close(_ digest: Digest) throws(StoreError) {

@@ -93,7 +93,7 @@ final class SnapshotterServer: Sendable {
     private func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) {
         let isQueued: Bool
         switch request {
-        case .openImage, .closeImage, .openLayers, .openChain, .checkChain:
+        case .openImage, .closeImage, .openLayers, .openChain, .checkChain, .openOrdinary:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots:
             isQueued = gate.snapshots.take(request, answer)

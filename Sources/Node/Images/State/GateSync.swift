@@ -178,12 +178,17 @@ package final class GateSync {
             hydrator.start(info.manifest)
         } catch {
             // If the gate was replaced, the next connection brings the image again.
-            guard parts.gate.current === image.connection else { return }
+            guard parts.gate.current === image.connection, !Self.isBaseOfGate(info, error) else { return }
             parts.logger.error(
                 "an image of chunkgate cannot be served",
                 metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
             if isNeeded { await refuse(image) }
         }
+    }
+
+    /// Whether an image has no origin and needs none: chunkgate built it from complete layers while chunkd was away.
+    private static func isBaseOfGate(_ info: GateProtocol.ImageInfo, _ error: any Error) -> Bool {
+        (error as? AgentError)?.code == .notFound && info.blobs.allSatisfy(\.graduated)
     }
 
     /// Joins the peers of an image that was taken over. If that fails, peers have other nodes to ask, and this node can
@@ -289,6 +294,7 @@ package final class GateSync {
                 _ = try await evictor.removeIfUnused(info.manifest)
             }
         } catch {
+            if info.mounted, Self.isBaseOfGate(info, error) { return }
             parts.logger.error(
                 "an image used by containers cannot be served",
                 metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
