@@ -102,11 +102,16 @@ final class MirrorService: MirrorResponder {
     /// Passes on to the agent what its own requests for the image need: the caller's credentials, and whether the image
     /// is private. This precedes the answer, since containerd calls the snapshotter next.
     private func record(_ access: MirrorAccess, _ found: FetchedManifest, _ reference: Reference) async {
-        if let credential = access.credential { await access.client.pullCredentials?.store(credential, for: reference) }
+        await storeCredentials(of: access, for: reference)
         guard case .manifest = found.document, !access.isNode else { return }
         let isRestricted: Bool = book.withLock { $0.isRestricted(reference, now: now) }
         await access.client.visibility?.note(
             access.isAnonymous ? .anonymous : isRestricted ? .restricted : .untested, on: reference)
+    }
+
+    /// The registry must have accepted them for this repository.
+    private func storeCredentials(of access: MirrorAccess, for reference: Reference) async {
+        if let credential = access.credential { await access.client.pullCredentials?.store(credential, for: reference) }
     }
 
     /// Takes in an image. Returns once there was time to find peers that pull it as well.
@@ -168,6 +173,8 @@ final class MirrorService: MirrorResponder {
             do throws(RegistryError) { said = try await access.client.blobSize(digest, of: reference) } catch {
                 return refuse(.blob, error, reference, access)
             }
+            // If containerd has the manifest already, its request for the config is the first that the mirror sees.
+            await storeCredentials(of: access, for: reference)
             await note(digest, in: reference)
             image = book.withLock { book in
                 book.grant(access, reference, now: now)

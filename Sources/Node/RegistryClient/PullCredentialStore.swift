@@ -66,7 +66,7 @@ package final class PullCredentialStore: Sendable {
 
     var problem: String? { file.problem }
 
-    /// Stores credentials that the registry has just accepted for a manifest of the repository.
+    /// Stores credentials that the registry has just accepted for the repository.
     package func store(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async {
         let accepted: Password = Password(credential)
         let size: Int = accepted.username.utf8.count + accepted.password.utf8.count
