@@ -1,6 +1,6 @@
 import Yams
 
-/// One plugin of the kubelet's CredentialProviderConfig (kubernetes.io, "Kubelet Configuration (v1)"). Pure.
+/// One plugin of the kubelet's CredentialProviderConfig (kubernetes.io, "Kubelet Configuration (v1)").
 struct CredentialProvider: Equatable, Sendable {
     /// The name of the executable.
     let name: String
@@ -19,6 +19,26 @@ struct CredentialProvider: Equatable, Sendable {
     static let maxOpeners: Int = 1024
 
     private static let versions: [String] = ["v1", "v1beta1", "v1alpha1"]
+
+    /// Whether the plugin is configured for `HOST[:PORT]/REPOSITORY`.
+    func matches(_ repository: String) -> Bool { patterns.contains { $0.matches(repository) } }
+
+    /// Runs the plugin, and returns its standard output. Blocks up to `timeout`.
+    func output(
+        for repository: String, in directory: String, inheriting inherited: [String: String], timeout: Duration
+    ) throws(RegistryError) -> [UInt8] {
+        // The version and the repository were validated, so neither needs escaping.
+        let request = #"{"apiVersion":"\#(apiVersion)","kind":"CredentialProviderRequest","image":"\#(repository)"}"#
+        let result = try HelperProgram.run(
+            [directory + "/" + name] + arguments, environment: inherited.merging(environment) { $1 },
+            input: Array((request + "\n").utf8), discardsErrors: true, timeout: timeout)
+        guard result.status == 0 else {
+            let (signal, code) = (result.status & 0x7F, result.status >> 8 & 0xFF)
+            let how = signal == 0 ? "exited with status \(code)" : "was killed by signal \(signal)"
+            throw RegistryError(.credentials, "\(name) \(how) for \(repository)")
+        }
+        return result.output
+    }
 
     /// Parses a YAML or JSON file. Plugins that require a pod's service account token are left out, since chunkd has
     /// none. Error messages never quote a value, because arguments and variables may hold secrets.

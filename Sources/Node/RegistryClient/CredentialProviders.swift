@@ -16,7 +16,7 @@ package actor CredentialProviders {
         var expires: ContinuousClock.Instant
     }
 
-    private struct Configuration: Sendable {
+    struct Configuration: Sendable {
         var providers: [CredentialProvider] = []
         var stamps: [String: FileStamp?] = [:]
         var problem: String?
@@ -31,9 +31,12 @@ package actor CredentialProviders {
     /// Time after which a plugin runs again if the registry never accepted its answer.
     private static let refusedLifetime: Duration = .seconds(30)
     private static let checkInterval: Duration = .seconds(1)
+    /// Stack size for `read`. The YAML parser recurses once for each of up to `CredentialProvider.maxOpeners` levels.
+    static let parserStack: Int = 8 << 20
 
     private let configPath: String
     private let binDirectory: String
+    private let relay: String
     private let timeout: Duration
     private var configuration: Configuration = Configuration()
     /// A copy of the configuration's problem, for callers that cannot wait.
@@ -46,8 +49,13 @@ package actor CredentialProviders {
     /// Each plugin runs once at a time, since its answer usually covers the other waiting repositories too.
     private let runs: SingleFlight<String, Void> = SingleFlight()
 
-    /// `configPath` is a file or a directory of files. `timeout` limits each run of a plugin.
-    package init(configPath: String, binDirectory: String, timeout: Duration = .seconds(20)) {
+    /// `configPath` is a file or a directory of files. `timeout` limits each run of a plugin. If the socket `relay` exists,
+    /// it runs the plugins that are not in `binDirectory`.
+    package init(
+        configPath: String, binDirectory: String, relay: String = ProviderRelay.socketPath,
+        timeout: Duration = .seconds(20)
+    ) {
+        self.relay = relay
         self.configPath = configPath
         self.binDirectory = binDirectory
         self.timeout = timeout
@@ -56,9 +64,7 @@ package actor CredentialProviders {
     /// The credentials of all plugins that match `HOST[:PORT]/REPOSITORY`, in order. Nil when no plugin matches.
     func credentials(for name: String) async -> [RegistryCredential]? {
         await refreshConfiguration()
-        let matching: [CredentialProvider] = configuration.providers.filter {
-            $0.patterns.contains { $0.matches(name) }
-        }
+        let matching: [CredentialProvider] = configuration.providers.filter { $0.matches(name) }
         guard !matching.isEmpty else { return nil }
         var credentials: [RegistryCredential] = []
         for provider in matching {
@@ -112,9 +118,14 @@ package actor CredentialProviders {
     }
 
     private func run(_ provider: CredentialProvider, for name: String) async {
-        let result: Result<ProviderResponse, RegistryError> = await onOwnThread { [binDirectory, timeout] in
+        let result: Result<ProviderResponse, RegistryError> = await onOwnThread { [binDirectory, relay, timeout] in
             Result { () throws(RegistryError) in
-                try ProviderResponse(running: provider, in: binDirectory, for: name, timeout: timeout)
+                let request = ProviderRequest(provider: provider.name, repository: name)
+                let output =
+                    Directory.exists(relay) && !Directory.exists(binDirectory + "/" + provider.name)
+                    ? try ProviderRelay.output(for: request, at: relay, timeout: timeout)
+                    : try provider.output(for: name, in: binDirectory, inheriting: Environment.all, timeout: timeout)
+                return try ProviderResponse(output, from: provider)
             }
         }
         if cache.count >= Self.maxCached { cache = [:] }
@@ -137,8 +148,7 @@ package actor CredentialProviders {
     }
 
     private func readConfiguration() async {
-        // The YAML parser recurses once for each of up to `CredentialProvider.maxOpeners` levels.
-        let latest: Configuration = await onOwnThread(stackSize: 8 << 20) { [configPath, configuration] in
+        let latest: Configuration = await onOwnThread(stackSize: Self.parserStack) { [configPath, configuration] in
             Self.read(configPath, previous: configuration)
         }
         if latest.providers != configuration.providers { (cache, failures) = ([:], [:]) }
@@ -147,7 +157,7 @@ package actor CredentialProviders {
     }
 
     /// Reads the files if they have changed. If one is invalid or half-written, the previous plugins stay in use.
-    private static func read(_ path: String, previous: Configuration) -> Configuration {
+    static func read(_ path: String, previous: Configuration) -> Configuration {
         let names: [String]? = (try? Directory.names(path))?.filter { name in
             [".json", ".yaml", ".yml"].contains { name.hasSuffix($0) }
         }

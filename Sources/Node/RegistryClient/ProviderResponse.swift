@@ -1,5 +1,4 @@
 import FoundationEssentials
-import LinuxSystem
 
 /// The answer of a credential provider plugin (kubernetes.io, "Kubelet CredentialProvider (v1)").
 struct ProviderResponse: Sendable {
@@ -60,25 +59,6 @@ struct ProviderResponse: Sendable {
             guard let username = auth.username, !username.isEmpty else { return nil }
             return (pattern, .password(username: username, password: password))
         }
-    }
-
-    /// Runs a plugin for `HOST[:PORT]/REPOSITORY`. Blocks up to `timeout`.
-    init(
-        running provider: CredentialProvider, in directory: String, for name: String, timeout: Duration
-    ) throws(RegistryError) {
-        // The version and the name were validated, so neither needs escaping.
-        let request: String =
-            #"{"apiVersion":"\#(provider.apiVersion)","kind":"CredentialProviderRequest","image":"\#(name)"}"# + "\n"
-        let environment: [String: String] = Environment.all.merging(provider.environment) { $1 }
-        let result: (status: Int32, output: [UInt8]) = try HelperProgram.run(
-            [directory + "/" + provider.name] + provider.arguments, environment: environment,
-            input: Array(request.utf8), discardsErrors: true, timeout: timeout)
-        guard result.status == 0 else {
-            let (signal, code): (Int32, Int32) = (result.status & 0x7F, result.status >> 8 & 0xFF)
-            let how: String = signal == 0 ? "exited with status \(code)" : "was killed by signal \(signal)"
-            throw RegistryError(.credentials, "\(provider.name) \(how) for \(name)")
-        }
-        try self.init(result.output, from: provider)
     }
 
     /// The credentials for `HOST[:PORT]/REPOSITORY`, in the order in which they are tried.

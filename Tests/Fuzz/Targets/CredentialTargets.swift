@@ -4,12 +4,21 @@ import FoundationEssentials
 
 let credentialFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "provider-config", run: fuzzProviderConfig),
+    FuzzTarget(name: "provider-request", run: fuzzProviderRequest),
     FuzzTarget(name: "provider-response", run: fuzzProviderResponse),
     FuzzTarget(name: "docker-config", run: fuzzDockerConfig),
 ]
 
 /// The password in the committed inputs. No error message may contain it.
 let corpusSecret: String = "s3cret"
+
+/// What the agent sends to the root process that runs plugins.
+@Sendable private func fuzzProviderRequest(_ bytes: [UInt8]) {
+    guard let request = ProviderRequest(bytes) else { return }
+    require(request.bytes == bytes && bytes.count <= ProviderRequest.maxBytes, "a request was changed or is too long")
+    let quoted = Data("\"\(request.repository)\"".utf8)
+    require((try? JSONDecoder().decode(String.self, from: quoted)) == request.repository, "it needs escaping")
+}
 
 /// The kubelet's CredentialProviderConfig. No plugin is run.
 @Sendable private func fuzzProviderConfig(_ bytes: [UInt8]) {

@@ -14,16 +14,14 @@ struct DoctorCommand: AsyncParsableCommand {
             with chunkd's credentials. Exits 1 when a check fails.
             """)
 
-    /// For the chart's privileged container: the directory at which it has the node's root.
+    /// The earlier name of `serve-node`.
     @Option(help: .private) var serveNode: String?
 
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let settings = try common.settings()
-        if let serveNode {
-            return try await OwnThread.run { try NodeCheckRelay.serve(root: serveNode, settings: settings) }
-        }
+        if let serveNode { return try await ServeNodeCommand.serve(root: serveNode, settings: settings) }
         async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
         let own: [DoctorCheck] =
             try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) }

@@ -13,13 +13,15 @@ enum NodeCheckRelay {
     /// Limit of a result, which has about 2 KiB.
     private static let maxResultBytes: Int = 1 << 16
 
-    /// Serves the checks of the node whose root directory is mounted at `root`. Returns only by an error.
-    static func serve(root: String, settings: AgentSettings) throws {
+    static func listen() throws(SystemError) -> File {
         unlink(socketPath)
         let listener: File = try StreamListener.listen(path: socketPath)
         try retrying("chmod", socketPath) { chmod(socketPath, 0o666) }
-        try retrying("chroot", root) { chroot(root) }
-        try retrying("chdir") { chdir("/") }
+        return listener
+    }
+
+    /// Serves the checks, once this process has the node's root directory. Returns only by an error.
+    static func serve(_ listener: File, settings: AgentSettings) throws {
         while true {
             let client: File = File(owning: try retrying("accept") { accept(listener.descriptor, nil, nil) })
             let result: [UInt8] = Array(try JSONEncoder().encode(NodeChecks.all(settings: settings)))
