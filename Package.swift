@@ -116,6 +116,7 @@ let package = Package(
             name: "COpenSSL", path: path("COpenSSL"), pkgConfig: "libcrypto", providers: [.apt(["libssl-dev"])]),
         .target(name: "CHashLanes", path: path("CHashLanes"), cSettings: [.unsafeFlags(["-O2"])]),
         .target(name: "CNoLocales", path: path("CNoLocales")),
+        .target(name: "CSockets", path: path("CSockets")),
         .target(name: "CCommit", path: path("CCommit")),
         .target(name: "CWebPage", path: path("CWebPage")),
         .systemLibrary(
@@ -141,6 +142,7 @@ let package = Package(
         ours("Zstandard", ["CZstd"]),
         ours("TOMLReading", ["NodePlan", toml]),
         ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),
+        ours("MirrorPort", ["CLinux", "CSockets", "LinuxSystem"]),
         ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
 
@@ -236,6 +238,12 @@ let package = Package(
                 "Catalogue", "ChunkModel", "Containerd", "LinuxSystem", "OCISpec", "Telemetry", argumentParser, grdb,
                 hpack, http1, http2, logging, nioCore, nioPosix, protobuf,
             ], exclude: ["Protos"]),
+        ours(
+            "Watchdog",
+            [
+                "CLinux", "Containerd", "LinuxSystem", "MirrorPort", "Snapshotter", "Telemetry", argumentParser,
+                logging, protobuf,
+            ]),
 
         // Tools.
         ours(
@@ -248,9 +256,9 @@ let package = Package(
             "ControlTool",
             [
                 "CLinux", "CWebPage", "ChunkModel", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
-                "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PKI",
-                "PeerNetwork", "PreContent", "RegistryClient", "Settings", "Zstandard", argumentParser, http1, nioCore,
-                nioPosix,
+                "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
+                "OCISpec", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings", "Zstandard",
+                argumentParser, http1, nioCore, nioPosix,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
@@ -261,8 +269,8 @@ let package = Package(
         // distribution.
         executable("chunkgate", ["Gate"], linkerSettings: staticExecutable),
         executable(
-            "chunksnap", ["CNoLocales", "Installer", "Snapshotter"], linkerSettings: staticExecutable + staticFoundation
-        ),
+            "chunksnap", ["CNoLocales", "Installer", "Snapshotter", "Watchdog"],
+            linkerSettings: staticExecutable + staticFoundation),
         executable(
             "chunkd", ["Agent", "CNoLocales", "ChartPrograms", "ControlTool"],
             linkerSettings: noExports + staticFoundation),
@@ -298,7 +306,7 @@ let package = Package(
             "ControlToolTests",
             [
                 "ChunkModel", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
-                "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
+                "MirrorPort", "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
             ]),
         tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
         tests(
@@ -374,6 +382,7 @@ let package = Package(
             ]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),
         tests("TestSupportTests", ["LinuxSystem", "TestSupport"]),
+        tests("WatchdogTests", ["Containerd", "LinuxSystem", "MirrorPort", "Watchdog", protobuf]),
         tests("ZstandardTests", ["TestSupport", "Zstandard"]),
     ],
     swiftLanguageModes: [.v6]

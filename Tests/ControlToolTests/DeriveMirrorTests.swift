@@ -1,5 +1,6 @@
 import Foundation
 import LinuxSystem
+import MirrorPort
 import RegistryClient
 import TestSupport
 import Testing
@@ -41,6 +42,42 @@ import Testing
         #expect(try await derive(from: "").status == 0)
         #expect(try names("out/containerd") == ["_default"] && hosts("containerd/_default").mirrors == [mirror])
         #expect(try hosts("node/agent/_default") == RegistryHosts())
+    }
+
+    @Test("a file with rewrite rules is passed on", arguments: ["[rewrite]", "[host.\"https://a\".rewrite]"])
+    func rewrites(table: String) async throws {
+        try root.write("one/r.example/hosts.toml", "[host.\"https://a\"]\n\(table)\n\"^a/(.*)\" = \"b/$1\"\n")
+        #expect(try await derive().errors.contains("rewrite rules"))
+        #expect(NodeRoot.linkTarget(root.path + "/out/containerd/r.example/hosts.toml") == "/one/r.example/hosts.toml")
+    }
+
+    @Test("a bypass does not follow a link to the node's own directory") func linkedDirectory() throws {
+        try root.write("one/r.example/hosts.toml", "[host.\"https://a\"]\n")
+        try link("out", to: "one")
+        #expect(throws: SystemError.self) { try MirrorBypass(directory: root.path + "/out").set(true) }
+        #expect(try names("one") == ["r.example"] && text("one/r.example/hosts.toml").hasPrefix("[host.\""))
+    }
+
+    @Test("a bypass removes only the mirror, and lasts until it is ended") func bypass() async throws {
+        try root.write("one/a.example/hosts.toml", "[host.\"https://cache.example\"]\nheader = {a = \"b\"}\n")
+        try root.write("one/b.example/ca.crt", "the CA")
+        try root.write("one/broken.example/hosts.toml", "[host.\"")
+        try await derive()
+        let registries = ["_default", "a.example", "b.example"].map { "containerd/" + $0 }
+        let before = try registries.map(hosts)
+        let bypass = MirrorBypass(directory: root.path + "/out/containerd")
+        try bypass.set(true)
+        for (registry, var expected) in zip(registries, before) {
+            expected.mirrors.removeFirst()
+            #expect(try hosts(registry) == expected && text("out/\(registry)/hosts.toml").contains("\n[host]"))
+        }
+        let bypassed = try stamps()
+        #expect(try await derive().status == 0 && bypass.isOn && stamps() == bypassed)
+        try bypass.set(false)
+        #expect(try registries.map(hosts) == before && !bypass.isOn)
+        let restored = try stamps()
+        #expect(try await derive().status == 0 && stamps() == restored)
+        #expect(text("one/broken.example/hosts.toml") == "[host.\"")
     }
 
     @Test("containerd keeps the node's hosts and files, and the agent gets private copies") func copies() async throws {

@@ -25,6 +25,8 @@ final class ScriptedHost: SnapshotHost {
         var indexed: Set<Digest> = []
         /// The images that had to stay when others were released.
         var needed: [SnapshotRecord.Image] = []
+        /// Manifests of incomplete images while chunkd is absent.
+        var stranded: Set<Digest> = []
         /// No registry says what an image is.
         var isUndecided = false
         var failure: SnapshotError?
@@ -84,6 +86,9 @@ final class ScriptedHost: SnapshotHost {
     func match(_ chains: [Digest], with manifest: Digest) async throws(SnapshotError) -> ChainMatch {
         let own = try attempt { $0.chains[manifest] ?? [] }
         return own == chains ? .whole : own.starts(with: chains) ? .part : .wrong
+    }
+    func isStranded(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
+        try attempt { $0.stranded.contains(image.manifest) }
     }
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage {
         try attempt { state in

@@ -22,6 +22,8 @@ package protocol SnapshotHost: Sendable {
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer
     /// Compares chain IDs, lowest first, with the content of a native image. Throws `notFound` if it is not on the node.
     func match(_ chains: [Digest], with manifest: Digest) async throws(SnapshotError) -> ChainMatch
+    /// Whether chunkd is absent, and reads of what a snapshot shows would need it.
+    func isStranded(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool
     /// Mounts what a snapshot shows. Repeating the call is cheap.
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage
     /// Mounts an image that is on the node. Fetches nothing.

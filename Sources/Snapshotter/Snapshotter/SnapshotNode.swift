@@ -7,6 +7,8 @@ internal import Logging
 struct SnapshotNode: SnapshotHost {
     let gate: GateLink
     let agent: AgentClient
+    let probe: AgentProbe
+    let absence: AgentAbsence
     let stateDirectory: String
     let logger: Logger
 
@@ -79,6 +81,8 @@ struct SnapshotNode: SnapshotHost {
 
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         let image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
+        // The node may still have an image that containerd was made to forget. Only a complete native one is taken.
+        if try await isStranded(image) { return .undecided(reason: Self.absent) }
         do throws(SnapshotError) { return .mounted(try await takeHere(layer)) } catch {
             // The image is not here, or it is damaged. chunkd repairs a damaged one, since it fetches all parts again.
             logger.debug(
@@ -141,8 +145,21 @@ struct SnapshotNode: SnapshotHost {
         case .ordinary: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
         case .unavailable(let reason): throw SnapshotError(.unavailable, "\(name): \(reason)")
         case .undecided(let reason):
+            if let chain = image.chain, (try? await buildBase(chain)) != nil { return try await mountHere(image) }
             throw SnapshotError(.unavailable, "\(name) cannot be mounted without chunkd: \(reason)")
         }
+    }
+
+    /// Has the gate build an image from another one's lower layers. Nil unless those are complete.
+    private func buildBase(_ chain: Digest) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
+        try await info(.openOrdinary(manifest: chain, mount: false))
+    }
+
+    func isStranded(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
+        guard absence.isDeclared else { return false }
+        var found = try await info(of: image)
+        if found == nil, let chain = image.chain { found = try await buildBase(chain) }
+        return found?.blobs.allSatisfy(\.graduated) != true
     }
 
     func keepMounted(_ image: SnapshotRecord.Image) async throws(SnapshotError) { _ = try await mountHere(image) }
@@ -187,16 +204,27 @@ struct SnapshotNode: SnapshotHost {
     private func fetch(_ image: SnapshotRecord.Image, _ firstLayer: Digest?) async -> AgentClient.Answer {
         let request: ContainerPullRequest = ContainerPullRequest(
             manifestDigest: image.manifest, reference: image.reference, firstLayer: firstLayer, chain: image.chain)
-        return await Caller.waits { await agent.pull(request) }
+        if absence.isDeclared { return .undecided(Self.absent) }
+        let answer = await Caller.waits { await probe.unlessSilent { await agent.pull(request) } }
+        return answer ?? .undecided("chunkd does not respond")
+    }
+
+    private static let absent = "chunkd is not running on this node"
+
+    /// Nil when the image is not on the node.
+    private func info(_ question: GateProtocol.Request) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
+        guard let answer = try await askIfPresent(question) else { return nil }
+        guard case .image(let info) = answer else { throw Self.unexpected }
+        return info
+    }
+
+    private func info(of image: SnapshotRecord.Image) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
+        if let chain = image.chain { return try await info(.openChain(chain, mount: false)) }
+        return try await info(.openImage(manifest: image.manifest, mount: false, blobCount: 0))
     }
 
     func usage(of image: SnapshotRecord.Image) async throws(SnapshotError) -> SnapshotRecord.Usage {
-        let question: GateProtocol.Request =
-            if let chain = image.chain { .openChain(chain, mount: false) } else {
-                .openImage(manifest: image.manifest, mount: false, blobCount: 0)
-            }
-        guard let answer: GateProtocol.Event = try await askIfPresent(question) else { return .init() }
-        guard case .image(let info) = answer else { throw Self.unexpected }
+        guard let info = try await info(of: image) else { return .init() }
         return .init(
             bytes: info.bootstrapSize + info.blobs.reduce(0) { $0 + $1.residentBytes },
             inodes: UInt64(info.blobs.count + 1))

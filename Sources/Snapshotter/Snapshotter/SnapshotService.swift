@@ -140,6 +140,12 @@ package struct SnapshotService: Sendable {
         let endsInImage: Bool = ancestors.contains { $0.image != nil }
         for (position, ancestor) in ancestors.enumerated() {
             if let image = ancestor.image {
+                if isNew, try await host.isStranded(image) {
+                    throw SnapshotError(
+                        .precondition,
+                        "image \(image.reference) is incomplete, and chunkd is not running on this node: restore "
+                            + "chunkd, or delete the pods that run on this image, so that it is pulled again")
+                }
                 // This mount shows all that is below as well.
                 let mounted = try await host.mount(image)
                 if isNew, image.chain == nil { try await names.checkParent(Array(ancestors[position...]), image) }

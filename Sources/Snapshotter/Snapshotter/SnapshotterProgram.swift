@@ -27,7 +27,9 @@ final class SnapshotterProgram: ServingProgram {
         self.logger = logger
         gate = GateLink(path: runDirectory + "/snapshots.sock", stateDirectory: stateDirectory, logger: logger)
         let agent: AgentClient = AgentClient(socket: ControlSocket(path: controlSocket))
-        node = SnapshotNode(gate: gate, agent: agent, stateDirectory: stateDirectory, logger: logger)
+        node = SnapshotNode(
+            gate: gate, agent: agent, probe: AgentProbe(path: controlSocket),
+            absence: AgentAbsence(runDirectory: runDirectory), stateDirectory: stateDirectory, logger: logger)
     }
 
     /// Serves until `stop`. Throws when it cannot go on.

@@ -48,7 +48,8 @@ struct Chunkctl: AsyncParsableCommand {
                 name: "Setup",
                 subcommands: [
                     ClusterSetupCommand.self, PKICommand.self, MirrorCommand.self, GateOptionsCommand.self,
-                    SnapshotOptionsCommand.self, DockerCommand.self, CompletionsCommand.self,
+                    SnapshotOptionsCommand.self, DockerCommand.self, CompletionsCommand.self, ServeNodeCommand.self,
+                    WatchOptionsCommand.self,
                 ]),
         ])
 }

@@ -1,11 +1,15 @@
+import CLinux
 import ControlAPI
+import Glibc
 import LinuxSystem
+import MirrorPort
 import RegistryClient
 import Settings
 
-/// Checks that containerd sends pulls to the mirror. It only warns, since pulls work without the mirror.
+/// Checks that containerd sends pulls to the mirror, and that it is chunkd that listens there.
 enum MirrorCheck {
-    /// Reads the hosts files that containerd would read. Nil when the mirror or the CRI is off.
+    /// Reads the hosts files that containerd would read. Nil when the mirror or the CRI is off. It only warns, since pulls
+    /// work without the mirror.
     static func run(_ containerd: ContainerdConfiguration, _ settings: AgentSettings) -> DoctorCheck? {
         guard settings.mirror.enabled, containerd.hasCRI else { return nil }
         let directories: [String] = containerd.hostsDirectories
@@ -13,6 +17,11 @@ enum MirrorCheck {
             return check(
                 .warn, "containerd has no config_path, so it reads no hosts.toml and bypasses the mirror",
                 advice(containerd, directory: "/etc/containerd/certs.d"))
+        }
+        if MirrorBypass(directory: first).isOn {
+            return check(
+                .warn, "containerd bypasses the mirror, because chunkd does not respond on \(settings.mirror.listen)",
+                "this ends when it does; `journalctl -u chunkwatch` on the node shows the reason")
         }
         var bypassed: [String] = []
         for registry in MirrorOptions.directories(settings) {
@@ -27,6 +36,18 @@ enum MirrorCheck {
             "containerd bypasses the mirror for \(bypassed.joined(separator: ", ")): "
                 + "no valid hosts.toml in its config_path, \(path), names \(settings.mirror.listen)",
             "run chunkctl mirror install --certs-dir \(first)")
+    }
+
+    /// Nil unless another user than the agent's listens on the mirror's port.
+    static func foreignListener(_ settings: AgentSettings) -> DoctorCheck? {
+        var agent = stat()
+        guard settings.mirror.enabled, stat(settings.stateDirectory + "/agent", &agent) == 0,
+            let owner = TCPAddress("\(settings.mirror.listen)").flatMap({ PortOwner(of: $0) }),
+            owner.uid != agent.st_uid
+        else { return nil }
+        return DoctorCheck(
+            name: "mirror port", status: .fail, found: "\(owner.program()) listens on \(settings.mirror.listen)",
+            advice: "stop it, or change mirror.listen; it may have received the credentials of pulls")
     }
 
     /// Warns on standard error if this host's containerd does not read `directory`.

@@ -50,7 +50,7 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
         for warning in derived.warnings { Console.note("chunkctl: warning: \(warning)") }
         // The agent's copy comes first, so that the mirror knows a host before containerd asks for its images.
         try agent.update(to: derived.forAgent)
-        try containerd.update(to: derived.forContainerd)
+        try containerd.update(keepingBypass: derived.forContainerd)
         let reply: MirrorReply = MirrorReply(
             hosts: derived.forContainerd.keys.sorted().map { name in
                 MirrorHost(

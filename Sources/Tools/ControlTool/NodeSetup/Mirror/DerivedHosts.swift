@@ -56,6 +56,10 @@ struct DerivedHosts {
             guard let bytes = try root.contents(file, limit: RegistryHosts.maxBytes), !bytes.isEmpty else {
                 return add(name, certificates)
             }
+            // k3s and RKE2 have a containerd that knows these tables. A derived file would lack them.
+            guard bytes.firstRange(of: "[rewrite]".utf8) == nil, bytes.firstRange(of: ".rewrite]".utf8) == nil else {
+                throw RegistryError(.configuration, "rewrite rules are not supported")
+            }
             var hosts: RegistryHosts = try RegistryHosts(toml: bytes).withAbsolutePaths(in: directory)
             // The only mirror in a file of `chunkctl mirror install` is chunkd, possibly at an earlier address.
             if HostsFile.madeDirectories(of: bytes) != nil { hosts.mirrors = [] }

@@ -1,6 +1,7 @@
 import CLinux
 import Glibc
 import LinuxSystem
+import MirrorPort
 import RegistryClient
 
 /// A `certs.d` directory whose whole content is generated. Readers never see a partial file or an empty registry
@@ -25,14 +26,34 @@ struct GeneratedDirectory {
     private var fileMode: mode_t { group == nil ? 0o600 : 0o640 }
     private var directoryMode: mode_t { group == nil ? 0o700 : 0o750 }
 
-    /// Makes the directory equal to `content`. Entries that are already correct are not touched.
-    func update(to content: Content) throws(SystemError) {
+    /// Like `update(to:)`, for files whose first host is the mirror. It stays out while the watchdog has taken it out.
+    func update(keepingBypass content: Content) throws(SystemError) {
+        try create()
+        let bypass = MirrorBypass(directory: path)
+        try bypass.exclusively(within: 10_000) { () throws(SystemError) in
+            let isBypassed = bypass.isOn
+            let wanted: Content = content.mapValues { entries in
+                entries.mapValues { entry in
+                    guard isBypassed, case .file(let bytes) = entry else { return entry }
+                    return .file(MirrorBypass.text(bytes, isBypassed: true))
+                }
+            }
+            try update(to: wanted)
+        }
+    }
+
+    private func create() throws(SystemError) {
         let parts: [Substring] = path.split(separator: "/")
         for count in 1..<max(1, parts.count) {
             let parent: String = "/" + parts.prefix(count).joined(separator: "/")
             if !Directory.exists(parent) { try Directory.create(parent, mode: 0o755) }
         }
         try prepare(path)
+    }
+
+    /// Makes the directory equal to `content`. Entries that are already correct are not touched.
+    func update(to content: Content) throws(SystemError) {
+        try create()
         let temporary: String = path + "/" + Self.temporary
         try Self.remove(temporary)
         for (name, entries) in content.sorted(by: { $0.key < $1.key }) {
@@ -45,7 +66,7 @@ struct GeneratedDirectory {
             try Self.remove(directory)
             try Directory.rename(temporary, to: directory)
         }
-        for name in try Directory.names(path) where content[name] == nil {
+        for name in try Directory.names(path) where content[name] == nil && name != MirrorBypass.marker {
             try Directory.rename(path + "/" + name, to: temporary)
             try Self.remove(temporary)
         }

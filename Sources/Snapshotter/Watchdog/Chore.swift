@@ -1,0 +1,17 @@
+import Logging
+
+/// Logs the failures of something that is tried again and again, once for each reason.
+struct Chore {
+    private let message: Logger.Message
+    private let logger: Logger
+    private var reason: String?
+
+    init(_ message: Logger.Message, _ logger: Logger) { (self.message, self.logger) = (message, logger) }
+
+    mutating func succeeded() { reason = nil }
+
+    mutating func failed(_ error: any Error) {
+        if reason != "\(error)" { logger.warning(message, metadata: ["error": "\(error)"]) }
+        reason = "\(error)"
+    }
+}

@@ -1,0 +1,1 @@
+../Tenants/images.py
