@@ -67,7 +67,7 @@ final class FakeGate: Sendable {
                 guard let self else { return }
                 self.accept(socket)
             }
-        }
+        }.detach()
     }
 
     deinit { stop() }
@@ -227,7 +227,7 @@ final class FakeGate: Sendable {
             try? socket.send(GateProtocol.encode(.reply(errno: UInt32(EBUSY), value: 0, message: "taken")))
             return
         }
-        _ = try? Thread.start("fake-gate") { [weak self] in
+        try? Thread.start("fake-gate") { [weak self] in
             while let message = try? socket.receive(
                 limit: GateProtocol.maxFrameSize, maxDescriptors: GateProtocol.maxDescriptors),
                 let (request, number) = try? GateProtocol.decodeRequest(message.bytes), let self
@@ -245,7 +245,7 @@ final class FakeGate: Sendable {
                 if !isHeld { for frame in frames { try? socket.send(frame) } }
             }
             self?.state.update { $0.session = nil }
-        }
+        }.detach()
     }
 
     private func answer(_ request: GateProtocol.Request, _ files: [File]) -> [(GateProtocol.Event, isReply: Bool)] {

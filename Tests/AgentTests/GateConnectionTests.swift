@@ -23,7 +23,7 @@ struct GateConnectionTests {
         try Thread.start("test-gate") {
             _ = connection.receiveAll { _ in }
             ended.update { $0 = true }
-        }
+        }.detach()
         try await body(connection, theirs, mine.file)
         connection.close()
         #expect(ended.wait(until: .now.adding(milliseconds: 5000)) { $0 ? true : nil } == true)
@@ -69,7 +69,7 @@ struct GateConnectionTests {
                             (try? gate.send(GateProtocol.encode(.blocked([]), number: number))) != nil
                         else { return }
                     }
-                }
+                }.detach()
                 try await group.waitForAll()
             }
         }

@@ -56,7 +56,7 @@ final class LayerGate: Sendable {
                     try? socket.send(GateProtocol.encode(answer, number: number), descriptors: draft.map { [$0] } ?? [])
                 }
             }
-        }
+        }.detach()
     }
 
     deinit { listener.shutdown() }

@@ -180,7 +180,7 @@ final class Workshop: Sendable {
 func off<Value: Sendable>(_ body: @escaping @Sendable () -> Value) async -> Value {
     await withCheckedContinuation { continuation in
         do throws(SystemError) {
-            try Thread.start("test") { continuation.resume(returning: body()) }
+            try Thread.start("test") { continuation.resume(returning: body()) }.detach()
         } catch { fatalError("no thread: \(error)") }
     }
 }

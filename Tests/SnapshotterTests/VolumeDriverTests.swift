@@ -51,7 +51,7 @@ final class VolumeDriverTests {
                 let response = responses.update { $0.isEmpty ? "" : $0.removeFirst() }
                 _ = write(caller, response, response.utf8.count)
             }
-        }
+        }.detach()
     }
 
     deinit { shutdown(agent.descriptor, Int32(SHUT_RDWR)) }

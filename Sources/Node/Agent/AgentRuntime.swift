@@ -167,7 +167,7 @@ package final class AgentRuntime: Sendable {
                 fetching, pipeline: pipeline, sources: sources, catalogue: catalogue, arena: arena,
                 decoders: decoders, spans: spans, metrics: metrics, logger: logger
             ).run()
-        }
+        }.detach()
         metrics.events.note(.started, "chunkd", "version \(chunkdVersion)")
     }
 

@@ -28,7 +28,7 @@ package final class LogSink: Sendable {
         self.descriptor = descriptor
         self.capacity = capacity
         self.droppedLine = droppedLine
-        try Thread.start("log") { [self] in drain() }
+        try Thread.start("log") { [self] in drain() }.detach()
     }
 
     /// Queues a line (without its line feed).

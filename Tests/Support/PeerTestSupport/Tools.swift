@@ -9,6 +9,7 @@ package func blocking<Value: Sendable>(_ body: @escaping @Sendable () throws -> 
     try await withCheckedThrowingContinuation { continuation in
         do {
             try Thread.start("blocking", stackSize: 1 << 20) { continuation.resume(with: Result { try body() }) }
+                .detach()
         } catch { continuation.resume(throwing: error) }
     }
 }

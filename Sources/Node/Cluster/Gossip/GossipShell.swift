@@ -37,7 +37,7 @@ final class GossipShell: GossipHandler {
         store.onChange { [weak self] _ in self?.post(.certificateChanged) }
     }
 
-    func start() throws { try Thread.start("gossip") { [weak self] in while self?.keepTime() == true {} } }
+    func start() throws { try Thread.start("gossip") { [weak self] in while self?.keepTime() == true {} }.detach() }
 
     func stop() { alarm.update { $0.isStopped = true } }
 

@@ -32,7 +32,7 @@ final class SeedFinder: Sendable {
         try Thread.start("seeds") { [weak self] in
             var (seeds, problems) = (Seeds(), [SeedProblem]())
             while self?.findSeeds(&seeds, &problems) == true {}
-        }
+        }.detach()
     }
 
     func stop() { ending.update { $0 = true } }

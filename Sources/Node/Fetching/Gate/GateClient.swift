@@ -50,7 +50,7 @@ package final class GateClient: Sendable {
         sending = try WorkQueue("gate-send", threads: 1)
     }
 
-    package func start() throws(SystemError) { try Thread.start("gate") { [self] in run() } }
+    package func start() throws(SystemError) { try Thread.start("gate") { [self] in run() }.detach() }
 
     /// Ends the connection and the thread.
     package func stop() {
