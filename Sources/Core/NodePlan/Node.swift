@@ -9,12 +9,12 @@ package struct Node: Equatable, Sendable {
     /// Why the node cannot run chunkd at all, such as a missing systemd.
     package var defect: String?
     /// Why it cannot be installed, such as a read-only directory.
-    package var hindrance: String?
+    package var directoryProblem: String?
     package var kernel = ""
     package var enforcesSELinux = false
     /// The command line of the running gate.
     package var gateCommand: [String] = []
-    /// Of the wished and the running gate's state directories, those in which containers have mounts.
+    /// Of the desired and the running gate's state directories, those in which containers have mounts.
     package var busyStateDirectories: Set<String> = []
     /// Whether the kubelet has volumes of the driver, mounted or not.
     package var hasVolumes = false
@@ -91,16 +91,16 @@ package struct Node: Equatable, Sendable {
 
     package var isInstalled: Bool { has(Paths.podDropIn(Units.gate)) }
 
-    package func installedKubeletDirectory(_ wish: Wish) -> String? {
-        files[wish.paths.driverOptions]?.assignments["KUBELET_DIR"]
+    package func installedKubeletDirectory(_ desired: DesiredState) -> String? {
+        files[desired.paths.driverOptions]?.assignments["KUBELET_DIR"]
     }
 
     /// Where the driver is to register.
-    package func kubeletDirectory(_ wish: Wish) -> String {
-        let installed = installedKubeletDirectory(wish)
-        guard wish.hasDriver, !wish.isLeaving else { return installed ?? "/var/lib/kubelet" }
+    package func kubeletDirectory(_ desired: DesiredState) -> String {
+        let installed = installedKubeletDirectory(desired)
+        guard desired.hasDriver, !desired.isLeaving else { return installed ?? "/var/lib/kubelet" }
         // A kubelet that is restarting shows no flags.
-        return wish.kubeletDirectory ?? (kubeletCommand == nil ? installed : kubeletCommand?.flag("root-dir"))
+        return desired.kubeletDirectory ?? (kubeletCommand == nil ? installed : kubeletCommand?.flag("root-dir"))
             ?? "/var/lib/kubelet"
     }
 }

@@ -88,12 +88,12 @@ package enum Step: Equatable, Sendable {
     }
 }
 
-/// What takes a node from its state to the wished one.
+/// What takes a node from its state to the desired one.
 package struct Plan: Equatable, Sendable {
     package enum Outcome: Equatable, Sendable {
-        /// The node is as wished.
+        /// The node is as desired.
         case done
-        /// The node works, but not as wished. The steps say why.
+        /// The node works, but not as desired. The steps say why.
         case incomplete
         case failed(String)
     }
@@ -102,10 +102,10 @@ package struct Plan: Equatable, Sendable {
     /// What holds after all steps.
     package var outcome = Outcome.done
 
-    package init(_ wish: Wish, _ node: Node) {
-        var draft = Draft(wish: wish, node: node)
+    package init(_ desired: DesiredState, _ node: Node) {
+        var draft = Draft(desired: desired, node: node)
         do throws(InstallError) {
-            switch wish.action {
+            switch desired.action {
             case .install, .prepareImage: try Installation.plan(&draft)
             case .settle: Recovery.settle(&draft)
             case .remove(let byTimer): try Removal.plan(&draft, byTimer: byTimer)

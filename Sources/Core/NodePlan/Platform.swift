@@ -57,7 +57,7 @@ package enum Launch: Equatable, Sendable {
             throw InstallError("\(config) is not of version 3, or imports no directory: upgrade k3s or RKE2")
         }
         let directory = (pattern.hasPrefix("/") ? pattern : config.parentDirectory + "/" + pattern).parentDirectory
-        for path in [directory, config, program] { try Wish.check(path: path, "containerd's path") }
+        for path in [directory, config, program] { try DesiredState.check(path: path, "containerd's path") }
         return .imported(file: directory + "/zz-chunkd.toml", program: program, config: config)
     }
 

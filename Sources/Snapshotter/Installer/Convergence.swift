@@ -27,9 +27,9 @@ extension Machine {
     private static var maxPlans: Int { 8 }
 
     /// Plans and performs until a plan is complete.
-    package func converge(to wish: Wish) async throws -> Ending {
+    package func converge(to desired: DesiredState) async throws -> Ending {
         planning: for _ in 0..<Self.maxPlans {
-            let plan = Plan(wish, try await observe())
+            let plan = Plan(desired, try await observe())
             for step in plan.steps {
                 switch step == .planAgain ? .planAgain : try await perform(step) {
                 case .next: continue

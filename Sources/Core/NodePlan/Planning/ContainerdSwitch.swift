@@ -7,10 +7,11 @@ enum ContainerdSwitch {
     }
 
     /// The settings that the values ask for; nil for none.
-    static func wished(_ draft: Draft) -> ContainerdSettings? {
-        let wish = draft.wish
-        guard wish.usesSnapshotter else { return nil }
-        return wish.settings(hasClass: wish.hasClass, isDefault: wish.isDefault, hasHosts: wish.hasRegistryAccess)
+    static func desiredSettings(_ draft: Draft) -> ContainerdSettings? {
+        let desired = draft.desired
+        guard desired.usesSnapshotter else { return nil }
+        return desired.settings(
+            hasClass: desired.hasClass, isDefault: desired.isDefault, hasHosts: desired.hasRegistryAccess)
     }
 
     /// Why containerd cannot take these settings.
@@ -30,15 +31,15 @@ enum ContainerdSwitch {
     }
 
     static func plan(_ draft: inout Draft) throws(InstallError) {
-        let wish = draft.wish
-        if wish.mayRestart, !wish.isLeaving { draft.write(draft.paths.mayRestart, "") }
+        let desired = draft.desired
+        if desired.mayRestart, !desired.isLeaving { draft.write(draft.paths.mayRestart, "") }
         guard draft.isLive else { return prepare(&draft) }
         if Recovery.resolveTrial(&draft) { return }
-        if wish.usesSnapshotter || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
-        if wish.usesSnapshotter, draft.runtime.health == .up { draft.add(.shareSettings) }
+        if desired.usesSnapshotter || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
+        if desired.usesSnapshotter, draft.runtime.health == .up { draft.add(.shareSettings) }
         if draft.runtime.settings?.isDefault == true { draft.add(.keepOnOverlayfs) }
-        if wish.isLeaving { return try giveBack(&draft, hasClass: wish.hasClass) }
-        guard let settings = wished(draft) else {
+        if desired.isLeaving { return try giveBack(&draft, hasClass: desired.hasClass) }
+        guard let settings = desiredSettings(draft) else {
             try giveBack(&draft, hasClass: false)
             if !unregister(&draft) {
                 draft.add(
@@ -55,14 +56,14 @@ enum ContainerdSwitch {
     }
 
     private static func prepare(_ draft: inout Draft) {
-        guard let settings = wished(draft) else { return }
+        guard let settings = desiredSettings(draft) else { return }
         stage(settings, &draft)
     }
 
     /// Has containerd use these settings from its next start on.
     private static func stage(_ settings: ContainerdSettings, _ draft: inout Draft) {
         guard case .success(let launch) = draft.runtime.launch else { return }
-        let files = UnitFiles(wish: draft.wish, node: draft.node)
+        let files = UnitFiles(desired: draft.desired, node: draft.node)
         if settings.isDefault { draft.write(draft.paths.wasDefault, "") }
         draft.write(draft.paths.containerd, settings.text)
         draft.link(Paths.imageLink(root: draft.runtime.root), to: settings.stateDirectory)
@@ -102,7 +103,7 @@ enum ContainerdSwitch {
         let (runtime, paths) = (draft.runtime, draft.paths)
         let wasDefault = draft.node.has(paths.wasDefault)
         // The consent to restart containerd came with the switch to the default.
-        let mayRestart = draft.wish.mayRestart || settings.isDefault || wasDefault
+        let mayRestart = draft.desired.mayRestart || settings.isDefault || wasDefault
         if runs(with: settings, runtime) {
             stage(settings, &draft)
             draft.reloadSystemd()
@@ -183,7 +184,7 @@ enum ContainerdSwitch {
         guard runtime.health == .up else {
             throw InstallError("containerd is not running, so chunkd stays its default")
         }
-        let settings = draft.wish.settings(hasClass: hasClass, isDefault: false, hasHosts: false)
+        let settings = draft.desired.settings(hasClass: hasClass, isDefault: false, hasHosts: false)
         guard runtime.settings?.isDefault != true else {
             if case .failure(let error) = runtime.launch { throw error }
             guard try attempt(settings, &draft) else {

@@ -1,18 +1,18 @@
 /// A plan that is being written. Its node follows the steps, as far as files and units go, and steps that would change
 /// nothing are left out.
 struct Draft {
-    let wish: Wish
+    let desired: DesiredState
     var node: Node
     private(set) var steps: [Step] = []
     private(set) var isComplete = true
 
-    init(wish: Wish, node: Node) { (self.wish, self.node) = (wish, node) }
+    init(desired: DesiredState, node: Node) { (self.desired, self.node) = (desired, node) }
 
-    var paths: Paths { wish.paths }
+    var paths: Paths { desired.paths }
     var runtime: Node.Runtime { node.runtime }
-    var hasContainers: Bool { node.busyStateDirectories.contains(wish.stateDirectory) }
+    var hasContainers: Bool { node.busyStateDirectories.contains(desired.stateDirectory) }
     /// A node image's build has no systemd to ask, and its first boot does all that is due.
-    var isLive: Bool { wish.action != .prepareImage }
+    var isLive: Bool { desired.action != .prepareImage }
 
     mutating func add(_ steps: Step...) { self.steps += steps }
 

@@ -2,7 +2,7 @@
 enum Installation {
     static func plan(_ draft: inout Draft) throws(InstallError) {
         // A node that was never set up has nothing to undo.
-        if draft.wish.isLeaving, !draft.node.isInstalled { return }
+        if draft.desired.isLeaving, !draft.node.isInstalled { return }
         if let reason = refusal(draft) {
             throw InstallError("\(reason). Nothing was changed on this node: see docs/install/platforms.md")
         }
@@ -19,7 +19,7 @@ enum Installation {
             for unit in [Units.snapshotter, Units.watchdog, Units.driver] where draft.node.has(Paths.enabling(unit)) {
                 draft.run(unit)
             }
-            draft.add(draft.wish.installsMirror ? .installMirror : .removeMirror)
+            draft.add(draft.desired.installsMirror ? .installMirror : .removeMirror)
         }
         try ContainerdSwitch.plan(&draft)
     }
@@ -37,16 +37,17 @@ enum Installation {
         }
         let version = node.kernel.split { !$0.isNumber }.prefix(2).compactMap { Int($0) }
         if draft.isLive, version.lexicographicallyPrecedes([5, 12]) { return "Linux 5.12 or later is required" }
-        if let hindrance = node.hindrance { return hindrance }
-        let isNeeded = draft.wish.isDefault || !draft.isLive
-        return isNeeded ? ContainerdSwitch.wished(draft).flatMap { ContainerdSwitch.obstacle(draft, to: $0) } : nil
+        if let directoryProblem = node.directoryProblem { return directoryProblem }
+        let isNeeded = draft.desired.isDefault || !draft.isLive
+        return isNeeded
+            ? ContainerdSwitch.desiredSettings(draft).flatMap { ContainerdSwitch.obstacle(draft, to: $0) } : nil
     }
 
     /// Nil if the gate keeps its previous options. Plans the end of a gate that cannot take the new ones.
     private static func gateOptions(_ draft: inout Draft) throws(InstallError) -> String? {
-        let (wish, node) = (draft.wish, draft.node)
+        let (desired, node) = (draft.desired, draft.node)
         guard case .given(let given) = node.release.gateOptions else {
-            guard node.files[wish.paths.gateOptions]?.isEmpty == false else {
+            guard node.files[desired.paths.gateOptions]?.isEmpty == false else {
                 throw InstallError("error in the configuration: there are no options for the gate")
             }
             draft.add(.say("error in the configuration: the gate keeps its previous options"))
@@ -54,10 +55,11 @@ enum Installation {
         }
         // The last one counts.
         let options =
-            "\(given) --agent-user \(wish.uid):\(wish.gid) --snapshotter-user \(wish.snapshotterUser) "
-            + "--indexers \(wish.paths.indexers) --log-format json"
-        let running = lasting(node.gateCommand)
-        guard !node.gateCommand.isEmpty, running != lasting([wish.paths.program("chunkgate")] + options.words) else {
+            "\(given) --agent-user \(desired.uid):\(desired.gid) --snapshotter-user \(desired.snapshotterUser) "
+            + "--indexers \(desired.paths.indexers) --log-format json"
+        let running = fixedOptions(node.gateCommand)
+        guard !node.gateCommand.isEmpty, running != fixedOptions([desired.paths.program("chunkgate")] + options.words)
+        else {
             return options
         }
         let found = running.joined(separator: " ")
@@ -66,7 +68,7 @@ enum Installation {
         // With the default snapshotter, this very pod is on chunkd's snapshots.
         let refusal =
             "images are in use, so chunkgate is left unchanged: roll back to the old values, or "
-            + (wish.isDefault ? "uninstall first" : "drain and reboot this node")
+            + (desired.isDefault ? "uninstall first" : "drain and reboot this node")
         guard !node.busyStateDirectories.contains(running[1]), !node.hasVolumes else { throw InstallError(refusal) }
         draft.add(.stopGate(otherwise: refusal))
         draft.node.activeUnits.subtract([Units.gate, Units.snapshotter])
@@ -74,12 +76,12 @@ enum Installation {
     }
 
     /// What a gate keeps as long as it runs.
-    private static func lasting(_ command: [String]) -> [String] {
+    private static func fixedOptions(_ command: [String]) -> [String] {
         [command.first, command.flag("state-dir"), command.flag("run-dir"), command.flag("agent-user")].map { $0 ?? "" }
     }
 
     private static func writeFiles(_ draft: inout Draft, gateOptions: String?) {
-        let (paths, files) = (draft.paths, UnitFiles(wish: draft.wish, node: draft.node))
+        let (paths, files) = (draft.paths, UnitFiles(desired: draft.desired, node: draft.node))
         let users = ["chunkgate": [Units.gate], "chunksnap": [Units.snapshotter, Units.driver, Units.watchdog]]
         for name in Paths.programs where draft.node.release.newPrograms.contains(name) {
             for unit in users[name] ?? [] where draft.node.activeUnits.contains(unit) { draft.note(unit) }
@@ -89,10 +91,11 @@ enum Installation {
         if !draft.node.has(paths.shared) { draft.add(.makeDirectory(paths.shared)) }
         draft.add(.trustIndexers)
         if let gateOptions { draft.write(paths.gateOptions, "OPTIONS=\(gateOptions)\n") }
-        draft.write(paths.settings, draft.wish.stored)
+        draft.write(paths.settings, draft.desired.stored)
         draft.write(Paths.unit(Units.remover), files.remover)
+        if draft.desired.usesSnapshotter { draft.write(Paths.unit(Units.settler), files.settler) }
         // The timer of an earlier lease would end at once when it is read again with 0 seconds, and at every boot.
-        if draft.wish.leaseSeconds == 0 { draft.disable(Units.lease) }
+        if draft.desired.leaseSeconds == 0 { draft.disable(Units.lease) }
         draft.write(Paths.unit(Units.lease), files.lease)
         // Before the unit, which without it would be taken for a host install.
         draft.write(Paths.podDropIn(Units.gate), files.gate)
@@ -105,7 +108,7 @@ enum Installation {
     }
 
     private static func renewLease(_ draft: inout Draft) {
-        guard draft.wish.leaseSeconds != 0 else { return }
+        guard draft.desired.leaseSeconds != 0 else { return }
         // After a refused removal the timer tries again, whether it was restarted or not. The removal looks at this time.
         draft.add(.write(Paths.note("lease"), text: ""))
         draft.enable(Units.lease)

@@ -1,7 +1,7 @@
 /// Plans the removal of all that an installation has made.
 enum Removal {
     static func plan(_ draft: inout Draft, byTimer: Bool) throws(InstallError) {
-        if byTimer, let age = draft.node.leaseAge, age < draft.wish.leaseSeconds {
+        if byTimer, let age = draft.node.leaseAge, age < draft.desired.leaseSeconds {
             return draft.leaveIncomplete("a pod has renewed the lease: not removed")
         }
         if Recovery.resolveTrial(&draft) { return }
@@ -22,7 +22,7 @@ enum Removal {
     }
 
     private static func removeFiles(_ draft: inout Draft) {
-        let (wish, paths) = (draft.wish, draft.paths)
+        let (desired, paths) = (draft.desired, draft.paths)
         // The gate's unit refuses to be stopped, and it has ended.
         draft.remove(Paths.enabling(Units.gate))
         draft.node.activeUnits.remove(Units.gate)
@@ -33,9 +33,9 @@ enum Removal {
         for platform in NodePlatform.all { draft.removeDropIn(platform.killModeDropIn) }
         draft.add(.removeMirror)
         // Only what is ours below it: the directory may be a file system of its own.
-        if wish.removesState {
-            draft.add(.remove(["gate", "agent", "snapshotter"].map { "\(wish.stateDirectory)/\($0)" }))
-            draft.add(.removeIfEmpty(wish.stateDirectory))
+        if desired.removesState {
+            draft.add(.remove(["gate", "agent", "snapshotter"].map { "\(desired.stateDirectory)/\($0)" }))
+            draft.add(.removeIfEmpty(desired.stateDirectory))
         }
         let data = [
             paths.gateOptions, paths.snapshotOptions, paths.indexers, paths.rejected, paths.mayRestart, paths.trial,
@@ -44,7 +44,7 @@ enum Removal {
         let programs = (Paths.formerPrograms + Paths.programs).map(paths.program)
         // An installer that ended while it wrote has left the names with .new.
         let unfinished = data + programs + [paths.settings, paths.containerd, paths.wasDefault, paths.driverOptions]
-        draft.add(.remove(data + unfinished.map { $0 + ".new" } + [wish.runDirectory, Paths.applied, Paths.notes]))
+        draft.add(.remove(data + unfinished.map { $0 + ".new" } + [desired.runDirectory, Paths.applied, Paths.notes]))
         // Last and at once: without these, nothing would try again.
         let timer = [Paths.enabling(Units.lease), Paths.unit(Units.lease), Paths.unit(Units.remover)]
         draft.add(.remove(timer + programs + [paths.settings]))

@@ -8,7 +8,7 @@ enum Services {
             } else if draft.node.files[draft.paths.snapshotOptions]?.contains("--id-maps-skip-submounts") == true {
                 options += " --id-maps-skip-submounts"
             }
-            let text = "OPTIONS=\(options) --user \(draft.wish.snapshotterUser) --log-format json\n"
+            let text = "OPTIONS=\(options) --user \(draft.desired.snapshotterUser) --log-format json\n"
             draft.write(draft.paths.snapshotOptions, text, for: Units.snapshotter)
             draft.enable(Units.snapshotter)
         case .disabled:
@@ -19,32 +19,32 @@ enum Services {
     }
 
     static func writeWatchdog(_ draft: inout Draft) {
-        let wish = draft.wish
-        guard wish.usesSnapshotter || wish.installsMirror || ContainerdSwitch.isRegistered(draft) else {
+        let desired = draft.desired
+        guard desired.usesSnapshotter || desired.installsMirror || ContainerdSwitch.isRegistered(draft) else {
             return draft.uninstall(Units.watchdog)
         }
         var options = [
-            "--run-dir", wish.runDirectory, "--agent-uid", "\(wish.uid)", "--containerd", draft.runtime.address,
-            "--control-socket", wish.controlSocket,
+            "--run-dir", desired.runDirectory, "--agent-uid", "\(desired.uid)", "--containerd", draft.runtime.address,
+            "--control-socket", desired.controlSocket,
         ]
-        if wish.hasRegistryAccess || wish.installsMirror { options += draft.node.release.mirrorOption.words }
-        if wish.hasRegistryAccess { options += ["--hosts-dir", wish.paths.hosts] }
-        let dropIn = UnitFiles(wish: wish, node: draft.node).watchdog(options: options)
+        if desired.hasRegistryAccess || desired.installsMirror { options += draft.node.release.mirrorOption.words }
+        if desired.hasRegistryAccess { options += ["--hosts-dir", desired.paths.hosts] }
+        let dropIn = UnitFiles(desired: desired, node: draft.node).watchdog(options: options)
         write(Units.watchdog, dropIn: dropIn, &draft)
     }
 
     /// The kubelet cannot delete a pod without the driver of its volumes, so the driver stays until the last is gone.
     static func writeDriver(_ draft: inout Draft) {
-        let wish = draft.wish
+        let desired = draft.desired
         var options =
-            "--state-dir \(wish.stateDirectory) --control-socket \(wish.controlSocket) "
-            + "--progress-seconds \(wish.progressSeconds) --log-format json"
-        if !wish.hasDriver || wish.isLeaving {
+            "--state-dir \(desired.stateDirectory) --control-socket \(desired.controlSocket) "
+            + "--progress-seconds \(desired.progressSeconds) --log-format json"
+        if !desired.hasDriver || desired.isLeaving {
             guard draft.node.hasVolumes else { return removeDriver(&draft) }
             // A new volume could be left incomplete, without an agent.
             options += " --unmount-only"
         }
-        let directory = draft.node.kubeletDirectory(wish)
+        let directory = draft.node.kubeletDirectory(desired)
         // Not fatal: the node's containers may depend on this pod's agent.
         guard draft.node.has(directory + "/plugins_registry") else {
             return draft.add(
@@ -52,8 +52,10 @@ enum Services {
                     "the CSI driver was not installed: \(directory) is not the kubelet's root directory; set csi.kubeletDir"
                 ))
         }
-        draft.write(wish.paths.driverOptions, "KUBELET_DIR=\(directory)\nOPTIONS=\(options)\n", for: Units.driver)
-        write(Units.driver, dropIn: UnitFiles(wish: wish, node: draft.node).driver(kubeletDirectory: directory), &draft)
+        draft.write(desired.paths.driverOptions, "KUBELET_DIR=\(directory)\nOPTIONS=\(options)\n", for: Units.driver)
+        write(
+            Units.driver, dropIn: UnitFiles(desired: desired, node: draft.node).driver(kubeletDirectory: directory),
+            &draft)
     }
 
     static func removeDriver(_ draft: inout Draft) {

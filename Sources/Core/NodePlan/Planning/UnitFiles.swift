@@ -1,9 +1,9 @@
 /// The drop-ins that make the units of a host install use what is in HOST_DIR, and the units that only nodes have.
 struct UnitFiles {
-    let wish: Wish
+    let desired: DesiredState
     let node: Node
 
-    private var paths: Paths { wish.paths }
+    private var paths: Paths { desired.paths }
 
     /// Of all file systems that a directory may be on. Its disk may be marked nofail, and is then not awaited otherwise.
     private func mounts(_ directory: String) -> String {
@@ -14,7 +14,7 @@ struct UnitFiles {
     var gate: String {
         """
         [Unit]
-        After=\(mounts(wish.stateDirectory))
+        After=\(mounts(desired.stateDirectory))
         [Service]
         RuntimeDirectory=
         ExecStartPre=
@@ -33,7 +33,7 @@ struct UnitFiles {
         User=
         Group=
         StateDirectory=
-        ReadWritePaths=-\(wish.stateDirectory)/snapshotter
+        ReadWritePaths=-\(desired.stateDirectory)/snapshotter
         CapabilityBoundingSet=CAP_SETUID CAP_SETGID CAP_SETPCAP
         SystemCallFilter=@setuid
         ExecCondition=
@@ -86,8 +86,8 @@ struct UnitFiles {
         [Unit]
         Description=Lease of chunkgate: a pod renews it
         [Timer]
-        OnActiveSec=\(wish.leaseSeconds)
-        OnUnitInactiveSec=\(min(wish.leaseSeconds, 300))
+        OnActiveSec=\(desired.leaseSeconds)
+        OnUnitInactiveSec=\(min(desired.leaseSeconds, 300))
         AccuracySec=1s
         [Install]
         WantedBy=timers.target

@@ -48,8 +48,8 @@ package enum InstallerCommand {
     /// False for an invalid command line.
     private static func run(_ words: [String]) async throws -> Bool {
         var variables = Environment.all
-        func inPod(_ action: Wish.Action) throws -> HostMachine {
-            HostMachine(try Wish(action, variables: variables), root: "/host", variables: variables)
+        func inPod(_ action: DesiredState.Action) throws -> HostMachine {
+            HostMachine(try DesiredState(action, variables: variables), root: "/host", variables: variables)
         }
         let rest = Array(words.dropFirst())
         switch (words.first, rest.count) {
@@ -59,7 +59,7 @@ package enum InstallerCommand {
             try await Supervisor(machine: inPod(.install), seconds: max(1, Int(seconds))).run()
         case ("plan", _) where [[], ["-o", "text"], ["-o", "json"]].contains(rest):
             let machine = try inPod(.install)
-            try show(Plan(machine.wish, await machine.observe()), asJSON: rest.last == "json")
+            try show(Plan(machine.desired, await machine.observe()), asJSON: rest.last == "json")
         case ("prepare-image", 0):
             if variables["CHUNKD_CONFIG"] == nil {
                 let path = try Directory.createTemporary("chunkd", in: "/tmp") + "/config.yaml"
@@ -82,19 +82,19 @@ package enum InstallerCommand {
     private static func install(_ machine: HostMachine) async throws {
         switch try await machine.run() {
         case .finished(.failed(let reason)): throw InstallError(reason)
-        case .finished where machine.wish.action == .prepareImage:
+        case .finished where machine.desired.action == .prepareImage:
             machine.log.say("installed: chunkd starts at the next boot")
-        case .finished: if !machine.wish.isLeaving { machine.log.say("chunkgate is running on this node") }
+        case .finished: if !machine.desired.isLeaving { machine.log.say("chunkgate is running on this node") }
         case .waiting(let reason):
             machine.log.say("waiting to restart containerd: \(reason). The container gate takes over")
         }
     }
 
-    private static func onNode(_ action: Wish.Action, settings: String) async throws {
+    private static func onNode(_ action: DesiredState.Action, settings: String) async throws {
         guard let text = NodeFiles(root: "").text(Directory.resolved(settings)) else {
             throw InstallError("cannot read \(settings)")
         }
-        let machine = HostMachine(try Wish(action, variables: text.assignments), root: "", variables: [:])
+        let machine = HostMachine(try DesiredState(action, variables: text.assignments), root: "", variables: [:])
         let deadline = Monotonic.now.adding(milliseconds: 30_000)
         while true {
             switch try await machine.run() {

@@ -2,13 +2,13 @@ internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
 
-/// The container `gate`: it keeps the node as wished for as long as the pod lives.
+/// The container `gate`: it keeps the node as desired for as long as the pod lives.
 struct Supervisor {
     let machine: HostMachine
     /// Between two looks at a node on which nothing seems to change.
     let seconds: Int
 
-    /// Tells the agent's container that the node is as wished.
+    /// Tells the agent's container that the node is as desired.
     private static let marker = "/run/chunkd-doctor/installed"
     /// `helm uninstall` waits for it.
     private static let left = "/tmp/left"
@@ -19,7 +19,7 @@ struct Supervisor {
     private let pod = NodeFiles(root: "")
 
     func run() async throws {
-        if machine.wish.isLeaving { return try await leave() }
+        if machine.desired.isLeaving { return try await leave() }
         try serveNode()
         while true {
             let authority = FileStamp(path: HostMachine.indexerAuthority)
@@ -83,7 +83,7 @@ struct Supervisor {
 
     /// Runs the node's checks and credential providers for the agent, which cannot see the node.
     private func serveNode() throws {
-        let command = machine.shipment.command(["serve-node", machine.files.root])
+        let command = machine.releaseFiles.command(["serve-node", machine.files.root])
         try LinuxSystem.Thread.start("serve-node") {
             for attempt in 1... {
                 let status = (try? Program.start(command)).map { Program.reap($0) }
@@ -98,7 +98,7 @@ struct Supervisor {
     private func leave() async throws {
         if machine.files.exists(Paths.podDropIn(Units.gate)) {
             try serveNode()
-            if machine.wish.leaseSeconds != 0 { try keepLease() }
+            if machine.desired.leaseSeconds != 0 { try keepLease() }
             while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
             while true {
                 do {
@@ -119,7 +119,7 @@ struct Supervisor {
             while true {
                 utimes(files.local(Paths.note("lease")), nil)
                 try? Systemd(files).run(.restart, Units.lease)
-                sleep(UInt32(Wish.leavingLeaseSeconds / 4))
+                sleep(UInt32(DesiredState.leavingLeaseSeconds / 4))
             }
         }.detach()
     }
@@ -136,11 +136,11 @@ struct Supervisor {
 
     /// Downloads what the mounted images lack, so that running containers no longer need the agent.
     private func completeImages() throws {
-        let json = try machine.shipment.chunkctl("images", "-o", "json").result(of: "chunkctl images")
+        let json = try machine.releaseFiles.chunkctl("images", "-o", "json").result(of: "chunkctl images")
         for image in try JSONDecoder().decode(Listing.self, from: Data(json.utf8)).images
         where image.mounted && image.blobs.contains(where: { $0.residentChunks < $0.chunks }) {
             log.say("completing image \(image.manifestDigest)")
-            _ = try machine.shipment.chunkctl("prefetch", image.manifestDigest, seconds: 86400).result(
+            _ = try machine.releaseFiles.chunkctl("prefetch", image.manifestDigest, seconds: 86400).result(
                 of: "chunkctl prefetch")
         }
     }

@@ -5,9 +5,9 @@ internal import NodePlan
 
 /// The real node: it is read, and the steps of plans are performed on it.
 final class HostMachine: Machine {
-    let wish: Wish
+    let desired: DesiredState
     let files: NodeFiles
-    let shipment: Shipment
+    let releaseFiles: ReleaseFiles
     let log = InstallLog()
     /// As last observed.
     private(set) var runtime = Node.Runtime()
@@ -27,11 +27,11 @@ final class HostMachine: Machine {
     private var shared: (config: ContainerdConfig?, until: Monotonic)?
     private var hasInstalledMirror = false
 
-    init(_ wish: Wish, root: String, variables: [String: String]) {
-        self.wish = wish
+    init(_ desired: DesiredState, root: String, variables: [String: String]) {
+        self.desired = desired
         files = NodeFiles(root: root)
-        shipment = Shipment(configuration: variables["CHUNKD_CONFIG"])
-        observer = NodeObserver(wish: wish, files: files)
+        releaseFiles = ReleaseFiles(configuration: variables["CHUNKD_CONFIG"])
+        observer = NodeObserver(desired: desired, files: files)
         runtimeObserver = RuntimeObserver(files)
         podUID = variables["POD_UID"]
     }
@@ -46,7 +46,7 @@ final class HostMachine: Machine {
         try await poll(seconds: Self.lockSeconds, "another installer is still at work on this node") {
             lock.map { (try? $0.lock()) != nil } ?? true
         }
-        return try await converge(to: wish)
+        return try await converge(to: desired)
     }
 
     private func poll(seconds: Int, _ failure: @autoclosure () -> String, until isDone: () throws -> Bool) async throws
@@ -65,13 +65,13 @@ final class HostMachine: Machine {
     func observe() async throws -> Node {
         var node = observer.observeFiles()
         guard node.defect == nil else { return node }
-        if [.install, .prepareImage].contains(wish.action) {
-            node.release = try shipment.release(for: wish.paths, on: files)
+        if [.install, .prepareImage].contains(desired.action) {
+            node.release = try releaseFiles.release(for: desired.paths, on: files)
         }
-        if wish.action == .prepareImage {
+        if desired.action == .prepareImage {
             node.runtime = runtimeObserver.observeFiles()
         } else {
-            try await observeRuntime(isOnTrial: node.has(wish.paths.trial))
+            try await observeRuntime(isOnTrial: node.has(desired.paths.trial))
             node.runtime = runtime
             try observer.observeProcesses(&node)
         }
@@ -88,7 +88,7 @@ final class HostMachine: Machine {
             ownImages = Set(own.map(\.image))
             runtime.runsPod = !own.isEmpty
         }
-        if runtime.hasSnapshotter, !wish.usesSnapshotter, wish.action != .settle {
+        if runtime.hasSnapshotter, !desired.usesSnapshotter, desired.action != .settle {
             // What cannot be known may be in use.
             runtime.hasSnapshots = (try? await Snapshots(client: client).areInUse()) ?? true
         }
@@ -105,7 +105,7 @@ final class HostMachine: Machine {
     // MARK: - Changing
 
     func perform(_ step: Step) async throws -> Continuation {
-        let mirror = MirrorFiles(paths: wish.paths, files: files, log: log)
+        let mirror = MirrorFiles(paths: desired.paths, files: files, log: log)
         switch step {
         case .write(let path, let text): try files.write(path, text)
         case .edit(let path, let text): try EditedFile(files.local(path)).write(Array(text.utf8), mode: 0o644)
@@ -113,7 +113,7 @@ final class HostMachine: Machine {
         case .makeDirectory(let path): try files.makeDirectory(path)
         case .remove(let paths): try paths.forEach(files.remove)
         case .removeIfEmpty(let path): files.removeIfEmpty(path)
-        case .installProgram(let name): try shipment.install(name, at: wish.paths.program(name), on: files)
+        case .installProgram(let name): try releaseFiles.install(name, at: desired.paths.program(name), on: files)
         case .reloadSystemd: try Systemd(files).reload()
         case .start(let unit): try Systemd(files).run(.start, unit)
         case .restart(let unit): try restart(unit)
@@ -131,7 +131,7 @@ final class HostMachine: Machine {
         case .trustIndexers: try trustIndexers()
         case .shareSettings: try shareSettings()
         case .installMirror:
-            if !hasInstalledMirror { try mirror.install(shipment) }
+            if !hasInstalledMirror { try mirror.install(releaseFiles) }
             hasInstalledMirror = true
             try mirror.copyAuthorities()
         case .removeMirror: try mirror.remove()
@@ -173,7 +173,7 @@ final class HostMachine: Machine {
                 + files.journal(of: Units.gate, lines: 10).joined(separator: "\n")
         }
         // The last socket that it makes.
-        try await poll(seconds: 60, failure()) { files.kind(wish.runDirectory + "/snapshots.sock") == S_IFSOCK }
+        try await poll(seconds: 60, failure()) { files.kind(desired.runDirectory + "/snapshots.sock") == S_IFSOCK }
     }
 
     private func requireQuiet(forgetsOtherwise: Bool) async throws -> Continuation {
@@ -215,12 +215,12 @@ final class HostMachine: Machine {
     private func recordRejection(_ fingerprint: String) {
         let journal = files.journal(of: runtime.platform.unit, lines: 200).filter { !$0.contains("level=info") }
         let text = (journal.suffix(20) + [runtime.adoptionFailure ?? ""]).joined(separator: "\n")
-        try? files.write(wish.paths.rejected, "\(fingerprint)\n\(text)", mode: 0o600)
+        try? files.write(desired.paths.rejected, "\(fingerprint)\n\(text)", mode: 0o600)
         log.say("containerd does not work with the new settings:\n\(text)")
     }
 
     /// The images without which this pod cannot start.
-    private var vitalImages: Set<String> { ownImages.union([runtime.config?.sandboxImage].compactMap(\.self)) }
+    private var essentialImages: Set<String> { ownImages.union([runtime.config?.sandboxImage].compactMap(\.self)) }
 
     private func adopt(isRequired: Bool) async -> Continuation {
         let adoption = Adoption(client: client, files: files, from: "overlayfs", to: "chunkd")
@@ -228,8 +228,8 @@ final class HostMachine: Machine {
             if isRequired {
                 try await Snapshots(client: ContainerdClient(socket: files.local(runtime.address))).awaitAnswer()
             }
-            let failures = try await adoption.adoptAll(vital: vitalImages, log: log)
-            if let failure = failures.first(where: \.isVital) { throw InstallError(failure.reason) }
+            let failures = try await adoption.adoptAll(essential: essentialImages, log: log)
+            if let failure = failures.first(where: \.isEssential) { throw InstallError(failure.reason) }
             if let failure = failures.first {
                 log.sayOnce("\(failures.count) images were not adopted, trying again in a minute: \(failure.reason)")
             }
@@ -247,8 +247,8 @@ final class HostMachine: Machine {
     /// containerd may start without chunkd one day, and this pod must then start to repair that.
     private func keepOnOverlayfs() async {
         do {
-            let vital = try await client.images().filter { ImageName.isAmong(vitalImages, $0.name) }
-            let targets = Set(vital.map(\.target.digest))
+            let essential = try await client.images().filter { ImageName.isAmong(essentialImages, $0.name) }
+            let targets = Set(essential.map(\.target.digest))
             guard !targets.isSubset(of: keptImages) else { return }
             let images = try await client.storedImages().filter { targets.contains($0.target) && !$0.worksOnOverlayfs }
             try await Adoption(client: client, files: files, from: "chunkd", to: "overlayfs").adopt(images)
@@ -266,14 +266,14 @@ final class HostMachine: Machine {
     /// The node's own list, and the chart's CA. The gate reads the file at each use.
     private func trustIndexers() throws {
         let own = files.read("/etc/chunkd/indexers.pem").map { $0 + [UInt8(ascii: "\n")] } ?? []
-        try files.update(wish.paths.indexers, own + (NodeFiles(root: "").read(Self.indexerAuthority) ?? []))
+        try files.update(desired.paths.indexers, own + (NodeFiles(root: "").read(Self.indexerAuthority) ?? []))
     }
 
     private func shareSettings() throws {
         // A run that waits for a quiet moment must not miss it over this.
         if let shared, shared.config == runtime.config, Monotonic.now < shared.until { return }
         let kubelet = try observer.kubelet(of: runtime.platform, Systemd(files))
-        try SharedSettings(wish: wish, files: files, shipment: shipment, runtime: runtime, log: log)
+        try SharedSettings(desired: desired, files: files, releaseFiles: releaseFiles, runtime: runtime, log: log)
             .update(containerd: runtimeObserver.pid, kubelet: kubelet)
         shared = (runtime.config, Monotonic.now.adding(milliseconds: 30_000))
     }

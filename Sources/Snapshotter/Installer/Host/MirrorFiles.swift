@@ -16,8 +16,8 @@ struct MirrorFiles {
             .compactMap { path in files.linkTarget(path) == nil ? files.text(path).map { (path, $0) } : nil }
     }
 
-    func install(_ shipment: Shipment) throws {
-        let run = try shipment.chunkctl(
+    func install(_ releaseFiles: ReleaseFiles) throws {
+        let run = try releaseFiles.chunkctl(
             "mirror", "install", "--certs-dir", files.local(Paths.registries), "--ca-dir", paths.authorities)
         // It says itself which file it has left alone, and what to add there.
         log.sayOnce(run.output + run.errors)

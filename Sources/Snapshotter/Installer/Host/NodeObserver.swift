@@ -4,7 +4,7 @@ internal import NodePlan
 
 /// Reads a node into a value, apart from its containerd. It changes nothing.
 struct NodeObserver {
-    let wish: Wish
+    let desired: DesiredState
     let files: NodeFiles
 
     /// ST_NOEXEC of statvfs(3).
@@ -16,22 +16,22 @@ struct NodeObserver {
 
     func observeFiles() -> Node {
         var node = Node()
-        for path in wish.paths.observed { look(path, &node) }
-        for path in [wish.stateDirectory, wish.paths.directory] { node.resolved[path] = files.resolved(path) }
+        for path in desired.paths.observed { look(path, &node) }
+        for path in [desired.stateDirectory, desired.paths.directory] { node.resolved[path] = files.resolved(path) }
         node.kernel = HostSystem.release
         node.enforcesSELinux = files.text("/sys/fs/selinux/enforce")?.words == ["1"]
-        node.hindrance = hindrance
+        node.directoryProblem = directoryProblem
         let lease = try? File(path: files.local(Paths.note("lease")), flags: O_RDONLY).modificationSeconds()
         node.leaseAge = lease.map { Int(WallClock.seconds) - $0 }
         if files.kind("/bin/sh") == nil { node.defect = "this node has no shell" }
-        if wish.action != .prepareImage, files.kind("/run/systemd/system") == nil {
+        if desired.action != .prepareImage, files.kind("/run/systemd/system") == nil {
             node.defect = "this node is not run by systemd, which chunkgate needs to outlive its pod"
         }
         return node
     }
 
-    private var hindrance: String? {
-        for path in [wish.paths.directory, Paths.units] {
+    private var directoryProblem: String? {
+        for path in [desired.paths.directory, Paths.units] {
             let existing =
                 sequence(first: path, next: \.parentDirectory).first { $0 == "/" || files.kind($0) != nil } ?? "/"
             let cure = path == Paths.units ? "" : "; gate.hostDir selects another location for programs"
@@ -56,18 +56,18 @@ struct NodeObserver {
         node.kubeletCommand = try kubelet(of: node.runtime.platform, systemd).map { files.strings(of: $0, "cmdline") }
         let mounts = try readProcFile(files.root + "/proc/1/mounts", limit: 256 << 20)
         let overlays = String(decoding: mounts, as: UTF8.self).lines.filter { $0.hasPrefix("overlay ") }
-        for directory in [wish.stateDirectory, node.gateCommand.flag("state-dir") ?? wish.stateDirectory] {
+        for directory in [desired.stateDirectory, node.gateCommand.flag("state-dir") ?? desired.stateDirectory] {
             // Mount tables have no symbolic links.
             let path = files.resolved(directory) + "/"
             if overlays.contains(where: { strstr($0, "=" + path) != nil || strstr($0, ":" + path) != nil }) {
                 node.busyStateDirectories.insert(directory)
             }
         }
-        let kubelet = node.kubeletDirectory(wish)
+        let kubelet = node.kubeletDirectory(desired)
         node.resolved[kubelet] = files.resolved(kubelet)
         look(kubelet + "/plugins_registry", &node)
         node.hasVolumes =
-            node.has(Paths.unit(Units.driver)) && node.installedKubeletDirectory(wish).map(hasVolumes) == true
+            node.has(Paths.unit(Units.driver)) && node.installedKubeletDirectory(desired).map(hasVolumes) == true
     }
 
     func observeImageLink(_ node: inout Node) { look(Paths.imageLink(root: node.runtime.root), &node) }

@@ -4,18 +4,18 @@ internal import NodePlan
 
 /// Copies what decides how containerd reaches registries to HOST_DIR/node, which the agent's container mounts read-only.
 struct SharedSettings {
-    let wish: Wish
+    let desired: DesiredState
     let files: NodeFiles
-    let shipment: Shipment
+    let releaseFiles: ReleaseFiles
     let runtime: Node.Runtime
     let log: InstallLog
 
-    private var paths: Paths { wish.paths }
+    private var paths: Paths { desired.paths }
 
     /// For root and the agent's group alone.
     @discardableResult
     private func share(_ name: String, _ bytes: some Sequence<UInt8>) throws -> Bool {
-        try files.update("\(paths.shared)/\(name)", Array(bytes), mode: 0o640, group: wish.gid)
+        try files.update("\(paths.shared)/\(name)", Array(bytes), mode: 0o640, group: desired.gid)
     }
 
     func update(containerd: Int?, kubelet: Int?) throws {
@@ -24,7 +24,7 @@ struct SharedSettings {
         // Without its configuration, what was copied stays.
         guard let config = runtime.config else { return }
         try share("sandbox-image", "\(config.sandboxImage ?? "")\n".utf8)
-        guard wish.hasRegistryAccess else {
+        guard desired.hasRegistryAccess else {
             for path in [paths.shared + "/proxy", paths.shared + "/providers", paths.providers] {
                 try files.remove(path)
             }
@@ -87,10 +87,10 @@ struct SharedSettings {
         // On a node from a node image, the directory is a link to the node's own, through which containerd pulls meanwhile.
         let isLink = files.linkTarget(paths.hosts) != nil
         let target = paths.hosts + (isLink ? ".new" : "")
-        let run = try shipment.chunkctl(
+        let run = try releaseFiles.chunkctl(
             "mirror", "derive", "--root", files.root, "--from", sources.joined(separator: ":"), "--for-containerd",
             target,
-            "--for-agent", paths.shared + "/certs.d", "--group", "\(wish.gid)")
+            "--for-agent", paths.shared + "/certs.d", "--group", "\(desired.gid)")
         _ = try run.result(of: "chunkctl mirror derive")
         for line in run.errors.lines where !line.isEmpty { log.sayOnce(line) }
         guard isLink else { return }

@@ -25,8 +25,8 @@ extension Activity {
         let pods: ListedPods = try await client.calls.call(service + "ListPodSandbox", Google_Protobuf_Empty())
         let listed: ListedContainers = try await client.calls.call(service + "ListContainers", Google_Protobuf_Empty())
         started = Set(pods.pods.map(\.id) + listed.containers.filter { $0.state != 0 }.map(\.id))
-        let inhabited = Set(listed.containers.map(\.pod))
-        emptyPods = pods.pods.filter { $0.state == 0 && !inhabited.contains($0.id) }
+        let occupied = Set(listed.containers.map(\.pod))
+        emptyPods = pods.pods.filter { $0.state == 0 && !occupied.contains($0.id) }
             .map { Item($0.id, age: now - Int($0.createdAt / 1_000_000_000)) }
     }
 }

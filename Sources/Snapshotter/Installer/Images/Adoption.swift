@@ -18,7 +18,7 @@ struct Adoption: Sendable {
     private static let maxPasses = 4
 
     struct Failure: Sendable {
-        let isVital: Bool
+        let isEssential: Bool
         let reason: String
     }
 
@@ -28,8 +28,8 @@ struct Adoption: Sendable {
         let layers: [String]
     }
 
-    /// Adopts all images: first the vital ones, then those of existing containers. Returns what the last pass has left.
-    func adoptAll(vital: Set<String>, log: InstallLog) async throws -> [Failure] {
+    /// Adopts all images: first the essential ones, then those of existing containers. Returns what the last pass has left.
+    func adoptAll(essential: Set<String>, log: InstallLog) async throws -> [Failure] {
         var failures: [Failure] = []
         for pass in 0..<Self.maxPasses {
             var tops: [String: String] = [:]
@@ -43,12 +43,12 @@ struct Adoption: Sendable {
             let used = Set(try await client.containers().map(\.image))
             var ranks: [String: Int] = [:]
             for image in try await client.storedImages() {
-                let rank = ImageName.isAmong(vital, image.name) ? 0 : used.contains(image.name) ? 1 : 2
+                let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
                 ranks[image.config] = min(rank, ranks[image.config] ?? rank)
             }
             let errors = try await adopt(chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 })
             failures = errors.map {
-                Failure(isVital: ranks[$0.key] == 0, reason: "the image with the config \($0.key): \($0.value)")
+                Failure(isEssential: ranks[$0.key] == 0, reason: "the image with the config \($0.key): \($0.value)")
             }
             guard !failures.isEmpty else { break }
         }

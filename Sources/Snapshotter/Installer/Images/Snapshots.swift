@@ -6,7 +6,7 @@ internal import NodePlan
 struct Snapshots {
     let client: ContainerdClient
 
-    /// containerd answers from its own records, except for this call. It reconnects to a restarted chunksnap within seconds.
+    /// Waits until chunksnap and the gate can make a snapshot. containerd reconnects to a restarted chunksnap in seconds.
     func awaitAnswer() async throws {
         let deadline = Monotonic.now.adding(milliseconds: 60_000)
         let key = "\(Adoption.prefix)-probe-\(UInt64.random(in: 0...UInt64.max))"

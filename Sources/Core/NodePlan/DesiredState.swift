@@ -1,5 +1,5 @@
 /// What the node is to become: the chart's environment variables, or the part of them that HOST_DIR/settings keeps.
-package struct Wish: Equatable, Sendable {
+package struct DesiredState: Equatable, Sendable {
     package enum Action: Equatable, Sendable {
         /// In the chart's pod.
         case install
@@ -98,7 +98,7 @@ package struct Wish: Equatable, Sendable {
     }
 
     /// The text of HOST_DIR/settings.
-    var stored: String {
+    package var stored: String {
         """
         HOST_DIR=\(paths.directory)
         STATE_DIR=\(stateDirectory)

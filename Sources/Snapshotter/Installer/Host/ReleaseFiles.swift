@@ -3,7 +3,7 @@ internal import LinuxSystem
 internal import NodePlan
 
 /// What the installer's image brings: programs, units, and chunkctl, which reads the configuration.
-final class Shipment {
+final class ReleaseFiles {
     /// The directory of this program.
     private let programs = Directory.resolved("/proc/self/exe").parentDirectory
     private let configuration: [String]
