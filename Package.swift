@@ -257,8 +257,8 @@ let package = Package(
             [
                 "CLinux", "CWebPage", "ChunkModel", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
                 "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
-                "OCISpec", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings", "Zstandard",
-                argumentParser, http1, nioCore, nioPosix,
+                "NodePlan", "OCISpec", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings", "TOMLReading",
+                "Zstandard", argumentParser, http1, nioCore, nioPosix,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
@@ -319,9 +319,10 @@ let package = Package(
         .testTarget(
             name: "FuzzTests",
             dependencies: [
-                "AgentTelemetry", "ChunkModel", "Concurrency", "ControlTool", "Deflate", "Gossip", "ImageFormat",
-                "Integrity", "LazyIndex", "Mirror", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings",
-                "Snapshotter", "Zstandard", "ChartPrograms", "Kubernetes",
+                "AgentTelemetry", "ChartPrograms", "ChunkModel", "Concurrency", "Containerd", "ControlTool", "Deflate",
+                "Gossip", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror", "NodePlan",
+                "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter", "TOMLReading",
+                "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
@@ -332,7 +333,7 @@ let package = Package(
                 "ChunkModel", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport",
             ]),
-        tests("InstallerTests", ["Installer", "LinuxSystem", "NodePlan", "TOMLReading", "TestSupport"]),
+        tests("InstallerTests", ["Installer", "NodePlan", "TOMLReading"]),
         tests("IntegrityTests", ["ChunkModel", "Integrity"]),
         tests(
             "IssuerTests",

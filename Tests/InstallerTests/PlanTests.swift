@@ -1,1 +1,221 @@
+import Installer
+import NodePlan
 import Testing
+
+@Suite struct PlanTests {
+    private static let off = [
+        "CONTAINERD_DEFAULT": "false", "CONTAINERD_RESTART": "false", "CONTAINERD_REGISTRY_ACCESS": "false",
+    ]
+
+    private func installed(_ layout: Layout = .kubeadm, _ variables: [String: String] = [:]) async throws -> ModelNode {
+        let node = try ModelNode(layout)
+        try #require(try await node.run(.install, variables) == .done)
+        node.restarts = 0
+        return node
+    }
+
+    @Test(arguments: Layout.all) func everyLayoutIsInstalledWithOneRestartAndRemovedWhole(layout: Layout) async throws {
+        let node = try ModelNode(layout)
+        let before = node.disk
+        #expect(try await node.run() == .done)
+        #expect(node.restarts == 1 && node.startsPods && node.settings?.isDefault == true)
+        #expect(Set(node.active.keys) == [Units.gate, Units.snapshotter, Units.watchdog, Units.lease])
+        let (derived, config) = (try Derivation(node.config, #require(node.settings)), node.config)
+        #expect(ContainerdConfig(derived.config).hostsPath == node.paths.hosts)
+        #expect(
+            ContainerdConfig(derived.config).snapshotter == "chunkd" && !ContainerdConfig(derived.config).hasInlineHosts
+        )
+        #expect(derived.config[["required_plugins"]] == config.tree[["required_plugins"]])
+
+        let installed = node.disk
+        #expect(try await node.run() == .done && node.disk == installed && node.restarts == 1)
+        node.boot()
+        try await node.settle()
+        #expect(try await node.run() == .done && node.settings?.isDefault == true)
+        #expect(node.restarts == (layout.volatile.isEmpty ? 1 : 2))
+        #expect(try await node.run(.remove(byTimer: false)) == .done)
+        #expect(node.disk == before && node.active.isEmpty && node.applied == nil && node.startsPods)
+    }
+
+    @Test(arguments: [
+        (
+            Layout.eks,
+            "ExecStart=/bin/sh /opt/chunkd/bin/containerd-config run /opt/chunkd/containerd /usr/bin/containerd"
+        ),
+        (.minikube, "/containerd /usr/bin/containerd $CONTAINERD_OPTIONS --root ${PERSISTENT_DIR}/var/lib/containerd"),
+        (.cos, "RequiresMountsFor=/home/kubernetes/bin/chunkd"),
+        (
+            .rke2,
+            " /var/lib/rancher/rke2/agent/etc/containerd/config-v3.toml.d/zz-chunkd.toml /data/containerd -c /data/config.toml"
+        ),
+    ])
+    func theDropInFitsTheUnit(layout: Layout, line: String) async throws {
+        let node = try await installed(layout)
+        #expect(node.disk["/etc/systemd/system/\(layout.unitName).d/zz-chunkd.conf"]?.contains(line + "\n") == true)
+    }
+
+    @Test func anUnsupportedNodeIsLeftUnchanged() async throws {
+        func configured(_ settings: String) throws -> (inout Node) -> Void {
+            let config = try Layout(name: "", settings: settings).config()
+            return { $0.runtime.config = config }
+        }
+        let confining = try configured("[RUNTIME]\nenable_selinux = true")
+        let cases: [(String, (inout Node) -> Void)] = [
+            ("no shell", { $0.defect = "this node has no shell" }),
+            ("/opt is read-only", { $0.directoryProblem = "/opt is read-only" }),
+            ("Linux 5.12", { $0.kernel = "5.10.240-1.amzn2" }),
+            ("host install", { $0.files["/lib/systemd/system/chunkgate.service"] = "" }),
+            ("SELinux is enforcing", { ($0.enforcesSELinux, _) = (true, confining(&$0)) }),
+            ("CRI-O", { $0.runtime.health = .stopped }),
+            ("the kubelet does not use", { $0.runtime.runsPod = false }),
+            (
+                "1.7 or later",
+                { $0.runtime.release = ContainerdRelease("containerd github.com/containerd v1.6.20 abc") }
+            ),
+            (
+                "prefix or quotes",
+                {
+                    $0.runtime.launch = Result { () throws(InstallError) in
+                        try .wrapping(UnitText(["ExecStart=-/bin/c"]))
+                    }
+                }
+            ),
+            ("default snapshotter is soci", try configured("[IMAGES]\nsnapshotter = 'soci'")),
+            (
+                "uses the snapshotter devmapper",
+                try configured("[RUNTIME.containerd.runtimes.kata]\nsnapshotter = 'devmapper'")
+            ),
+            ("already has a snapshotter", try configured("[proxy_plugins.chunkd]")),
+            ("already has a runtime", try configured("[RUNTIME.containerd.runtimes.chunkd]")),
+        ]
+        for (reason, change) in cases {
+            let node = try ModelNode(.kubeadm)
+            (node.change, node.stepsLeft) = (change, 0)
+            let failure = try await node.run(.install, ["CONTAINERD_REGISTER": "true"]).failure
+            #expect(failure.contains(reason) && failure.contains("Nothing was changed"))
+        }
+        var old = Layout.k3s
+        old.settings = ""
+        #expect(try await ModelNode(old).run().failure.contains("upgrade k3s"))
+    }
+
+    @Test func aBusyNodeIsRestartedLater() async throws {
+        let node = try ModelNode(.eks)
+        (node.isBusy, node.hasLazy) = (true, true)
+        for _ in 0..<2 { #expect(try await node.run() == .waiting("busy")) }
+        #expect(node.restarts == 0 && !node.hasLazy && node.active[Units.gate] != nil)
+        node.isBusy = false
+        #expect(try await node.run() == .done && node.restarts == 1 && node.startsPods)
+    }
+
+    @Test(arguments: [off, ["LEAVING": "true"]]) func aSwitchThatStillWaitsIsWithdrawn(variables: [String: String])
+        async throws
+    {
+        let node = try ModelNode(.kubeadm)
+        node.isBusy = true
+        try await node.run()
+        #expect(try await node.run(.install, variables) == .done && node.restarts == 0)
+        node.boot()
+        #expect(node.settings?.isDefault != true && node.disk[node.paths.trial] == nil)
+    }
+
+    @Test func rejectedSettingsAreTriedAgainOnlyAfterAChange() async throws {
+        let node = try ModelNode(.kubeadm)
+        node.rejects = true
+        for _ in 0..<2 { #expect(try await node.run().failure.contains("did not accept") && node.restarts == 2) }
+        node.hasVolumes = true
+        #expect(try await node.run() == .finished(.incomplete), "volumes need the agent")
+        node.rejects = false
+        node.config = try Layout.eks.config()
+        #expect(try await node.run() == .done && node.restarts == 3 && node.disk[node.paths.rejected] == nil)
+    }
+
+    @Test func aNodeThatStopsAllowingChunkdForgetsItsLazyImages() async throws {
+        let node = try await installed()
+        node.config = try Layout(name: "", settings: "[IMAGES]\nsnapshotter = 'native'").config()
+        node.hasLazy = true
+        node.startContainerd()
+        #expect(try await node.run() == .finished(.incomplete) && !node.hasLazy && node.restarts == 0)
+    }
+
+    @Test func containerdIsNotRestartedWithoutConsent() async throws {
+        let node = try await installed(.kubeadm, Self.off)
+        #expect(Set(node.active.keys) == [Units.gate, Units.lease] && node.disk[node.platform.dropIn] == nil)
+        let variables = Self.off.merging(["CONTAINERD_REGISTER": "true"]) { $1 }
+        #expect(try await node.run(.install, variables) == .finished(.incomplete))
+        node.startContainerd()
+        #expect(try await node.run(.install, variables) == .done && node.settings?.hasClass == true)
+        #expect(try await node.run(.remove(byTimer: false)) == .done && node.restarts == 0)
+    }
+
+    @Test func whatIsInUseStays() async throws {
+        let node = try await installed(.kubeadm, ["CSI": "true"])
+        (node.hasContainers, node.hasVolumes, node.hasLazy) = (true, true, true)
+        node.change = { $0.leaseAge = 10 }
+        #expect(try await node.run(.remove(byTimer: true)) == .finished(.incomplete) && node.restarts == 0)
+        node.change = { _ in }
+        #expect(try await node.run(.install, Self.off) == .done && node.restarts == 1 && !node.hasLazy)
+        #expect(node.disk[node.paths.driverOptions]?.contains("--unmount-only") == true)
+        #expect(try await node.run(.remove(byTimer: false)).failure.contains("still in use"))
+        #expect(node.settings?.isDefault == false && node.active[Units.snapshotter] != nil)
+        node.hasContainers = false
+        #expect(try await node.run(.remove(byTimer: true)) == .finished(.incomplete))
+        #expect(node.applied == nil && node.active[Units.driver] != nil && node.active[Units.gate] != nil)
+    }
+
+    @Test func aGateWithOtherDirectoriesIsReplacedOnlyWhenUnused() async throws {
+        let node = try await installed()
+        let command = ["/opt/chunkd/bin/chunkgate", "--state-dir", "/data/old"]
+        node.change = { ($0.gateCommand, $0.busyStateDirectories) = (command, ["/data/old"]) }
+        #expect(try await node.run().failure.contains("uninstall first"))
+        node.change = { $0.gateCommand = command }
+        let desired = try DesiredState(.install, variables: [:])
+        let actions = Plan(desired, try await node.observe()).steps.map(\.summary).filter { $0.subject == Units.gate }
+        #expect(actions.map(\.action) == ["stop", "start"])
+    }
+
+    @Test(arguments: [Layout.kubeadm, .gke]) func aNodeImageNeedsNoRestart(layout: Layout) async throws {
+        let node = try ModelNode(layout)
+        #expect(try await node.run(.prepareImage) == .done && node.active.isEmpty && node.disk == node.persistent)
+        node.boot()
+        try await node.settle()
+        #expect(node.startsPods && node.settings?.isDefault == true && node.active[Units.lease] == nil)
+        #expect(try await node.run() == .done && node.restarts == 0 && node.active[Units.lease] != nil)
+    }
+
+    /// Release 0.2.0 left inline mirrors in place.
+    @Test(arguments: [(Layout.kubeadm, 0), (.gke, 1)]) func theShellInstallersNodeIsTakenOver(
+        layout: Layout, restarts: Int
+    ) async throws {
+        let node = try await installed(layout)
+        let text =
+            "SOCKET=/run/chunkd/snapshotter.sock\nSTATE_DIR=/var/lib/chunkd\nCLASS=false\nDEFAULT=true\nHOSTS_DIR=/opt/chunkd/certs.d\n"
+        #expect(node.disk["/opt/chunkd/containerd"] == text)
+        node.applied = text
+        node.disk["/opt/chunkd/bin/containerd.sh"] = ""
+        node.version = "newer"
+        #expect(
+            try await node.run() == .done && node.restarts == restarts
+                && node.disk["/opt/chunkd/bin/containerd.sh"] == nil)
+    }
+
+    @Test(arguments: [off, [:]]) func theFirstReleasesLinesAreRemoved(variables: [String: String]) async throws {
+        let node = try await installed(.kubeadm, Self.off)
+        node.disk[node.paths.mayRestart] = ""
+        node.disk[Paths.containerdConfig] =
+            "a = 1\n# chunkd replaces: b = 1\nb = 2 # chunkd\n# chunkd: begin\n[c]\n# chunkd: end\n"
+        node.change = { [unowned node] in if node.restarts == 0 { $0.runtime.hasSnapshotter = true } }
+        #expect(try await node.run(.install, variables) == .done && node.restarts == 1)
+        #expect(node.disk[Paths.containerdConfig] == "a = 1\nb = 1\n")
+    }
+
+    @Test(arguments: [
+        ("HOST_DIR", "/opt"), ("HOST_DIR", "/opt/."), ("HOST_DIR", "/opt/a b"), ("STATE_DIR", "/var/../etc"),
+        ("RUN_DIR", "run/chunkd"), ("RUN_DIR", "/run/chunkd/"), ("AGENT_USER", "1"), ("AGENT_USER", "1:"),
+        ("LEASE_SECONDS", "-1"), ("CONTAINERD_DEFAULT", "yes"),
+    ])
+    func invalidVariablesAreNamed(name: String, value: String) {
+        let error = #expect(throws: InstallError.self) { try DesiredState(.install, variables: [name: value]) }
+        #expect(error?.description.hasPrefix("\(name)=\(value): ") == true)
+    }
+}

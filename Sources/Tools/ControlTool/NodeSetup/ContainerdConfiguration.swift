@@ -1,56 +1,26 @@
-/// The output of `containerd config dump`: all tables in force, from files, drop-ins and defaults. Only the syntax that
-/// the checks need is read: one `key = value` per line.
+import NodePlan
+import Synchronization
+import TOMLReading
+
+/// The output of `containerd config dump`, as the checks see it. What is not TOML counts as empty.
 package struct ContainerdConfiguration {
-    private var tables: [[String]: [String: String]] = [:]
-    /// containerd's major and minor version; empty if unknown.
-    private let release: [Int]
+    private let tree: TOML
+    private let release: ContainerdRelease?
+
+    /// TOMLKit never frees a document, and `chunkctl serve-node` reads the same one for every check.
+    private static let last = Mutex((dump: "", tree: TOML.table([:])))
 
     /// `version` is the output of `containerd --version`.
     package init(dump: String, version: String = "") {
-        let number: Substring = version.split(separator: " ").dropFirst(2).first ?? ""
-        release = number.split { !$0.isNumber }.prefix(2).compactMap { Int($0) }
-        var table: [String] = []
-        for line in dump.split(separator: "\n") {
-            let line = line.drop { $0 == " " || $0 == "\t" }
-            if line.hasPrefix("["), let end = line.lastIndex(of: "]") {
-                table = Self.names(line[line.index(after: line.startIndex)..<end])
-                tables[table, default: [:]] = tables[table] ?? [:]
-            } else if let equals = line.firstIndex(of: "=") {
-                let key = line[..<equals].filter { $0 != " " }
-                tables[table, default: [:]][key] = Self.bare(line[line.index(after: equals)...])
-            }
+        release = ContainerdRelease(version)
+        tree = Self.last.withLock { last in
+            if last.dump != dump { last = (dump, (try? TOML(parsing: dump)) ?? .table([:])) }
+            return last.tree
         }
     }
 
-    /// Splits a table's name: `plugins."a.b".c` has three parts. Quotes may be single or double.
-    private static func names(_ header: Substring) -> [String] {
-        var out = [""]
-        var quote: Character?
-        for character in header {
-            if character == quote {
-                quote = nil
-            } else if quote == nil, character == "\"" || character == "'" {
-                quote = character
-            } else if quote == nil, character == "." {
-                out.append("")
-            } else {
-                out[out.count - 1].append(character)
-            }
-        }
-        return out
-    }
-
-    private static func bare(_ value: Substring) -> String {
-        var value = value.drop { $0 == " " }
-        while value.last == " " { value.removeLast() }
-        if let quote = value.first, quote == "\"" || quote == "'", value.count > 1, value.last == quote {
-            value = value.dropFirst().dropLast()
-        }
-        return String(value)
-    }
-
-    func value(_ table: [String], _ key: String) -> String? { tables[table]?[key] }
-    func has(_ table: [String]) -> Bool { tables[table] != nil }
+    func value(_ table: [String], _ key: String) -> String? { tree[table + [key]]?.scalar }
+    func has(_ table: [String]) -> Bool { tree[table] != nil }
 
     // MARK: - Settings that the checks use
 
@@ -74,27 +44,27 @@ package struct ContainerdConfiguration {
     var hostsDirectories: [String] {
         let registry: [String] = ["plugins", imagesPlugin, "registry"]
         let paths: [String] = (value(registry, "config_path") ?? "").split(separator: ":").map(String.init)
-        let hasMirrors: Bool = tables.keys.contains { Array($0.dropLast()) == registry + ["mirrors"] }
-        guard paths.isEmpty, !hasMirrors, !release.lexicographicallyPrecedes([2, 2]) else { return paths }
+        let hasMirrors: Bool = tree[registry + ["mirrors"]]?.entries.isEmpty == false
+        guard paths.isEmpty, !hasMirrors, release?.number ?? 0 >= 202 else { return paths }
         return ["/etc/containerd/certs.d", "/etc/docker/certs.d"]
     }
 
     package var knowsChunkd: Bool { has(Self.plugin) }
     package var address: String? { value(Self.plugin, "address") }
     package var hasRoot: Bool { value(Self.plugin + ["exports"], "root")?.isEmpty == false }
-    package var rebases: Bool { value(Self.plugin, "capabilities")?.contains("rebase") == true }
+    private var capabilities: [TOML] { tree[Self.plugin + ["capabilities"]]?.items ?? [] }
+    package var rebases: Bool { capabilities.contains(.string("rebase")) }
     /// Whether containerd is told to map owners for user namespaces but cannot do it, as version 1.7. containerd 2.x
     /// prints configuration version 3 or later.
     package var mapsOwnersInVain: Bool {
-        value(Self.plugin, "capabilities")?.contains("remap-ids") == true && value([], "version") == "2"
+        capabilities.contains(.string("remap-ids")) && value([], "version") == "2"
     }
     /// Whether all containers of the node use chunkd's snapshots by default.
     package var isDefault: Bool { ofImages("snapshotter") == "chunkd" }
     /// Runtime classes whose containers use chunkd's snapshots.
     package var handlers: [String] {
-        tables.keys.filter { table in
-            Self.runtimes.contains { $0 == Array(table.dropLast()) } && tables[table]?["snapshotter"] == "chunkd"
-        }.compactMap(\.last).sorted()
+        Self.runtimes.flatMap { tree[$0]?.entries ?? [:] }.filter { $0.value[["snapshotter"]] == .string("chunkd") }
+            .map(\.key).sorted()
     }
     /// Runtime classes whose containers use chunkd's snapshots, although containerd 2.x pulls their images for another
     /// snapshotter.

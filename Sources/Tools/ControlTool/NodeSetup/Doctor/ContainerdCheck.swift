@@ -1,11 +1,14 @@
 import ControlAPI
 import Glibc
 import LinuxSystem
+import NodePlan
 import Settings
 
 /// The check of containerd in `chunkctl doctor`: whether it knows chunkd's snapshotter, and whether containers start
 /// again after a reboot.
 package enum ContainerdCheck {
+    private static let derived = Paths.applied + "/config.toml"
+
     /// The checks of the snapshotter and the mirror, as far as they are in use. Empty when there is no containerd.
     static func run(_ settings: AgentSettings) -> [DoctorCheck] {
         do {
@@ -23,7 +26,8 @@ package enum ContainerdCheck {
 
     /// Nil when there is no containerd.
     static func configuration() throws -> ContainerdConfiguration? {
-        guard Program.find("containerd") != nil else { return nil }
+        // k3s has its containerd elsewhere.
+        guard Program.find("containerd") != nil || Directory.exists(derived) else { return nil }
         let version: [UInt8] =
             (try? SupportCapture.program("containerd", ["--version"], limit: 256, seconds: 5).bytes) ?? []
         return ContainerdConfiguration(
@@ -32,7 +36,6 @@ package enum ContainerdCheck {
 
     /// The configuration that the chart starts containerd with, if it does; otherwise the node's own.
     private static func dump() throws -> [UInt8] {
-        let derived: String = "/run/chunkd-containerd/config.toml"
         let limit: Int = 1 << 20
         if Directory.exists(derived) { return try File(path: derived, flags: O_RDONLY).contents(limit: limit) }
         return try SupportCapture.program("containerd", ["config", "dump"], limit: limit, seconds: 5).bytes

@@ -1,0 +1,40 @@
+import Containerd
+import Installer
+import NodePlan
+import TOMLReading
+
+let installerFuzzTargets: [FuzzTarget] = [
+    FuzzTarget(name: "bus-message", run: fuzzBusMessage),
+    FuzzTarget(name: "node-text", run: fuzzNodeText),
+    FuzzTarget(name: "image-links", run: { _ = ImageLinks(json: $0) }),
+]
+
+@Sendable private func fuzzBusMessage(_ bytes: [UInt8]) {
+    if BusMessage(bytes) != nil { require(BusMessage.length(of: bytes) == bytes.count, "a message of another length") }
+    let text = String(decoding: bytes, as: UTF8.self)
+    let call = BusMessage(BusMessage.call("a.b", "C", at: "/d", [.string(text), .string(text)], serial: 1))
+    require(call?.member == "C" && call?.values == [text, text], "writing and reading changes a call")
+}
+
+/// The same text as each of the files that the installer reads on a node, and as a name in containerd's configuration.
+@Sendable private func fuzzNodeText(_ bytes: [UInt8]) {
+    let text = String(decoding: bytes, as: UTF8.self)
+    if case .wrapped(let command)? = try? Launch.wrapping(UnitText([text])) {
+        require(command.lines.count == 1, "a command of several lines")
+    }
+    if let desired = try? DesiredState(.settle, variables: text.assignments) {
+        require(
+            (try? DesiredState(.settle, variables: desired.stored.assignments))?.paths == desired.paths,
+            "storing changes HOST_DIR")
+    }
+    _ = (Trial(text: text), ContainerdRelease(text), text.words.flag("c", "config"))
+    // TOMLKit passes strings as C strings.
+    guard !bytes.contains(0), bytes.count < 256 else { return }
+    var tree = TOML.table([:])
+    tree[ContainerdConfig(tree).registry + ["mirrors", text.lines[0], "endpoint"]] = .array(text.lines.map(TOML.string))
+    for (name, file) in InlineHosts(ContainerdConfig(tree))?.files ?? [:] {
+        require(!name.contains("/") && !name.hasPrefix("."), "the directory \(name)")
+        require(file.contains("server = ") || name == "_default", "a file without a server")
+    }
+    if text.allSatisfy(\.isASCII) { require((try? TOML(parsing: tree.document)) == tree, "writing changes TOML") }
+}
