@@ -197,6 +197,7 @@ package final class GateSync {
         let digest = image.info.manifest
         guard parts.gate.current === image.connection, table.states[digest] != nil else { return }
         do { try await opener.share(try await resolver.storedManifest(digest)) } catch {
+            if Self.isBaseOfGate(image.info, error) { return }
             parts.logger.warning(
                 "an image is not shared with peers", metadata: ["manifest": "\(digest)", "error": "\(error)"])
         }
