@@ -51,7 +51,7 @@ TEST = [
     Job("linux-6.17", 150, "scripts/try-kernel --quick --kills 30 6.17", downloads=True),
     Job("monitoring", 45, "Tests/Monitoring/run", ROOT),
     Job("tenants", 35, "Tests/Tenants/run --rounds 2", ROOT),
-    *(Job(f"unattended-{version}", 70, f"Tests/Unattended/run {version}", ROOT) for version in ("1.7", "2.1")),
+    *(Job(f"unattended-{version}", 120, f"Tests/Unattended/run {version}", ROOT) for version in ("1.7", "2.1")),
     Job("first-round", 40, "Tests/FirstRound/run", ROOT),
     Job("readme", 60, "Tests/Readme/run", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),

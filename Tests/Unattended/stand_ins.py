@@ -46,7 +46,7 @@ class Private(Server):
     """The cluster's registry behind a password."""
 
     def __init__(self):
-        self.holds, self.waiting, self.sent = {}, collections.Counter(), collections.Counter()
+        self.holds, self.waiting = {}, collections.Counter()
         super().__init__((HOST, 5001), Forward)
 
     @contextlib.contextmanager
@@ -66,7 +66,8 @@ class Forward(Handler):
         if self.headers["Authorization"] != "Basic " + base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode():
             return self.challenge()
         with contextlib.closing(http.client.HTTPConnection(REGISTRY, timeout=TIMEOUT)) as upstream:
-            upstream.request(self.command, self.path, headers={name: self.headers[name] for name in ("Accept", "Range") if self.headers[name]})
+            headers = {name: self.headers[name] for name in ("Accept", "Range") if self.headers[name]}
+            upstream.request(self.command, self.path, headers=headers)
             reply = upstream.getresponse()
             body = reply.read()
         self.send_response(reply.status)
@@ -83,7 +84,6 @@ class Forward(Handler):
         if body and released:
             self.server.waiting[digest] += 1
             released.wait()
-        self.server.sent[digest] += len(body)
         return self.wfile.write(body)
 
 

@@ -29,12 +29,14 @@ int csockets_find_listener(const uint8_t *address, int length, uint16_t port, ui
         };
     } reply;
     int sock = socket(AF_NETLINK, SOCK_DGRAM | SOCK_CLOEXEC, NETLINK_SOCK_DIAG);
-    if (sock < 0) return -1;
+    if (sock < 0)
+        return -1;
     // The kernel has queued its reply when send(2) returns.
     ssize_t count = send(sock, &request, sizeof request, 0) < 0 ? -1 : recv(sock, &reply, sizeof reply, MSG_DONTWAIT);
     int code = count < 0 ? errno : count < (ssize_t)sizeof reply ? EPROTO : 0;
     close(sock);
-    if (code == 0 && reply.head.nlmsg_type == NLMSG_ERROR) code = reply.failure.error ? -reply.failure.error : EPROTO;
+    if (code == 0 && reply.head.nlmsg_type == NLMSG_ERROR)
+        code = reply.failure.error ? -reply.failure.error : EPROTO;
     if (code != 0) {
         errno = code;
         return -1;
