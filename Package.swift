@@ -274,7 +274,7 @@ let package = Package(
         executable(
             "chunkd", ["Agent", "CNoLocales", "ChartPrograms", "ControlTool"],
             linkerSettings: noExports + staticFoundation),
-        executable("chunkctl", []),
+        executable("chunkctl", [], linkerSettings: noExports),
         executable(
             "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
             linkerSettings: staticFoundation),
