@@ -274,7 +274,7 @@ let package = Package(
         executable(
             "chunkd", ["Agent", "CNoLocales", "ChartPrograms", "ControlTool"],
             linkerSettings: noExports + staticFoundation),
-        executable("chunkctl", [], linkerSettings: noExports),
+        .executableTarget(name: "chunkctl", path: path("chunkctl"), linkerSettings: staticRuntime),
         executable(
             "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
             linkerSettings: staticFoundation),
