@@ -63,6 +63,8 @@ let staticFoundation: [LinkerSetting] = [
 let staticExecutable: [LinkerSetting] = [.unsafeFlags(["-static-executable"], .when(configuration: .release))]
 /// With a static runtime, Swift exports every public symbol for plugins. There are none, and the names take megabytes.
 let noExports: [LinkerSetting] = [.unsafeFlags(["-Xlinker", "--no-export-dynamic"], .when(configuration: .release))]
+/// For a program in C. Swift's start-up object would bring in the whole runtime.
+let noSwiftStart: [LinkerSetting] = [.unsafeFlags(["-nostartfiles"])]
 
 let argumentParser: Target.Dependency = .product(name: "ArgumentParser", package: "swift-argument-parser")
 let deque: Target.Dependency = .product(name: "DequeModule", package: "swift-collections")
@@ -274,7 +276,7 @@ let package = Package(
         executable(
             "chunkd", ["Agent", "CNoLocales", "ChartPrograms", "ControlTool"],
             linkerSettings: noExports + staticFoundation),
-        .executableTarget(name: "chunkctl", path: path("chunkctl"), linkerSettings: staticRuntime),
+        .executableTarget(name: "chunkctl", path: path("chunkctl"), linkerSettings: staticRuntime + noSwiftStart),
         executable(
             "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
             linkerSettings: staticFoundation),
