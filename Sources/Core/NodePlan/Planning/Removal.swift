@@ -49,6 +49,7 @@ enum Removal {
         let timer = [Paths.enabling(Units.lease), Paths.unit(Units.lease), Paths.unit(Units.remover)]
         draft.add(.remove(timer + programs + [paths.settings]))
         draft.add(.removeIfEmpty(paths.directory + "/bin"), .removeIfEmpty(paths.directory))
+        draft.add(.removeIfEmpty(Paths.enabling(Units.lease).parentDirectory))
         draft.add(.stop(Units.lease), .reloadSystemd, .say("chunkgate removed from this node"))
     }
 }
