@@ -32,6 +32,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{- define "chunkd.image" -}}
+{{- $name := .Values.image.repository -}}
+{{- if or (contains "://" $name) (and (not .Values.image.digest) (contains ":" (base $name))) -}}
+{{- fail (printf "image.repository is %s, but takes neither a scheme nor a tag: set image.tag for the tag" $name) -}}
+{{- end -}}
 {{- if .Values.image.digest -}}
 {{ printf "%s@%s" .Values.image.repository .Values.image.digest }}
 {{- else -}}
