@@ -75,7 +75,9 @@ package struct DockerPlan: Codable, Sendable {
     private var newContainerd: String? { replacesContainerd ? containerdSocket : nil }
 
     private static func invalid(_ path: String) -> ToolError {
-        ToolError("configuration", "\(path) is not a valid configuration of Docker", hint: "correct it first")
+        ToolError(
+            "configuration", "\(path) is not a valid configuration of Docker",
+            hint: "it must be a JSON object, without comments")
     }
 
     /// What the undo makes of a file that now has the text `current`; nil for no file. Later edits are kept.
@@ -100,8 +102,10 @@ package struct DockerPlan: Codable, Sendable {
     /// The changed files, each with its new lines.
     var summary: String {
         changes.map { change in
-            let old = Set((change.before ?? "").split(separator: "\n"))
-            let added = change.after.split(separator: "\n").filter { !old.contains($0) }.map { "\n    + \($0)" }
+            let old = Set((change.before ?? "").split(whereSeparator: \.isNewline))
+            let added = change.after.split(whereSeparator: \.isNewline).filter { !old.contains($0) }.map {
+                "\n    + \($0)"
+            }
             return "\(change.before == nil ? "create" : "change") \(change.path)" + added.joined()
         }.joined(separator: "\n") + "\nrestart " + restarts
     }
