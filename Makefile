@@ -72,7 +72,7 @@ build: deps-build ## build everything in debug mode, including the tests
 	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
 		$$(scripts/precompile-headers -O0 $(SWIFT))
 
-release: deps-build ## build optimised programs with a statically linked Swift runtime
+release: deps-build ## build optimized programs with a statically linked Swift runtime
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
 		for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done; \
 		echo "$$sources" >.build/release/sources.sha256
