@@ -224,6 +224,9 @@ final class FakeGate: Sendable {
             return state.session == nil && !state.isStopped
         }
         guard isFree else {
+            // With an unread hello, the agent learns of a reset before it can read the refusal.
+            var hello = pollfd(fd: socket.file.descriptor, events: Int16(POLLIN), revents: 0)
+            poll(&hello, 1, 5000)
             try? socket.send(GateProtocol.encode(.reply(errno: UInt32(EBUSY), value: 0, message: "taken")))
             return
         }

@@ -142,13 +142,10 @@ package final class GateConnection: Sendable {
     /// Receives one frame: the answer to `hello`.
     func receiveOne() throws(AgentError) -> GateProtocol.Event {
         do throws(SystemError) {
-            let message: PacketSocket.Message?
-            do throws(SystemError) { message = try socket.receive(limit: GateProtocol.maxFrameSize) } catch {
-                // A gate that refuses us does not read our hello. The kernel reports that first; the gate's answer
-                // comes after it.
-                guard error.errno == ECONNRESET else { throw error }
-                message = try socket.receive(limit: GateProtocol.maxFrameSize)
-            }
+            var message = try socket.receive(limit: GateProtocol.maxFrameSize)
+            // A gate that refuses us does not read our hello. The kernel reports that first, as the end of the
+            // connection; the gate's answer comes after it.
+            if message == nil { message = try socket.receive(limit: GateProtocol.maxFrameSize) }
             guard let message else { throw SystemError(EPIPE, "recvmsg") }
             return try decode(message.bytes).0
         } catch { throw AgentError(.gateAway, "chunkgate closed the connection: \(error)") }
