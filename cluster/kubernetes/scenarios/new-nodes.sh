@@ -36,7 +36,8 @@ without_network() {
     mv "$root/etc/cni/net.d/10-pods.conflist" "$root/root/"
     rm "$root/etc/systemd/system/multi-user.target.wants/kube-proxy.service"
 }
-connect() { on "$1" sh -c 'systemctl start kube-proxy && mv /root/10-pods.conflist /etc/cni/net.d/'; }
+# containerd notices a file that is written, and not one that is moved in.
+connect() { on "$1" sh -c 'systemctl start kube-proxy && cp /root/10-pods.conflist /etc/cni/net.d/'; }
 
 has_taint() { kubectl get node "node$1" -o json | jq -e --arg key "${2%:*}" 'any(.spec.taints[]?; .key == $key)' >/dev/null; }
 lacks_taint() { kubectl get node "node$1" -o json | jq -e --arg key "${2%:*}" 'all(.spec.taints[]?; .key != $key)' >/dev/null; }
