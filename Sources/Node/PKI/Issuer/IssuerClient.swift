@@ -20,7 +20,7 @@ struct IssuerClient: Sendable {
             timeouts: TransferTimeouts(connect: connectTimeout, firstByte: .seconds(20), total: .seconds(25)))
         let result = try await send(request, trusting: bundle)
         guard result.head.status == 200 else {
-            let reason: String = String(decoding: result.body.prefix { $0 != 10 }, as: UTF8.self)
+            let reason = String(decoding: result.body.prefix { $0 != 10 }, as: UTF8.self)
             throw IssuerError(.unavailable, "the issuer at \(address) returned \(result.head.status): \(reason)")
         }
         return result.body
