@@ -44,7 +44,7 @@ documented_block() {
         inside && fences == 2 * wanted - 1 { gsub(/registry.example/, "registry.test"); print; found = 1 } END { exit !found }' \
         docs/install/kubernetes.md || fail "docs/install/kubernetes.md has no block $2 under $1"
 }
-rolled_out() { documented 'kubectl -n chunkd rollout status' --timeout=300s >/dev/null || fail "the DaemonSet does not roll out"; }
+rolled_out() { PAGE='' documented 'kubectl -n chunkd rollout status' --timeout=300s >/dev/null || fail "the DaemonSet does not roll out"; }
 # upgrade HELM-OPTION…: keeps the other values.
 upgrade() {
     documented 'helm upgrade' "$@" >/dev/null
