@@ -119,7 +119,8 @@ def rendered(values_file, rendered_file):
         if kind in CUSTOM:
             expect(CUSTOM[kind] <= set(document["spec"]), f"{kind}: lacks {CUSTOM[kind] - set(document['spec'])}")
             continue
-        for version in VERSIONS:
+        # Rendering for Kubernetes 1.29 leaves the policy out.
+        for version in VERSIONS[1:] if kind.startswith("ValidatingAdmissionPolicy") else VERSIONS:
             problems.extend(f"{kind}, Kubernetes {version}: {violation}" for violation in violations(document, version))
         if kind == "DaemonSet" and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
             check_pod(document["spec"]["template"]["spec"], values)

@@ -19,6 +19,7 @@ ROLE = "node-role.kubernetes.io/control-plane"
 # Helm looks up every kind that the chart renders.
 KINDS = {
     "v1": ["ConfigMap", "Node", "Pod", "ResourceQuota", "Secret", "Service", "ServiceAccount"],
+    "admissionregistration.k8s.io/v1": ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"],
     "apps/v1": ["DaemonSet", "Deployment"],
     "batch/v1": ["Job"],
     "networking.k8s.io/v1": ["NetworkPolicy"],
@@ -29,6 +30,7 @@ KINDS = {
     "rbac.authorization.k8s.io/v1": ["ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"],
 }
 CLUSTER_SCOPED = {"ClusterRole", "ClusterRoleBinding", "CSIDriver", "Node", "PriorityClass", "RuntimeClass"}
+CLUSTER_SCOPED |= set(KINDS["admissionregistration.k8s.io/v1"])
 
 Objects = dict[tuple[str, str], Any]
 

@@ -39,6 +39,9 @@ def check_startup_taints() -> None:
     writers = [name for (_, name), item in objects.items() for rule in item.get("rules", [])
                if "nodes" in rule["resources"] and set(rule["verbs"]) - {"get", "list", "watch"}]  # fmt: skip
     expect(writers == ["chunkd-controller-chunkd"], f"{writers} may change Nodes")
+    policy = "ValidatingAdmissionPolicy", writers[0]
+    expect(objects[policy]["spec"]["failurePolicy"] == "Ignore", "an error of the policy would keep nodes tainted")
+    expect(policy not in render(None, CHART, version="1.29.0"), "Kubernetes 1.29 gets a policy, which it does not know")
     objects = render(None, CHART, *EVERYTHING, "--set", "controller.enabled=false")
     expect(not any("controller" in name for _, name in objects), "controller.enabled=false is ignored")
 

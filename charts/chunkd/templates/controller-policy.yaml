@@ -1,0 +1,43 @@
+{{- if and (include "chunkd.startupTaints" .) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- $name := printf "%s-controller" (include "chunkd.fullname" .) }}
+{{- $global := printf "%s-%s" $name .Release.Namespace }}
+# RBAC cannot limit a patch to some fields. This must never keep a node tainted: so an error of its own admits the request,
+# and it ignores annotations, in which a mutating webhook may record every change.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $global }}
+  labels: {{- include "chunkd.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Ignore
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}
+  matchConditions:
+    - name: controller
+      expression: request.userInfo.username == "system:serviceaccount:{{ .Release.Namespace }}:{{ $name }}"
+  variables:
+    - {name: keys, expression: {{ include "chunkd.startupTaints" . | splitList " " | toJson | quote }}}
+    - {name: before, expression: "oldObject.spec.?taints.orValue([])"}
+    - {name: after, expression: "object.spec.?taints.orValue([])"}
+  validations:
+    # The sizes come first, so that a long list cannot exceed the cost limit.
+    - expression: >-
+        size(variables.after) <= size(variables.before) &&
+        variables.after.all(taint, taint in variables.before) &&
+        variables.before.all(taint, taint.key in variables.keys || taint in variables.after)
+      message: chunkd's controller may only remove its startup taints
+    {{- range list "metadata.?labels" "metadata.?finalizers" "metadata.?ownerReferences" "spec.?unschedulable" "spec.?podCIDRs" "spec.?providerID" }}
+    - expression: object.{{ . }} == oldObject.{{ . }}
+      message: chunkd's controller may not change {{ replace "?" "" . }}
+    {{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $global }}
+  labels: {{- include "chunkd.labels" . | nindent 4 }}
+spec:
+  policyName: {{ $global }}
+  validationActions: [Deny]
+{{- end }}
