@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts survives_kills_and_boots uses_node_image replaces_release embeds)
+scenarios=(refuses rolls_back adopts purges survives_kills_and_boots uses_node_image replaces_release embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -25,8 +25,10 @@ SH
     files >"$work/files"
     : >"$work/disk/starts"
 }
-# configure [LINE…]: containerd's file. It collects garbage after every change.
-configure() { printf '%s\n' 'version = 2' '[plugins."io.containerd.gc.v1.scheduler"]' 'mutation_threshold = 1' 'pause_threshold = 0.5' "$@" >"$file"; }
+# configure [LINE…]: containerd's file. It collects garbage after every change, or after CHANGES of them.
+configure() {
+    printf '%s\n' 'version = 2' '[plugins."io.containerd.gc.v1.scheduler"]' "mutation_threshold = ${CHANGES:-1}" 'pause_threshold = 0.5' "$@" >"$file"
+}
 # restart [LINE…]: as an administrator would.
 restart() {
     configure "$@"
@@ -74,6 +76,23 @@ removes() {
 }
 # import COUNT [OPTION…]: registry.test/preloaded-1:1 and so on.
 import() { "$repository/cluster/kubernetes/preloaded-images" "$1" | ctr images import "${@:2}" - >/dev/null; }
+# remove_image NUMBER: under all its names.
+remove_image() {
+    ctr images ls | awk -v name="registry.test/preloaded-$1:1" '$1 == name { wanted = $3 } { names[$3] = names[$3] " " $1 }
+        END { print names[wanted] }' >"$work/names"
+    # shellcheck disable=SC2046  # a list of names
+    ctr images rm --sync $(cat "$work/names") >/dev/null
+}
+# hold LEASE SNAPSHOTTER SNAPSHOT: Leases.AddResource, for which ctr has no command.
+hold() {
+    python3 -c 'import sys
+def field(number, data): return bytes([number << 3 | 2, len(data)]) + data
+lease, snapshotter, name = (word.encode() for word in sys.argv[1:])
+message = field(1, lease) + field(2, field(1, name) + field(2, b"snapshots/" + snapshotter))
+sys.stdout.buffer.write(len(message).to_bytes(5, "big") + message)' "$@" |
+        on curl -sSf -o /dev/null --http2-prior-knowledge --unix-socket $address --data-binary @- -H 'content-type: application/grpc' \
+            -H 'containerd-namespace: k8s.io' http://localhost/containerd.services.leases.v1.Leases/AddResource
+}
 unpacked() { ctr images check --snapshotter "$1" | awk '/^registry.test/ && $NF == "true"' | wc -l; }
 has_unpacked() { [ "$(unpacked "$1")" = "$2" ]; }
 has_snapshots() { [ "$(ctr snapshots --snapshotter "$1" ls | tail -n +2 | wc -l)" = "$2" ]; }
@@ -86,6 +105,12 @@ tree() {
     on sh -c 'cd /mnt && find . -mindepth 1 -printf "%p %y %m %U:%G %T@ %l\n" -type f -exec sha256sum {} +' | sort
     on umount /mnt
     ctr snapshots --snapshotter "$1" rm tree
+}
+# has_same_files LAYER
+has_same_files() {
+    local found wanted
+    found=$(tree chunkd "$1") wanted=$(tree overlayfs "$1")
+    if [[ $found != *layer-5* ]] || [ "$found" != "$wanted" ]; then fail "$1 has other files on chunksnap than on overlayfs"; fi
 }
 
 refuses() {
@@ -159,10 +184,8 @@ adopts() {
     start=$(date +%s%N)
     ctr leases rm 123456789-pull >/dev/null
     await grep -q 'making .* images' "$work/said"
-    # One image is removed meanwhile, under all its names.
-    ctr images ls | awk '$1 ~ /preloaded-2:/ { wanted = $3 } { names[$3] = names[$3] " " $1 } END { print names[wanted] }' >"$work/names"
-    # shellcheck disable=SC2046  # a list of names
-    ctr images rm --sync $(cat "$work/names") >/dev/null
+    # One image is removed meanwhile.
+    remove_image 2
     await on test ! -e /opt/chunkd/containerd-trial
     echo "check-installer: the switch with ${IMAGES:-12} images took $((($(date +%s%N) - start) / 1000000)) ms"
     on test ! -e /run/chunkd-doctor/installed || fail "the node is announced without the indexers' CA"
@@ -178,10 +201,7 @@ adopts() {
     has_unpacked chunkd $((${IMAGES:-12} - 1)) || fail "$(unpacked chunkd) images were adopted"
     # The images share their first layer.
     for snapshotter in chunkd overlayfs; do await has_snapshots $snapshotter $((${IMAGES:-12} * 4 - 3)); done
-    for top in $(tops chunkd | sed -n 1,2p); do
-        [ "$(tree chunkd "$top")" = "$(tree overlayfs "$top")" ] || fail "$top has other files than on overlayfs"
-        tree chunkd "$top" | grep layer-5 >/dev/null || fail "$top lacks its top layer"
-    done
+    for top in $(tops chunkd | sed -n 1,2p); do has_same_files "$top"; done
 
     # Images that only chunksnap has: that of the sandbox gets to overlayfs, and the other is forgotten.
     ctr images ls -q | while read -r name; do ctr images rm --sync "$name" >/dev/null; done
@@ -189,11 +209,47 @@ adopts() {
     discard
     installs
     has_unpacked overlayfs 1 || fail "the sandbox image is not on overlayfs"
-    top=$(tops overlayfs)
-    [ "$(tree chunkd "$top")" = "$(tree overlayfs "$top")" ] || fail "the sandbox image has other files on overlayfs"
+    has_same_files "$(tops overlayfs)"
     restarts 0 "a second installation"
     installs LEAVING=true
     [ "$(ctr images ls -q | grep registry.test)" = registry.test/preloaded-1:1 ] || fail "the wrong images were forgotten"
+    removes
+    restart
+}
+
+# containerd's garbage collector leaves a link to a collected snapshot in its parent, which then refuses to be removed.
+purges() {
+    local holder top base
+    # Only on request, so that the collector neither hides nor repairs anything.
+    CHANGES=1000000 restart 'deletion_threshold = 1000000'
+    for holder in image lease label; do
+        import 2
+        installs
+        await has_settled
+        remove_image 1
+        # The images share their first layer.
+        top=$(tops chunkd) base=$(ctr snapshots --snapshotter chunkd ls | awk 'NF == 2 { print $1 }')
+        case $holder in
+        lease)
+            ctr leases create --id foreign >/dev/null
+            for snapshotter in chunkd overlayfs; do hold foreign $snapshotter "$base"; done
+            ;;
+        label) ctr snapshots --snapshotter chunkd label "$base" containerd.io/gc.root=pinned >/dev/null ;;
+        esac
+        if [ $holder != image ]; then
+            remove_image 2
+            has_snapshots chunkd 1 || fail "the $holder does not hold the first layer"
+        fi
+        removes
+        if [ $holder = lease ]; then
+            has_snapshots overlayfs 1 || fail "the lease has lost its snapshot of overlayfs"
+            ctr leases rm --sync foreign >/dev/null || fail "the lease is gone"
+        fi
+    done
+    # A snapshot that was left in containerd's database would be taken for a layer that chunksnap has.
+    import 2
+    installs
+    has_same_files "$top"
     removes
     restart
 }

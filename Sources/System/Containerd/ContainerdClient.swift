@@ -128,12 +128,28 @@ package struct ContainerdClient: Sendable {
         try await perform("leases.v1.Leases/AddResource", request)
     }
 
+    /// Takes all snapshots of one snapshotter out of a lease. It keeps the rest.
+    package func release(snapshotsOf snapshotter: String, from lease: String) async throws {
+        let held: WireLeaseResources
+        do {
+            held = try await call(
+                "leases.v1.Leases/ListResources", WireName.with { $0.name = lease }, as: WireLeaseResources.self)
+        } catch let error as RPCError where error.code == .notFound { return }
+        for resource in held.resources where resource.type == "snapshots/\(snapshotter)" {
+            let request = WireLeaseResource.with { ($0.lease, $0.resource) = (lease, resource) }
+            try await remove("leases.v1.Leases/DeleteResource", request)
+        }
+    }
+
     /// With `collecting`, what only this lease held is gone on return.
     package func removeLease(_ id: String, collecting: Bool = false) async throws {
         try await remove("leases.v1.Leases/Delete", WireDeletion.with { ($0.name, $0.sync) = (id, collecting) })
     }
 
     // MARK: - Snapshots
+
+    /// The garbage collector keeps what has this label.
+    package static let rootLabel = "containerd.io/gc.root"
 
     package func snapshots(of snapshotter: String) async throws -> [WireInfo] {
         let request = WireListRequest.with { $0.snapshotter = snapshotter }
@@ -154,6 +170,16 @@ package struct ContainerdClient: Sendable {
         try await perform("snapshots.v1.Snapshots/Commit", request)
     }
 
+    /// Removes the label by which a snapshot is never collected.
+    package func unpin(_ name: String, in snapshotter: String) async throws {
+        let request = WireUpdateRequest.with {
+            ($0.snapshotter, $0.info.name, $0.updateMask.paths) = (snapshotter, name, ["labels.\(Self.rootLabel)"])
+        }
+        try await remove("snapshots.v1.Snapshots/Update", request)
+    }
+
+    /// Only for active snapshots and views. containerd's garbage collector does not unlink what it collects from the
+    /// parent, so a committed snapshot may be refused for a child that is long gone. Only the collector removes those.
     package func removeSnapshot(_ key: String, from snapshotter: String) async throws {
         let request = WireKeyRequest.with { ($0.snapshotter, $0.key) = (snapshotter, key) }
         try await remove("snapshots.v1.Snapshots/Remove", request)

@@ -28,24 +28,28 @@ struct Snapshots {
         }
     }
 
-    /// Removes all of them. Throws while containers have some.
+    /// Has the garbage collector remove all of them, by letting go of whatever holds one. Throws while containers have some.
     func purge() async throws {
         try await client.removeLease(Adoption.prefix)
         guard try await !areInUse() else { throw InstallError("containers still have snapshots of chunksnap") }
-        let label = StoredImage.snapshotLabel + "chunkd"
-        for blob in try await client.blobs() where blob.labels[label] != nil {
-            do { try await client.label(blob.digest, label, nil) } catch let error as RPCError
-                where error.code == .notFound
-            {}
+        for blob in try await client.blobs() {
+            // A slash and any name may follow.
+            for label in blob.labels.keys where (label + "/").hasPrefix(StoredImage.snapshotLabel + "chunkd/") {
+                do { try await client.label(blob.digest, label, nil) } catch let error as RPCError
+                    where error.code == .notFound
+                {}
+            }
         }
-        // Children before their parents. containerd's garbage collection removes some at the same time.
-        var left = try await client.snapshots(of: "chunkd")
-        while !left.isEmpty {
-            let parents = Set(left.map(\.parent))
-            let leaves = left.filter { !parents.contains($0.name) }
-            guard !leaves.isEmpty else { throw InstallError("chunksnap's snapshots form a cycle") }
-            for leaf in leaves { try await client.removeSnapshot(leaf.name, from: "chunkd") }
-            left.removeAll { !parents.contains($0.name) }
+        // A cancelled pull keeps its lease for a day.
+        for lease in try await client.leases() { try await client.release(snapshotsOf: "chunkd", from: lease.id) }
+        for snapshot in try await client.snapshots(of: "chunkd")
+        where snapshot.labels[ContainerdClient.rootLabel] != nil {
+            try await client.unpin(snapshot.name, in: "chunkd")
         }
+        // containerd has no call that only collects.
+        try await client.lease(Adoption.prefix, seconds: 60).removeLease(Adoption.prefix, collecting: true)
+        let left = try await client.snapshots(of: "chunkd")
+        guard let first = left.first else { return }
+        throw InstallError("containerd still refers to \(left.count) snapshots of chunksnap, such as \(first.name)")
     }
 }
