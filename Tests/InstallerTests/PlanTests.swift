@@ -167,7 +167,7 @@ import Testing
         let node = try await installed()
         let command = ["/opt/chunkd/bin/chunkgate", "--state-dir", "/data/old"]
         node.change = { ($0.gateCommand, $0.busyStateDirectories) = (command, ["/data/old"]) }
-        #expect(try await node.run().failure.contains("uninstall first"))
+        #expect(try await node.run().failure.contains("run helm uninstall, drain this node"))
         node.change = { $0.gateCommand = command }
         let desired = try DesiredState(.install, variables: [:])
         let actions = Plan(desired, try await node.observe()).steps.map(\.summary).filter { $0.subject == Units.gate }

@@ -66,9 +66,11 @@ enum Installation {
         draft.add(
             .say("chunkgate runs with another hostDir, stateDir, runDir or agent.uid (\(found)): it must be restarted"))
         // With the default snapshotter, this very pod is on chunkd's snapshots.
+        let reinstall =
+            "run helm uninstall, drain this node, and run helm install once \(running[0]) is gone from it"
         let refusal =
             "images are in use, so chunkgate is left unchanged: roll back to the old values, or "
-            + (desired.isDefault ? "uninstall first" : "drain and reboot this node")
+            + (desired.isDefault ? reinstall : "drain and reboot this node")
         guard !node.busyStateDirectories.contains(running[1]), !node.hasVolumes else { throw InstallError(refusal) }
         draft.add(.stopGate(otherwise: refusal))
         draft.node.activeUnits.subtract([Units.gate, Units.snapshotter])
