@@ -8,6 +8,8 @@
 #include <linux/openat2.h>
 #include <malloc.h>
 #include <pthread.h>
+#include <sched.h>
+#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -15,9 +17,11 @@
 #include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/uio.h>
 #include <sys/un.h>
+#include <sys/wait.h>
 #include <sys/xattr.h>
 #include <unistd.h>
 
@@ -113,6 +117,55 @@ int clinux_mount_setattr(int mount, uint64_t set) {
 }
 int clinux_move_mount(int mount, const char *target) {
     return (int)syscall(SYS_move_mount, mount, "", AT_FDCWD, target, MOVE_MOUNT_F_EMPTY_PATH);
+}
+int clinux_map_mount(int mount, int user_namespace) {
+    struct { uint64_t attr_set, attr_clr, propagation, userns_fd; } attributes = {
+        .attr_set = 0x100000 /* MOUNT_ATTR_IDMAP */, .userns_fd = (uint64_t)user_namespace};
+    return (int)syscall(SYS_mount_setattr, mount, "", AT_EMPTY_PATH, &attributes, sizeof attributes);
+}
+int clinux_is_mount_point(const char *path) {
+    struct statx status;
+    if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC | AT_SYMLINK_NOFOLLOW, 0, &status) != 0) return -1;
+    return (status.stx_attributes & 0x2000 /* STATX_ATTR_MOUNT_ROOT */) != 0;
+}
+
+// The process that a namespace needs while its maps are written. It shares our descriptors, so it must not outlive us.
+static int occupy(void *parent) {
+    struct timespec limit = {.tv_sec = 60};
+    syscall(SYS_prctl, PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
+    if (syscall(SYS_getppid) == (long)parent) syscall(SYS_nanosleep, &limit, NULL);
+    return 0;
+}
+static int open_of(pid_t process, const char *name, int flags) {
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/%s", (int)process, name);
+    return open(path, flags | O_CLOEXEC);
+}
+static int write_map(pid_t process, const char *name, const char *map) {
+    int file = open_of(process, name, O_WRONLY);
+    if (file < 0) return -1;
+    int error = write(file, map, strlen(map)) < 0 ? errno : 0;
+    close(file);
+    errno = error;
+    return error ? -1 : 0;
+}
+int clinux_user_namespace(const char *users, const char *groups) {
+    _Alignas(16) char stack[16384];
+    sigset_t all, former;
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, &former);
+    pid_t child = clone(occupy, stack + sizeof stack, CLONE_NEWUSER | CLONE_VM | CLONE_FILES, (void *)(long)getpid());
+    int error = errno, result = -1;
+    pthread_sigmask(SIG_SETMASK, &former, NULL);
+    if (child > 0) {
+        if (write_map(child, "uid_map", users) == 0 && write_map(child, "gid_map", groups) == 0)
+            result = open_of(child, "ns/user", O_RDONLY);
+        error = errno;
+        kill(child, SIGKILL);
+        while (waitpid(child, NULL, __WCLONE) < 0 && errno == EINTR) {}
+    }
+    errno = error;
+    return result;
 }
 
 enum { max_fds = 66 };

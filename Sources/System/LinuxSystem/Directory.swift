@@ -92,6 +92,17 @@ package enum Directory {
         try retrying("rmdir", path) { rmdir(path) }
     }
 
+    package static func link(_ path: String, to target: String) throws(SystemError) {
+        try retrying("symlink", path) { symlink(target, path) }
+    }
+
+    /// The target of a symbolic link; nil if there is no link at `path`.
+    package static func target(ofLink path: String) -> String? {
+        var buffer = [UInt8](repeating: 0, count: Int(PATH_MAX))
+        let count: Int = readlink(path, &buffer, buffer.count)
+        return count < 0 ? nil : String(decoding: buffer[..<count], as: UTF8.self)
+    }
+
     package static func rename(_ from: String, to: String) throws(SystemError) {
         try retrying("rename", "\(from) to \(to)") { Glibc.rename(from, to) }
     }

@@ -11,6 +11,18 @@ extension File {
             })
     }
 
+    /// Names what is at a path beneath this directory, without opening it. It may itself be a symbolic link.
+    package func entry(at path: [UInt8]) throws(SystemError) -> File {
+        try File(beneath: self, path: path, flags: CLINUX_O_PATH)
+    }
+
+    /// The target of a symbolic link from `entry(at:)`.
+    package func linkTarget() throws(SystemError) -> [UInt8] {
+        var buffer = [UInt8](repeating: 0, count: Int(PATH_MAX))
+        let count: Int = try retrying("readlinkat") { readlinkat(descriptor, "", &buffer, buffer.count) }
+        return Array(buffer[..<count])
+    }
+
     /// Sets an extended attribute of an entry of this directory; `.` is the directory itself.
     package func setAttribute(_ attribute: [UInt8], _ value: [UInt8], of name: EntryName) throws(SystemError) {
         let text = attribute.map { CChar(bitPattern: $0) } + [0]

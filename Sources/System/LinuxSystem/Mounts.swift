@@ -177,6 +177,24 @@ package enum Mount {
         try retrying("move_mount", "\(source) on \(target)") { clinux_move_mount(mount.descriptor, target) }
     }
 
+    /// A new user namespace. The maps have the form of /proc/PID/uid_map.
+    package static func userNamespace(users: String, groups: String) throws(SystemError) -> File {
+        File(owning: try retrying("create user namespace") { clinux_user_namespace(users, groups) })
+    }
+
+    /// Bind-mounts a directory read-only, with the owners of `userNamespace` if there is one.
+    package static func show(_ source: String, at target: String, in userNamespace: File? = nil) throws(SystemError) {
+        let mount = File(owning: try retrying("open_tree", source) { clinux_clone_mount(source) })
+        try retrying("mount_setattr", source) { clinux_mount_setattr(mount.descriptor, CLINUX_MOUNT_RDONLY) }
+        if let userNamespace {
+            try retrying("map owners", source) { clinux_map_mount(mount.descriptor, userNamespace.descriptor) }
+        }
+        try place(mount, at: target)
+    }
+
+    /// Whether something is mounted at a path. It reads no mount table, and waits for no FUSE server.
+    package static func isMountPoint(_ path: String) -> Bool { clinux_is_mount_point(path) == 1 }
+
     /// Unmounts; EBUSY while it is in use unless `lazily`.
     package static func unmount(_ target: String, lazily: Bool = false) throws(SystemError) {
         try retrying("umount2", target) { umount2(target, lazily ? Int32(MNT_DETACH) : 0) }

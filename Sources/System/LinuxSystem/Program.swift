@@ -1,3 +1,4 @@
+import CLinux
 import Glibc
 
 /// Runs other programs to their end. Blocks the calling thread.

@@ -128,6 +128,12 @@ int clinux_move_mount(int mount, const char *target);
 int clinux_clone_mount(const char *source);
 // mount_setattr(2), Linux 5.12: sets attributes of a mount, and makes it private.
 int clinux_mount_setattr(int mount, uint64_t set);
+// Gives a mount that is not attached yet the owners of a user namespace (MOUNT_ATTR_IDMAP).
+int clinux_map_mount(int mount, int user_namespace);
+// A descriptor of a new user namespace. The maps have the form of /proc/PID/uid_map.
+int clinux_user_namespace(const char *users, const char *groups);
+// Whether something is mounted at `path`: 1 or 0, or -1 with errno. A FUSE server gets no request.
+int clinux_is_mount_point(const char *path);
 #define CLINUX_MOUNT_RDONLY 1ull
 #define CLINUX_MOUNT_NOSUID 2ull
 #define CLINUX_MOUNT_NODEV 4ull
