@@ -5,12 +5,7 @@
 struct LayerDirectories {
     typealias Item = Int32
 
-    enum Kind {
-        case directory(FileTree.Attributes)
-        case symlink([UInt8])
-        /// A whiteout or any other type of file. It ends the search.
-        case other
-    }
+    typealias Kind = LowerEntry
 
     private struct Record {
         let parent: Item
@@ -22,7 +17,11 @@ struct LayerDirectories {
     private static let maxLinks: Int = 40
     /// Limit of names that all searches may look up. A new directory costs one for each layer that has its parent.
     private static let maxSteps: Int = 64 << 20
+    /// The cost of a lookup in `lower`, which may need system calls.
+    private static let lowerSteps: Int = 32
 
+    /// Layers that were not applied here. The first records are their roots, and further ones are added on demand.
+    private let lower: (any LowerLayers)?
     private var records: [Record] = []
     private var names: NameIndex = NameIndex()
     /// The root of each layer, the latest first.
@@ -30,6 +29,12 @@ struct LayerDirectories {
     /// For directories of the current layer: the same path in lower layers, the nearest first, with the layer's root.
     private var counterparts: [Item: [(item: Item, root: Item)]] = [:]
     private var steps: Int = 0
+
+    init(above lower: (any LowerLayers)?, root attributes: FileTree.Attributes) {
+        self.lower = lower
+        roots = Array(0..<Item(lower?.count ?? 0))
+        records = roots.map { Record(parent: $0, name: [], kind: .directory(attributes)) }
+    }
 
     /// Begins the next layer, and returns its root.
     mutating func begin(root attributes: FileTree.Attributes) -> Item {
@@ -101,7 +106,7 @@ struct LayerDirectories {
                 at = records[Int(at)].parent
                 continue
             }
-            guard let item = names.node(at: place(NameIndex.hash(at, name), at, name)) else { return nil }
+            guard let item = try child(name, of: at, root: root) else { return nil }
             switch records[Int(item)].kind {
             case .directory: at = item
             case .symlink(let target) where links < Self.maxLinks:
@@ -112,6 +117,23 @@ struct LayerDirectories {
             }
         }
         return at
+    }
+
+    private mutating func child(_ name: ArraySlice<UInt8>, of directory: Item, root: Item) throws(LayerError) -> Item? {
+        if let known = names.node(at: place(NameIndex.hash(directory, name), directory, name)) { return known }
+        guard let lower, root < lower.count else { return nil }
+        let way: [Item] = sequence(first: directory) { [records] in records[Int($0)].parent }.prefix { $0 != root }
+        steps += Self.lowerSteps + way.count
+        let path: [[UInt8]] = way.reversed().map { records[Int($0)].name } + [Array(name)]
+        guard var kind = try lower.entry(at: path, in: Int(root)) else { return nil }
+        if case .directory(var attributes) = kind {
+            // The mark of an opaque directory belongs to its own layer.
+            attributes.xattrs.removeAll {
+                $0.name.starts(with: "trusted.".utf8) || !FileTree.Xattr.isStorable($0.name)
+            }
+            kind = .directory(attributes)
+        }
+        return add(Array(name), kind, in: directory)
     }
 
     private func place(_ hash: UInt32, _ parent: Item, _ name: ArraySlice<UInt8>) -> Int {

@@ -5,7 +5,16 @@ import ChunkModel
 /// containerd unpacks each layer into a directory of its own, and overlayfs shows them all. Here, a node remembers the
 /// last layer that has it, which stands for that directory: `layer == current` means that the layer being applied has
 /// the name itself. Differences are in docs/internals/formats/lazy.md. Value type; one user at a time.
+///
+/// A tree with `LowerLayers` takes a single layer, and keeps its whiteouts for overlayfs to apply.
 package struct LayerTree {
+    /// The directory that has the tree of a single layer. If its file system is not mounted, the path does not exist, and
+    /// so cannot be taken for an empty layer.
+    package static let directoryName: String = "fs"
+    private static let opaque: FileTree.Xattr = FileTree.Xattr(
+        name: Array("trusted.overlay.opaque".utf8), value: Array("y".utf8))
+    private static let whiteout: FileTree.DeviceNumber = FileTree.DeviceNumber(major: 0, minor: 0)
+
     /// Limit of symbolic links that the path of one entry may lead through (path_resolution(7)).
     private static let maxLinks = 40
     /// Limit of names that the paths of all entries may lead through. A path is walked only where it differs from the one
@@ -48,7 +57,8 @@ package struct LayerTree {
     private var nodes: [Node] = []
     private var names = NameIndex()
     private var contents: [Content] = []
-    private var directories: LayerDirectories = LayerDirectories()
+    private var directories: LayerDirectories
+    private let isSingle: Bool
     private var current: Int32 = 0
     private var device: UInt16 = 0
     private var steps = 0
@@ -60,8 +70,10 @@ package struct LayerTree {
     /// The root directory belongs to root, with mode 0755, whatever the layers say: containerd makes it itself.
     ///
     /// - Parameter maxSize: limit of memory in bytes, about. The default is enough for 4 million names.
-    package init(maxSize: Int = 1 << 30) {
+    package init(maxSize: Int = 1 << 30, above lower: (any LowerLayers)? = nil) {
         self.maxSize = maxSize
+        directories = LayerDirectories(above: lower, root: Self.rootAttributes)
+        isSingle = lower != nil
         nodes.append(Node(name: [], parent: 0, inode: 0, isDirectory: true, layer: 0))
         contents.append(Content(attributes: Self.rootAttributes, body: nil))
     }
@@ -85,10 +97,10 @@ package struct LayerTree {
         let (directory, name) = EntryPath.split(entry.path)
         guard !name.isEmpty else { return }
         let parent = try self.parent(directory)
-        if name.starts(with: Whiteout.prefix) { return apply(Whiteout(name), in: parent) }
+        if name.starts(with: Whiteout.prefix) { return try apply(Whiteout(name), in: parent) }
         if case .characterDevice(let device) = entry.kind, device.major == 0, device.minor == 0 {
             // To overlayfs, this device is a whiteout.
-            return apply(.file(name), in: parent)
+            return try apply(.file(name), in: parent)
         }
         guard name.count <= Self.maxName else {
             throw LayerError(.unsupported, "\(LayerError.quote(entry.path)): a name of \(name.count) bytes")
@@ -217,13 +229,13 @@ package struct LayerTree {
 
     // MARK: - Whiteouts
 
-    private mutating func apply(_ whiteout: Whiteout, in parent: Int32) {
+    private mutating func apply(_ whiteout: Whiteout, in parent: Int32) throws(LayerError) {
         switch whiteout {
         case .ignored: return
         // overlayfs ignores the marker in the root of a layer.
         case .opaque: if parent != Self.root { hideEarlier(in: parent) }
         case .file(let name):
-            guard let node = child(parent, name[...]) else { return }
+            guard let node = child(parent, name[...]) else { return try keep(whiteout: name, in: parent) }
             if nodes[Int(node)].layer != current {
                 remove(node)
                 if isDirectory(node) || isSymlink(node) { directories.add(name, .other, in: nodes[Int(parent)].item) }
@@ -232,6 +244,18 @@ package struct LayerTree {
                 hideEarlier(in: node)
             }
         }
+    }
+
+    /// Adds the whiteout of a single layer. It is a name that was removed, so that later entries find nothing there.
+    private mutating func keep(whiteout name: [UInt8], in parent: Int32) throws(LayerError) {
+        // No layer has such names.
+        guard isSingle, name.count <= Self.maxName, !name.allSatisfy({ $0 == 0x2E }) || name.count > 2,
+            newest(parent, name[...]) == nil
+        else { return }
+        contents.append(Content(attributes: .init(permissions: 0), body: .characterDevice(Self.whiteout)))
+        insert(name, Int32(contents.count - 1), in: parent)
+        remove(nodes[Int(parent)].firstChild)
+        try checkSize()
     }
 
     /// Removes everything in a directory that only earlier layers have.
@@ -351,6 +375,8 @@ package struct LayerTree {
         let hash = NameIndex.hash(parent, name[...])
         let place: Int = self.place(hash, parent, name[...])
         let directory: LayerDirectories.Item = nodes[Int(parent)].item
+        // What it replaces has hidden the lower layers' content.
+        if isSingle, names.node(at: place) != nil { node.opaqueLayer = current }
         switch contents[Int(inode)].body {
         case nil: node.item = directories.add(name, .directory(contents[Int(inode)].attributes), in: directory)
         case .symlink(let target): directories.add(name, .symlink(target), in: directory)
@@ -380,21 +406,29 @@ package struct LayerTree {
 
     // MARK: - Result
 
-    /// The whole tree.
+    /// The whole tree. That of a single layer is in `directoryName`.
     package func fileTree() -> FileTree {
         var numbers = [Int32](repeating: -1, count: contents.count)
         var tree = FileTree(inodes: [.init(contents[0].attributes, .directory(.init([])))])
-        numbers[0] = 0
-        var pending = [(node: Self.root, inode: 0)]
+        if isSingle {
+            tree.inodes.append(tree.inodes[0])
+            tree.inodes[0].body = .directory(.init([.init(name: Array(Self.directoryName.utf8), inode: 1)]))
+        }
+        numbers[0] = Int32(tree.inodes.count - 1)
+        var pending = [(node: Self.root, inode: tree.inodes.count - 1)]
         while let (directory, inode) = pending.popLast() {
             var entries: [FileTree.Entry] = []
             var child = nodes[Int(directory)].firstChild
             while child >= 0 {
                 let node = nodes[Int(child)]
-                if node.isAlive {
+                // A name of a single layer is removed only by the next one, unless it is a whiteout.
+                if node.isAlive || isSingle && newest(directory, node.name[...]) == child {
                     if numbers[Int(node.inode)] < 0 {
                         numbers[Int(node.inode)] = Int32(tree.inodes.count)
-                        let content = contents[Int(node.inode)]
+                        var content = contents[Int(node.inode)]
+                        if isSingle, node.isDirectory, node.opaqueLayer > 0 {
+                            content.attributes.xattrs.append(Self.opaque)
+                        }
                         tree.inodes.append(.init(content.attributes, content.body ?? .directory(.init([]))))
                         if content.body == nil { pending.append((child, tree.inodes.count - 1)) }
                     }
