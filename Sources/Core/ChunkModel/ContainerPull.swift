@@ -6,13 +6,18 @@ package struct ContainerPullRequest: Codable, Equatable, Sendable {
     package var reference: String
     /// The image's first layer. It shows whether the image is native when the manifest cannot be fetched.
     package var firstLayer: Digest?
-    /// The chain ID of a layer of an OCI image (OCI image-spec `config.md`). Only this layer and those below it are
-    /// mounted, as an image of their own.
+    /// The chain ID of a layer of an OCI image (OCI image-spec `config.md`). The layers above it are not needed.
     package var chain: Digest?
+    /// The chain ID of the lowest layer that containerd lacks. It has those below, so they are not downloaded. Without
+    /// either chain ID, the image is mounted as a whole.
+    package var fromChain: Digest?
 
-    package init(manifestDigest: Digest, reference: String, firstLayer: Digest? = nil, chain: Digest? = nil) {
+    package init(
+        manifestDigest: Digest, reference: String, firstLayer: Digest? = nil, chain: Digest? = nil,
+        fromChain: Digest? = nil
+    ) {
         (self.manifestDigest, self.reference) = (manifestDigest, reference)
-        (self.firstLayer, self.chain) = (firstLayer, chain)
+        (self.firstLayer, self.chain, self.fromChain) = (firstLayer, chain, fromChain)
     }
 }
 

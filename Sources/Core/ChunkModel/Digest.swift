@@ -9,6 +9,11 @@ package struct Digest: Hashable, Sendable {
     /// Bytes in a raw digest.
     package static let byteCount = 32
 
+    /// Stands for no content in a stored record.
+    static let zero: Digest = Digest(words: (0, 0, 0, 0))
+
+    private init(words: (UInt64, UInt64, UInt64, UInt64)) { self.words = words }
+
     /// Reads a digest from exactly 32 raw bytes; nil for any other count.
     package init?(rawBytes bytes: some Sequence<UInt8>) {
         var parts: [UInt64] = [0, 0, 0, 0]

@@ -36,6 +36,17 @@ package struct OrdinaryParts: Equatable, Sendable {
                 + digests.blobs.map { .init(archive: $0.blob, index: $0.index) })
     }
 
+    /// The record of one layer's file system. Its chain ID takes the place of the config.
+    ///
+    /// It has this form so that earlier releases guard its mounts and keep its data after a rollback. Its first layer is
+    /// a digest that no archive has, so they never take it for the layers that containerd asks for.
+    package init(snapshot image: Digest, chain: Digest, bootstrap: Digest, layer: Layer) {
+        self.init(
+            manifest: image, config: chain, bootstrap: bootstrap, layers: [Layer(archive: .zero, index: nil), layer])
+    }
+
+    /// The chain ID, if this is the record of one layer's file system.
+    package var snapshotChain: Digest? { layers.count == 2 && layers[0].archive == .zero ? config : nil }
     package var isOfBuiltImage: Bool { layers.first?.archive == manifest }
     /// A model's record repeats the manifest's digest as its config, which no manifest can name.
     package var isOfModel: Bool { config == manifest }

@@ -275,6 +275,10 @@ package final class AgentMetrics: Sendable {
                 if let old = seen[counter], value > old { events.note(kind, subject, "", count: value - old) }
                 seen[counter] = value
             }
+            guard let released: UInt64 = values[.releasedBytes] else { return }
+            // A new process of chunkgate begins at 0.
+            let old: UInt64 = seen.updateValue(released, forKey: .releasedBytes) ?? released
+            evictedBytes.increment(by: released >= old ? released - old : released)
         }
     }
 

@@ -46,6 +46,7 @@ extension GateProtocol.Counter {
             "FUSE mounts lost when all of chunkgate was killed, or their connection aborted. Restart their containers."
         case .kernelDefect: "The kernel's defect: 0 none, 1 short reads, 2 failed reads, 3 untested, 4 skipped events."
         case .unsafeMounts: "Images mounted in a way that can return zeros on this kernel. Drain and reboot the node."
+        case .releasedBytes: "Bytes that chunkgate has freed because containerd removed images."
         }
     }
 }

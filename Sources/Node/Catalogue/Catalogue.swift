@@ -94,6 +94,9 @@ package final class Catalogue: Sendable {
                     sql: "INSERT OR REPLACE INTO imageBlob (manifest, position, blob) VALUES (?, ?, ?)",
                     arguments: [image.manifest.hex, position, try Self.id(of: blob.key, database)])
             }
+            try database.execute(
+                sql: "DELETE FROM imageBlob WHERE manifest = ? AND position >= ?",
+                arguments: [image.manifest.hex, image.blobs.count])
         }
     }
 
@@ -150,6 +153,12 @@ package final class Catalogue: Sendable {
                 try database.execute(
                     sql: "UPDATE image SET lastUsed = max(lastUsed, ?) WHERE manifest = ?", arguments: [time, hex])
             }
+        }
+    }
+
+    package func pinnedImages() async throws(CatalogueError) -> [Digest] {
+        try await read { database in
+            try String.fetchAll(database, sql: "SELECT manifest FROM image WHERE pinned").compactMap { Digest(hex: $0) }
         }
     }
 

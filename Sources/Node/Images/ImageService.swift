@@ -97,7 +97,7 @@ package struct ImageService: Sendable {
         replayer = TraceReplayer(parts, traces, learner, isEnabled: settings.trace.replay)
         evictor = Evictor(
             parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
-            replayer: replayer)
+            replayer: replayer, kept: KeptImages(parts, table, locks, preheat))
         space = SpaceManager(parts, evictor, hydrator, exchange, settings)
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
@@ -113,7 +113,8 @@ package struct ImageService: Sendable {
         let kinds = ImageKinds(parts: parts, puller: images, models: models, access: LayerAccess(parts, table, puller))
         opener = ImageOpener(
             parts: parts, table: table, locks: locks, kinds: kinds,
-            resolver: resolver, recorder: recorder, peers: peers, space: space, hydrator: hydrator, replayer: replayer)
+            resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,
+            replayer: replayer)
         challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
         containers = ContainerImages(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
@@ -142,6 +143,7 @@ package struct ImageService: Sendable {
             await space.keepFree()
             await space.rationSpace()
         }
+        await evictor.kept.tell()
         await recorder.tellLayerSources()
         await sweeper.sweepIfDue(parts, table, locks)
         await stranded.report()

@@ -12,13 +12,10 @@ final class GateLink: Sendable {
         let deadline: Monotonic
     }
 
-    /// An image that the gate keeps mounted for this connection.
+    /// A native image that the gate keeps mounted for this connection.
     struct Held {
         /// The chain ID of its last layer; nil until a snapshot has that name.
         var chain: Digest?
-        var isOrdinary: Bool
-        /// When containerd was last told that the image is there, or where it is.
-        var used = ContinuousClock.now
     }
 
     private struct State {
@@ -85,22 +82,11 @@ final class GateLink: Sendable {
 
     private static let away = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
 
-    /// The images that the gate keeps mounted for this connection, so that it need not be asked again.
-    var held: [Digest: Held] { state.withLock { $0.held } }
-    func hold(_ image: Digest, chain: Digest? = nil, isOrdinary: Bool = false) {
-        state.withLock { state in
-            state.held[image] = Held(chain: chain ?? state.held[image]?.chain, isOrdinary: isOrdinary)
-        }
-    }
+    /// Not nil if the gate keeps an image mounted for this connection, so that it need not be asked again.
+    func held(_ image: Digest) -> Held? { state.withLock { $0.held[image] } }
+    func hold(_ image: Digest) { state.withLock { $0.held[image] = $0.held[image] ?? Held() } }
     func note(chain: Digest, of image: Digest) { state.withLock { $0.held[image]?.chain = chain } }
-    /// Forgets an image. False when containerd was told of it after `time`.
-    func release(_ image: Digest, unusedSince time: ContinuousClock.Instant = .now) -> Bool {
-        state.withLock { state in
-            if let held = state.held[image], held.used > time { return false }
-            state.held[image] = nil
-            return true
-        }
-    }
+    func release(_ image: Digest) { state.withLock { $0.held[image] = nil } }
 
     // MARK: - The connection
 

@@ -1,6 +1,6 @@
 package import ChunkModel
 
-/// The node's services for snapshots: directories that belong to root, and EROFS images. Thread-safe.
+/// The node's services for snapshots: directories that belong to root, layers, and native images. Thread-safe.
 package protocol SnapshotHost: Sendable {
     /// The path of the directories of snapshot `id`: `fs` for its files, and `work` for overlayfs.
     func directory(of id: UInt64) -> String
@@ -9,33 +9,51 @@ package protocol SnapshotHost: Sendable {
     func makeDirectory(
         _ id: UInt64, like: GateProtocol.SnapshotLike, in namespace: UserNamespace?
     ) async throws(SnapshotError) -> MadeDirectory
-    /// Removes the directories of a snapshot. It is no error if they do not exist.
+    /// Removes the directories or the layer of a snapshot. It is no error if they do not exist.
     func removeDirectory(_ id: UInt64) async throws(SnapshotError)
-    /// The bytes and inodes that `fs` uses.
+    /// Returns when the space of the removed snapshots is free.
+    func awaitDeletion() async throws(SnapshotError)
+    /// The bytes and inodes that `fs` uses, or that a layer uses once it is complete.
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage
-    /// Numbers of all snapshots that have directories.
+    /// Numbers of all snapshots that have directories or layers.
     func directories() async throws(SnapshotError) -> [UInt64]
 
-    /// Mounts the image that a layer belongs to, unless containerd has to unpack it. Repeating the call is cheap.
+    /// Gets the image that a layer belongs to, unless containerd has to unpack it. Repeating the call is cheap.
     /// - Throws: when the image is one of chunkd's and cannot be mounted now, or when its registry cannot say now
     ///   whether it is one.
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer
+    /// Whether chunkd has been away for so long that no container may start on data that it would have to fetch.
+    var isAgentAbsent: Bool { get }
+
+    // MARK: Layers of OCI images
+
+    /// The directory with the files of a layer.
+    func directory(ofLayer id: UInt64) -> String
+    /// Keeps the layers of an image that is on the node for some minutes. Throws `notFound` if it is not there.
+    func findLayer(_ image: SnapshotRecord.Image) async throws(SnapshotError)
+    /// Makes the file system of a layer, unless it exists. Throws `notFound` if the node lacks the layer.
+    func addLayer(_ layer: GateProtocol.SnapshotLayer) async throws(SnapshotError)
+    /// Has chunkd fetch the layers of an image again, from `lowest` up to the image's chain.
+    func fetchLayers(of image: SnapshotRecord.Image, from lowest: Digest) async throws(SnapshotError)
+    /// Mounts layers, and returns whether all are complete. Throws `notFound` if some have to be added again.
+    func mountLayers(_ ids: [UInt64]) async throws(SnapshotError) -> Bool
+    /// The lower directories of a snapshot, in a form that containerd can give the owners of a user namespace.
+    func map(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) async throws(SnapshotError) -> [String]
+
+    // MARK: Native images
+
     /// Compares chain IDs, lowest first, with the content of a native image. Throws `notFound` if it is not on the node.
     func match(_ chains: [Digest], with manifest: Digest) async throws(SnapshotError) -> ChainMatch
-    /// Whether chunkd is absent, and reads of what a snapshot shows would need it.
-    func isStranded(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool
-    /// Mounts what a snapshot shows. Repeating the call is cheap.
-    func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage
+    /// Whether the image is on the node with all its data.
+    func isComplete(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool
+    /// Mounts an image, and returns its mount point. Repeating the call is cheap.
+    func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String
     /// Mounts an image that is on the node. Fetches nothing.
     func keepMounted(_ image: SnapshotRecord.Image) async throws(SnapshotError)
-    /// Bytes of the image on disk; none for an image that is not there.
+    /// Bytes of the image on disk once it is complete; none for an image that is not there.
     func usage(of image: SnapshotRecord.Image) async throws(SnapshotError) -> SnapshotRecord.Usage
-    /// Releases an image that no snapshot shows any more. One of chunkd's is unmounted unless it has other users, and chunkd
-    /// may remove it. An ordinary one waits for `releaseOrdinary`.
+    /// Releases an image that no snapshot shows any more. It is removed, unless it has other users or chunkd keeps it.
     func release(_ image: SnapshotRecord.Image) async throws(SnapshotError)
-    /// Releases the ordinary images that none of these shows. Layers that one of these still needs get an image of their
-    /// own first. False when some were used a moment ago, and are to be looked at again.
-    func releaseOrdinary(but needed: [SnapshotRecord.Image]) async -> Bool
 }
 
 /// The directories of a snapshot, as they were found or made.
@@ -63,11 +81,4 @@ package enum ChainMatch: Equatable, Sendable {
     case part
     /// It does not follow from the image's content.
     case wrong
-}
-
-/// An image whose files can be read in a directory.
-package struct MountedImage: Equatable, Sendable {
-    /// The name of the image in chunkgate.
-    package var image: Digest
-    package var path: String
 }

@@ -9,11 +9,12 @@ package struct SnapshotMount: Equatable, Sendable {
     /// The mount of a snapshot on top of its ancestors.
     /// - Parameters:
     ///   - directory: the snapshot's own. It is not used for a view that shows only the ancestors.
-    ///   - lowers: directories of its ancestors, nearest first. An image counts as one directory.
-    ///   - endsInImage: whether the last of `lowers` is the mount point of an image.
+    ///   - lowers: directories of its ancestors, nearest first. A native image counts as one directory.
+    ///   - hasLayers: whether some of `lowers` are layers, which have file systems of their own.
+    ///   - endsInImage: whether the last of `lowers` is the mount point of a native image.
     ///   - namespace: the container's, if the files below need other owners than on disk.
     static func of(
-        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], endsInImage: Bool,
+        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], hasLayers: Bool, endsInImage: Bool,
         in namespace: UserNamespace?
     ) -> SnapshotMount {
         let isWritable = kind == .active
@@ -26,9 +27,9 @@ package struct SnapshotMount: Equatable, Sendable {
         }
         // Without an index, overlayfs allows one lower directory in many mounts, which is needed here.
         var options = ["index=off"]
-        // An image is a file system of its own. Without xino, files and directories would report different devices, and
-        // directories would change their inode numbers.
-        if endsInImage { options.append("xino=on") }
+        // Without xino, files and directories of other file systems would report different devices, and directories would
+        // change their inode numbers.
+        if hasLayers || endsInImage { options.append("xino=on") }
         var lowers: [String] = lowers
         if let namespace {
             // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes the

@@ -59,7 +59,11 @@ struct SnapshotNode: SnapshotHost {
         return MadeDirectory(isNew: errno == 0, isShifted: value == 1)
     }
 
-    func removeDirectory(_ id: UInt64) async throws(SnapshotError) { try await ask(.removeSnapshot(id: id)) }
+    func removeDirectory(_ id: UInt64) async throws(SnapshotError) {
+        try await ask(.removeSnapshot(id: id), within: Self.slowCall)
+    }
+
+    func awaitDeletion() async throws(SnapshotError) { try await ask(.awaitDeletion, within: Self.slowCall) }
 
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage {
         let answer = try await ask(.snapshotUsage(id: id), within: Self.slowCall)
@@ -77,18 +81,20 @@ struct SnapshotNode: SnapshotHost {
         }
     }
 
-    // MARK: - Images
+    // MARK: - Pulls
+
+    var isAgentAbsent: Bool { absence.isDeclared }
 
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         let image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
         // The node may still have an image that containerd was made to forget. Only a complete native one is taken.
-        if try await isStranded(image) { return .undecided(reason: Self.absent) }
+        if isAgentAbsent, try await !isComplete(image) { return .undecided(reason: Self.absent) }
         do throws(SnapshotError) { return .mounted(try await takeHere(layer)) } catch {
             // The image is not here, or it is damaged. chunkd repairs a damaged one, since it fetches all parts again.
             logger.debug(
                 "an image must be fetched", metadata: ["manifest": "\(layer.manifest)", "reason": "\(error)"])
         }
-        switch await fetch(image, layer.layer) {
+        switch await fetch(image, firstLayer: layer.layer, from: layer.chain) {
         case .mounted:
             do throws(SnapshotError) { return .mounted(try await takeHere(layer)) } catch {
                 guard error.code == .notFound else { throw error }
@@ -100,28 +106,77 @@ struct SnapshotNode: SnapshotHost {
         }
     }
 
-    /// Mounts an image that is on the node, and says what the layer's snapshot shows. The gate checked the image's bytes
-    /// against its digest when it took them in.
+    /// Says what the layer's snapshot shows, if its image is on the node. The gate checked the image's bytes against its
+    /// digest when it took them in.
     private func takeHere(_ layer: LayerTarget) async throws(SnapshotError) -> SnapshotRecord.Image {
         var image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
-        let missing: SnapshotError
-        do throws(SnapshotError) {
-            _ = try await mountHere(image)
-            return image
-        } catch { missing = error }
-        guard missing.code == .notFound, let chain = layer.chain else { throw missing }
-        let answer = try await ask(.openLayers(manifest: layer.manifest, chain: chain), within: Self.slowCall)
-        guard case .reply(_, let layersAbove, _) = answer else { throw Self.unexpected }
-        gate.hold(layer.manifest, chain: layersAbove == 0 ? chain : nil, isOrdinary: true)
-        image.chain = chain
+        do throws(SnapshotError) { try await keepMounted(image) } catch {
+            guard error.code == .notFound, layer.chain != nil else { throw error }
+            image.chain = layer.chain
+            try await findLayer(image)
+        }
         return image
     }
 
+    private func fetch(
+        _ image: SnapshotRecord.Image, firstLayer: Digest? = nil, from lowest: Digest? = nil
+    ) async -> AgentClient.Answer {
+        let request: ContainerPullRequest = ContainerPullRequest(
+            manifestDigest: image.manifest, reference: image.reference, firstLayer: firstLayer, chain: image.chain,
+            fromChain: lowest)
+        if absence.isDeclared { return .undecided(Self.absent) }
+        let answer = await Caller.waits { await probe.unlessSilent { await agent.pull(request) } }
+        return answer ?? .undecided("chunkd does not respond")
+    }
+
+    /// Fetches what containerd already has snapshots of, and so would not unpack.
+    private func fetchAgain(_ image: SnapshotRecord.Image, from lowest: Digest? = nil) async throws(SnapshotError) {
+        let name = lowest.map { "layer \($0) of image \(image.manifest)" } ?? "image \(image.manifest)"
+        switch await fetch(image, from: lowest) {
+        case .mounted: return
+        case .ordinary: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
+        case .unavailable(let reason): throw SnapshotError(.unavailable, "\(name): \(reason)")
+        case .undecided(let reason):
+            throw SnapshotError(.unavailable, "\(name) cannot be mounted without chunkd: \(reason)")
+        }
+    }
+
+    private static let absent = "chunkd is not running on this node"
+
+    // MARK: - Layers
+
+    func directory(ofLayer id: UInt64) -> String { "\(stateDirectory)/gate/lower/\(id)/fs" }
+
+    func findLayer(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
+        try await ask(.findLayer(manifest: image.manifest, chain: image.content), within: Self.slowCall)
+    }
+
+    func addLayer(_ layer: GateProtocol.SnapshotLayer) async throws(SnapshotError) {
+        try await ask(.addLayer(layer), within: Self.slowCall)
+    }
+
+    func fetchLayers(of image: SnapshotRecord.Image, from lowest: Digest) async throws(SnapshotError) {
+        try await fetchAgain(image, from: lowest)
+    }
+
+    func mountLayers(_ ids: [UInt64]) async throws(SnapshotError) -> Bool {
+        guard case .reply(_, let incomplete, _) = try await ask(.mountLayers(ids), within: Self.slowCall) else {
+            throw Self.unexpected
+        }
+        return incomplete == 0
+    }
+
+    func map(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) async throws(SnapshotError) -> [String] {
+        try await ask(.mapLayers(id: id, lowers: lowers, namespace: namespace), within: Self.slowCall)
+        return lowers.map { "\(stateDirectory)/gate/mapped/\(id)/l/\($0)/fs" }
+    }
+
+    // MARK: - Native images
+
     func match(_ chains: [Digest], with manifest: Digest) async throws(SnapshotError) -> ChainMatch {
         guard let last = chains.last, chains.count <= GateProtocol.maxNativeLayers else { return .wrong }
-        let held: GateLink.Held? = gate.held[manifest]
         // The gate may be busy with another image for seconds, and a container's start must not wait for that.
-        if held?.isOrdinary == false, held?.chain == last { return .whole }
+        if gate.held(manifest)?.chain == last { return .whole }
         let answer = try await gate.ask(.checkChain(manifest: manifest, chains: chains), within: Self.slowCall)
         guard case .reply(let errno, let layersAbove, let message) = answer else { throw Self.unexpected }
         switch Int32(truncatingIfNeeded: errno) {
@@ -135,150 +190,45 @@ struct SnapshotNode: SnapshotHost {
         }
     }
 
-    func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage {
-        do throws(SnapshotError) { return try await mountHere(image) } catch {
-            logger.debug("an image must be fetched", metadata: ["image": "\(image.content)", "reason": "\(error)"])
+    func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String {
+        do throws(SnapshotError) { try await keepMounted(image) } catch {
+            logger.debug("an image must be fetched", metadata: ["image": "\(image.manifest)", "reason": "\(error)"])
+            try await fetchAgain(image)
+            try await keepMounted(image)
         }
-        let name = image.chain.map { "layers \($0) of image \(image.manifest)" } ?? "image \(image.manifest)"
-        switch await fetch(image, nil) {
-        case .mounted: return try await mountHere(image)
-        case .ordinary: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
-        case .unavailable(let reason): throw SnapshotError(.unavailable, "\(name): \(reason)")
-        case .undecided(let reason):
-            if let chain = image.chain, (try? await buildBase(chain)) != nil { return try await mountHere(image) }
-            throw SnapshotError(.unavailable, "\(name) cannot be mounted without chunkd: \(reason)")
-        }
+        return "\(stateDirectory)/gate/images/\(image.manifest.hex)/mnt"
     }
 
-    /// Has the gate build an image from another one's lower layers. Nil unless those are complete.
-    private func buildBase(_ chain: Digest) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
-        try await info(.openOrdinary(manifest: chain, mount: false))
-    }
-
-    func isStranded(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
-        guard absence.isDeclared else { return false }
-        var found = try await info(of: image)
-        if found == nil, let chain = image.chain { found = try await buildBase(chain) }
-        return found?.blobs.allSatisfy(\.graduated) != true
-    }
-
-    func keepMounted(_ image: SnapshotRecord.Image) async throws(SnapshotError) { _ = try await mountHere(image) }
-
-    /// Has the gate mount what a snapshot shows, if that is on the node.
-    private func mountHere(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage {
-        let held = gate.held
-        guard let chain = image.chain else {
-            if held[image.manifest]?.isOrdinary == false {
-                gate.hold(image.manifest)
-                return place(of: image.manifest)
-            }
-            let answer = try await ask(
-                .openImage(manifest: image.manifest, mount: true, blobCount: 0), within: Self.slowCall)
-            let mounted = try mounted(answer, image.manifest)
-            gate.hold(mounted.image)
-            return mounted
-        }
-        if let known = held.first(where: { $0.value.isOrdinary && $0.value.chain == chain }) {
-            gate.hold(known.key, isOrdinary: true)
-            return place(of: known.key)
-        }
-        let mounted = try mounted(try await ask(.openChain(chain, mount: true), within: Self.slowCall), nil)
-        gate.hold(mounted.image, chain: chain, isOrdinary: true)
-        return mounted
-    }
-
-    /// - Parameter expected: the image that was asked for; nil if any may come.
-    private func mounted(
-        _ answer: GateProtocol.Event, _ expected: Digest?
-    ) throws(SnapshotError) -> MountedImage {
-        guard case .image(let info) = answer, info.manifest == expected ?? info.manifest, info.mounted else {
+    func keepMounted(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
+        guard gate.held(image.manifest) == nil else { return }
+        let answer = try await ask(
+            .openImage(manifest: image.manifest, mount: true, blobCount: 0), within: Self.slowCall)
+        guard case .image(let info) = answer, info.manifest == image.manifest, info.mounted else {
             throw Self.unexpected
         }
-        return place(of: info.manifest)
+        gate.hold(image.manifest)
     }
-
-    private func place(of image: Digest) -> MountedImage {
-        MountedImage(image: image, path: "\(stateDirectory)/gate/images/\(image.hex)/mnt")
-    }
-
-    private func fetch(_ image: SnapshotRecord.Image, _ firstLayer: Digest?) async -> AgentClient.Answer {
-        let request: ContainerPullRequest = ContainerPullRequest(
-            manifestDigest: image.manifest, reference: image.reference, firstLayer: firstLayer, chain: image.chain)
-        if absence.isDeclared { return .undecided(Self.absent) }
-        let answer = await Caller.waits { await probe.unlessSilent { await agent.pull(request) } }
-        return answer ?? .undecided("chunkd does not respond")
-    }
-
-    private static let absent = "chunkd is not running on this node"
 
     /// Nil when the image is not on the node.
-    private func info(_ question: GateProtocol.Request) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
-        guard let answer = try await askIfPresent(question) else { return nil }
+    private func info(of image: SnapshotRecord.Image) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
+        guard let answer = try await askIfPresent(.openImage(manifest: image.manifest, mount: false, blobCount: 0))
+        else { return nil }
         guard case .image(let info) = answer else { throw Self.unexpected }
         return info
     }
 
-    private func info(of image: SnapshotRecord.Image) async throws(SnapshotError) -> GateProtocol.ImageInfo? {
-        if let chain = image.chain { return try await info(.openChain(chain, mount: false)) }
-        return try await info(.openImage(manifest: image.manifest, mount: false, blobCount: 0))
+    func isComplete(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
+        try await info(of: image)?.blobs.allSatisfy(\.graduated) == true
     }
 
     func usage(of image: SnapshotRecord.Image) async throws(SnapshotError) -> SnapshotRecord.Usage {
         guard let info = try await info(of: image) else { return .init() }
         return .init(
-            bytes: info.bootstrapSize + info.blobs.reduce(0) { $0 + $1.residentBytes },
-            inodes: UInt64(info.blobs.count + 1))
+            bytes: info.blobs.reduce(info.bootstrapSize) { $0 + $1.rawSize }, inodes: UInt64(info.blobs.count + 1))
     }
 
     func release(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
-        guard let chain = image.chain else {
-            _ = gate.release(image.manifest)
-            return try await close(image.manifest)
-        }
-        // This process may not have used the image yet. It is released like the others.
-        let answer: GateProtocol.Event? = try await askIfPresent(.openChain(chain, mount: false))
-        if case .image(let info) = answer, gate.held[info.manifest] == nil {
-            gate.hold(info.manifest, chain: chain, isOrdinary: true)
-        }
-    }
-
-    private func close(_ image: Digest) async throws(SnapshotError) {
-        try await askIfPresent(.closeImage(manifest: image))
-    }
-
-    /// How long an image is kept after containerd was told of it, which then adds a snapshot or mounts the image; and while
-    /// containerd has not asked for the image's last layer.
-    private static let (useTime, pullTime) = (Duration.seconds(5), Duration.seconds(300))
-
-    func releaseOrdinary(but needed: [SnapshotRecord.Image]) async -> Bool {
-        let now = ContinuousClock.now
-        let held = gate.held.filter {
-            $0.value.isOrdinary && ($0.value.chain != nil || now - $0.value.used > Self.pullTime)
-        }
-        if held.isEmpty { return true }
-        var left = Set(held.keys)
-        for image in needed {
-            guard let chain = image.chain else { continue }
-            let shown = held.filter { $0.value.chain == chain }.keys
-            left.subtract(shown)
-            guard shown.isEmpty, held[image.manifest] != nil else { continue }
-            // The image that these layers came with has others that are not needed any more.
-            do throws(SnapshotError) { left.remove(try await mount(image).image) } catch {
-                left.remove(image.manifest)
-                logger.warning("an image keeps layers without snapshots", metadata: ["error": "\(error)"])
-            }
-        }
-        var isDone = true
-        for image in left.sorted() {
-            guard gate.release(image, unusedSince: now - Self.useTime) else {
-                isDone = false
-                continue
-            }
-            do throws(SnapshotError) { try await close(image) } catch {
-                logger.warning(
-                    "cannot release an image without snapshots", metadata: ["image": "\(image)", "error": "\(error)"])
-            }
-        }
-        return isDone
+        gate.release(image.manifest)
+        try await askIfPresent(.closeImage(manifest: image.manifest))
     }
 }

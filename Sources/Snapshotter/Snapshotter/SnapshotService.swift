@@ -4,8 +4,8 @@ internal import Synchronization
 
 /// containerd's snapshots over chunkd's images: docs/internals/formats/snapshots.md.
 ///
-/// A snapshot has a directory of its own, as with containerd's overlayfs, or stands for (a layer of) a chunkd image,
-/// which is one EROFS mount for all of its layers. Thread-safe: each change is one transaction of the ledger, and all
+/// A snapshot is a directory, as with containerd's overlayfs; or one layer of an OCI image, with a mount of its own; or
+/// stands for a native image, which is one mount for all of its layers. Thread-safe: each change is one transaction of the ledger, and all
 /// steps outside of it can be repeated.
 package struct SnapshotService: Sendable {
     let ledger: SnapshotLedger
@@ -14,7 +14,7 @@ package struct SnapshotService: Sendable {
     /// Whether containerd leaves out submounts when it maps the owners of lower directories.
     var idMapsSkipSubmounts: Bool = false
     let counters: SnapshotCounters = SnapshotCounters()
-    private let pause = Pause()
+    private let upkeep: UpkeepState = UpkeepState()
     /// Nanoseconds since 1970.
     let now: @Sendable () -> Int64
 
@@ -24,7 +24,7 @@ package struct SnapshotService: Sendable {
     static let maxLabel = 4096
     static let maxLabels = 256
 
-    private var names: NativeNames { NativeNames(ledger: ledger, host: host, counters: counters, logger: logger) }
+    var names: NativeNames { NativeNames(ledger: ledger, host: host, counters: counters, logger: logger) }
 
     // MARK: - Preparing
 
@@ -62,12 +62,13 @@ package struct SnapshotService: Sendable {
         } catch {
             // Only the name is removed. The directory may belong to another snapshot; if it does not, `cleanup` finds
             // it.
+            defer { upkeep.noteOrphans() }
             _ = try await ledger.remove(key)
             throw error
         }
     }
 
-    /// Notes a layer of a mounted image as committed, under the name that containerd will look for. False when containerd
+    /// Notes a layer that chunkd provides as committed, under the name that containerd will look for. False when containerd
     /// has to unpack the layer.
     private func takeLayer(
         _ target: LayerTarget, parent: String, _ labels: [String: String]
@@ -75,21 +76,34 @@ package struct SnapshotService: Sendable {
         let ancestors: [SnapshotRecord] = parent.isEmpty ? [] : try await ledger.chain(parent)
         guard let image = try await image(of: target, above: ancestors.first) else { return false }
         if image.chain == nil { try await names.checkNew(target.name, above: ancestors, image) }
+        // The lower layers of a native image show files that their names do not commit to.
+        if image.chain != nil, ancestors.contains(where: { $0.nativeImage != nil }) { return false }
         var record = SnapshotRecord(
             name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(), labels: labels)
         record.image = image
-        do { _ = try await ledger.add(record) } catch let error as SnapshotError where error.code == .exists {
+        var isNew: Bool = true
+        do { record = try await ledger.add(record).0 } catch let error as SnapshotError where error.code == .exists {
             // The layer was pulled before, or in another of containerd's namespaces.
             let earlier: [SnapshotRecord] = try await ledger.chain(target.name)
-            guard let shown = earlier.first?.image, (shown.chain == nil) == (image.chain == nil),
-                try await !names.isWrong(earlier)
+            guard let first = earlier.first, first.image != nil, first.isLayer == record.isLayer,
+                first.parent == record.parent, try await !names.isWrong(earlier)
             else { return false }
+            (record.id, isNew) = (first.id, false)
+        }
+        do throws(SnapshotError) {
+            try await LayerStack(records: [record] + ancestors, host: host).addFirst(isRestored: false)
+        } catch {
+            logger.warning(
+                "containerd unpacks a layer that chunkd cannot mount",
+                metadata: ["reference": "\(target.reference)", "layer": "\(target.name)", "error": "\(error)"])
+            if isNew { try? await remove(target.name) }
+            return false
         }
         counters.count { $0.skippedLayers += 1 }
         return true
     }
 
-    /// The mounted image that shows a layer and all below it. Nil when containerd has to unpack the layer.
+    /// What chunkd provides for a layer. Nil when containerd has to unpack it.
     private func image(of target: LayerTarget, above below: SnapshotRecord?) async throws -> SnapshotRecord.Image? {
         guard let below else { return try await take(target) }
         if let native = below.image, native.chain == nil, native.manifest == target.manifest {
@@ -135,26 +149,23 @@ package struct SnapshotService: Sendable {
         of record: SnapshotRecord, _ ancestors: [SnapshotRecord], isNew: Bool
     ) async throws -> [SnapshotMount] {
         var namespace = try UserNamespace(labels: record.labels)
-        var lowers: [String] = []
-        var model = GateProtocol.SnapshotLike.none
-        let endsInImage: Bool = ancestors.contains { $0.image != nil }
-        for (position, ancestor) in ancestors.enumerated() {
-            if let image = ancestor.image {
-                if isNew, try await host.isStranded(image) {
-                    throw SnapshotError(
-                        .precondition,
-                        "image \(image.reference) is incomplete, and chunkd is not running on this node: restore "
-                            + "chunkd, or delete the pods that run on this image, so that it is pulled again")
-                }
-                // This mount shows all that is below as well.
-                let mounted = try await host.mount(image)
-                if isNew, image.chain == nil { try await names.checkParent(Array(ancestors[position...]), image) }
-                if lowers.isEmpty { model = .image(mounted.image) }
-                lowers.append(mounted.path)
-                break
-            }
-            if lowers.isEmpty { model = .snapshot(ancestor.id) }
-            lowers.append(host.directory(of: ancestor.id) + "/fs")
+        // The mount of a native image shows all that is below it as well.
+        let stack: LayerStack = LayerStack(records: Array(ancestors.prefix { $0.nativeImage == nil }), host: host)
+        let native: SnapshotRecord.Image? = ancestors.dropFirst(stack.records.count).first?.nativeImage
+        if try await !stack.mount(), isNew, host.isAgentAbsent, let image = stack.layers.first?.image {
+            throw Self.stranded(image)
+        }
+        var lowers: [String] = stack.records.map {
+            $0.isLayer ? host.directory(ofLayer: $0.id) : host.directory(of: $0.id) + "/fs"
+        }
+        // The root of a layer always belongs to root.
+        var model: GateProtocol.SnapshotLike =
+            stack.records.first.map { $0.isLayer ? .none : .snapshot($0.id) } ?? .none
+        if let native {
+            if isNew, host.isAgentAbsent, try await !host.isComplete(native) { throw Self.stranded(native) }
+            lowers.append(try await host.mount(native))
+            if isNew { try await names.checkParent(Array(ancestors.dropFirst(stack.records.count)), native) }
+            if stack.records.isEmpty { model = .image(native.manifest) }
         }
         // The directory is made after the image is mounted, since it may have to look like the image's root.
         if record.kind == .active || lowers.isEmpty || namespace != nil {
@@ -165,18 +176,26 @@ package struct SnapshotService: Sendable {
             }
             if made.isShifted { namespace = nil }
         }
-        if idMapsSkipSubmounts, namespace != nil, endsInImage, lowers.count > 1 {
+        if let namespace, !stack.layers.isEmpty {
+            lowers = try await host.map(stack.records.map(\.id), for: record.id, in: namespace)
+        }
+        if idMapsSkipSubmounts, namespace != nil, native != nil, lowers.count > 1 {
             // The container would start without the files of the lower layers.
             throw SnapshotError(
-                .precondition,
-                "containerd before 2.3 cannot map users on an image of which it unpacked only the upper layers: "
-                    + "remove the image from the node and pull it again while chunkd is running")
+                .precondition, "containerd before 2.3 cannot map users on layers that it unpacked above a native image")
         }
         return [
             SnapshotMount.of(
-                record.kind, directory: host.directory(of: record.id), lowers: lowers, endsInImage: endsInImage,
-                in: namespace)
+                record.kind, directory: host.directory(of: record.id), lowers: lowers, hasLayers: !stack.layers.isEmpty,
+                endsInImage: native != nil, in: namespace)
         ]
+    }
+
+    private static func stranded(_ image: SnapshotRecord.Image) -> SnapshotError {
+        SnapshotError(
+            .precondition,
+            "image \(image.reference) is incomplete, and chunkd is not running on this node: restore chunkd, or "
+                + "delete the pods that run on this image, so that it is pulled again")
     }
 
     // MARK: - Committing and removing
@@ -193,95 +212,38 @@ package struct SnapshotService: Sendable {
     package func remove(_ key: String) async throws {
         let (record, imageIsLeft) = try await ledger.remove(key)
         do throws(SnapshotError) {
-            if let image = record.image {
+            if let image = record.nativeImage {
                 if !imageIsLeft { try await host.release(image) }
             } else {
                 try await host.removeDirectory(record.id)
             }
         } catch {
+            upkeep.noteOrphans()
             logger.warning(
                 "a removed snapshot still uses space or an image", metadata: ["key": "\(key)", "error": "\(error)"])
         }
     }
 
-    /// Releases ordinary images that no snapshot shows any more, and removes directories that belong to no snapshot, except
-    /// those that are older than a loss of rows. containerd calls it after it has removed snapshots.
-    /// - Returns: the number of removed directories.
+    /// containerd calls this after it has removed snapshots. Their space is free when it returns, since the kubelet then
+    /// decides whether to evict pods.
+    /// - Returns: the number of removed directories that belonged to no snapshot.
     @discardableResult
-    package func cleanup() async throws -> Int {
-        // The directories are listed before the ledger is read. A new snapshot is in the ledger before its directory is
-        // on disk, so no listed directory is missing there.
-        let found = try await host.directories()
-        let known = try await ledger.directories()
-        let firstID: UInt64 = try await ledger.firstID()
-        let lost = found.filter { $0 < firstID && !known.contains($0) }
-        if let last = lost.last {
-            logger.warning(
-                "directories of lost snapshots are kept: see docs/operate/storage.md, Damaged databases",
-                metadata: ["count": "\(lost.count)", "last": "\(host.directory(of: last))"])
-        }
-        let orphans = found.filter { $0 >= firstID && !known.contains($0) }
-        // A directory that is still in use must not keep the other directories and the images on the node.
-        var failure: SnapshotError?
-        for id in orphans { do { try await host.removeDirectory(id) } catch { failure = failure ?? error } }
-        await releaseOrdinary()
-        if counters.hasMislabelledImages { try await names.audit() }
-        if let failure { throw failure }
-        return orphans.count
-    }
+    package func cleanup() async throws -> Int { try await SnapshotUpkeep(self, upkeep).cleanUp() }
 
-    /// Releases ordinary images of which containerd has removed layers. Other images may share the rest, and containerd
-    /// removes one layer after the other, so this is done afterwards.
-    private func releaseOrdinary() async {
-        do {
-            let needed = try await ledger.topImages()
-            guard await !host.releaseOrdinary(but: needed), pause.begin() else { return }
-            Task {
-                // This task is never cancelled.
-                try? await Task.sleep(for: Pause.length)
-                pause.end()
-                await releaseOrdinary()
-            }
-        } catch { logger.warning("cannot release images without snapshots", metadata: ["error": "\(error)"]) }
-    }
-
-    /// One pause at a time.
-    private final class Pause: Sendable {
-        static let length = Duration.seconds(6)
-        private let isOn = Atomic(false)
-
-        func begin() -> Bool { !isOn.exchange(true, ordering: .relaxed) }
-        func end() { isOn.store(false, ordering: .relaxed) }
-    }
-
-    /// Mounts all images that containerd has, and removes directories that a crash has left of removed snapshots. Call it
-    /// for each new connection to chunkgate, since chunkgate may have been replaced or restarted, and the images may
-    /// have been unmounted. chunkd evicts unmounted images, and the kubelet would not pull them again.
-    package func resume() async {
-        do {
-            for image in try await ledger.topImages() {
-                do throws(SnapshotError) { try await host.keepMounted(image) } catch {
-                    logger.warning(
-                        "an image used by containers is not mounted",
-                        metadata: ["manifest": "\(image.manifest)", "error": "\(error)"])
-                }
-            }
-            try await names.audit()
-            let count = try await cleanup()
-            if count > 0 { logger.info("leftover snapshot directories removed", metadata: ["count": "\(count)"]) }
-        } catch { logger.warning("the node may not match the snapshot ledger", metadata: ["error": "\(error)"]) }
-    }
+    /// Makes the node agree with the ledger. Call it for each new connection to chunkgate.
+    package func resume() async { await SnapshotUpkeep(self, upkeep).resume() }
 
     // MARK: - Queries
 
     package func stat(_ key: String) async throws -> SnapshotRecord { try await ledger.record(key) }
 
-    /// Bytes and inodes of a snapshot alone, without its ancestors. An image of chunkd's is counted for its first layer, an
-    /// ordinary one for its last.
+    /// Bytes and inodes of a snapshot alone, without its ancestors. A native image is counted for its first layer.
     package func usage(_ key: String) async throws -> SnapshotRecord.Usage {
         let record = try await ledger.record(key)
-        if let image = record.image {
-            return record.parent == nil || image.chain != nil ? try await host.usage(of: image) : .init()
+        if let image = record.nativeImage { return record.parent == nil ? try await host.usage(of: image) : .init() }
+        if record.isLayer {
+            // It may not have been restored yet.
+            do { return try await host.usage(of: record.id) } catch  where error.code == .notFound { return .init() }
         }
         switch record.kind {
         case .committed: return record.usage
@@ -316,9 +278,10 @@ package struct SnapshotService: Sendable {
                 throw SnapshotError(.invalid, error.description)
             }
         }
+        let target: String? = wanted.count == 1 ? wanted[0].required(["labels", SnapshotLedger.targetLabel]) : nil
         var last: UInt64 = 0
         while true {
-            let records = try await ledger.records(after: last, limit: Self.pageSize)
+            let records = try await ledger.records(after: last, limit: Self.pageSize, target: target)
             guard let end = records.last else { return }
             last = end.id
             let found = records.filter { record in

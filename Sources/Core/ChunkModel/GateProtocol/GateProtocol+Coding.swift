@@ -7,8 +7,11 @@ extension GateProtocol {
         // 19 and 20 were `keepListener` and `keptListener`, from the time when chunkd served containerd itself.
         case snapshotterHello = 21
         case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOrdinary, layerIndex,
-            layerHeaders, offerLayer, openLayers, openChain, removeLayers, openNamed, extendDeadline, beginFile,
-            checkChain
+            layerHeaders, offerLayer
+        // 31 and 32 were `openLayers` and `openChain`, which mounted whole OCI images for containers.
+        case removeLayers = 33
+        case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
+            mapLayers, awaitDeletion
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -119,12 +122,26 @@ extension GateProtocol {
         case .layerIndex(let layer): out = header(.layerIndex, number, layer)
         case .layerHeaders(let layer): out = header(.layerHeaders, number, layer)
         case .offerLayer(let layer): out = header(.offerLayer, number, layer)
-        case .openLayers(let manifest, let chain):
-            out = header(.openLayers, number, manifest)
+        case .openPull(let manifest): out = header(.openPull, number, manifest)
+        case .keepImages: out = header(.keepImages, number)
+        case .findLayer(let manifest, let chain):
+            out = header(.findLayer, number, manifest)
             out.digest(chain)
-        case .openChain(let chain, let mount):
-            out = header(.openChain, number, chain)
-            out.integer(UInt32(mount ? 1 : 0))
+        case .addLayer(let layer):
+            out = header(.addLayer, number, layer.manifest)
+            out.digest(layer.chain)
+            out.integer(layer.id)
+            out.integer(UInt32(layer.isRestored ? 1 : 0))
+            out.snapshots(layer.below)
+        case .mountLayers(let ids):
+            out = header(.mountLayers, number)
+            out.snapshots(ids)
+        case .mapLayers(let id, let lowers, let namespace):
+            out = header(.mapLayers, number)
+            out.integer(id)
+            out.snapshots(lowers)
+            for mapping in [namespace.users, namespace.groups] { out.mapping(mapping) }
+        case .awaitDeletion: out = header(.awaitDeletion, number)
         case .openNamed(let manifest, let mount, let names):
             out = header(.openNamed, number, manifest)
             out.integer(UInt32(mount ? 1 : 0))
@@ -185,8 +202,21 @@ extension GateProtocol {
         case .layerIndex: request = .layerIndex(try reader.sha256())
         case .layerHeaders: request = .layerHeaders(try reader.sha256())
         case .offerLayer: request = .offerLayer(try reader.sha256())
-        case .openLayers: request = .openLayers(manifest: try reader.sha256(), chain: try reader.sha256())
-        case .openChain: request = .openChain(try reader.sha256(), mount: try reader.flag("mount"))
+        case .openPull: request = .openPull(manifest: try reader.sha256())
+        case .keepImages: request = .keepImages
+        case .findLayer: request = .findLayer(manifest: try reader.sha256(), chain: try reader.sha256())
+        case .addLayer:
+            let (manifest, chain): (Digest, Digest) = (try reader.sha256(), try reader.sha256())
+            request = .addLayer(
+                SnapshotLayer(
+                    id: try reader.u64(), chain: chain, manifest: manifest, isRestored: try reader.flag("restored"),
+                    below: try reader.snapshots()))
+        case .mountLayers: request = .mountLayers(try reader.snapshots())
+        case .mapLayers:
+            request = .mapLayers(
+                id: try reader.u64(), lowers: try reader.snapshots(),
+                namespace: .init(users: try reader.mapping(), groups: try reader.mapping()))
+        case .awaitDeletion: request = .awaitDeletion
         case .openNamed:
             request = .openNamed(
                 manifest: try reader.sha256(), mount: try reader.flag("mount"),

@@ -18,6 +18,11 @@ extension ByteWriter {
         }
     }
 
+    mutating func snapshots(_ ids: [UInt64]) {
+        integer(UInt32(ids.count))
+        for id in ids { integer(id) }
+    }
+
     mutating func mapping(_ value: IDMapping) {
         integer(UInt32(value.ranges.count))
         for range in value.ranges { for number in [range.inside, range.outside, range.count] { integer(number) } }
@@ -70,6 +75,14 @@ extension ByteReader {
         var names: [Digest] = []
         for _ in 0..<count { names.append(try sha256()) }
         return names
+    }
+
+    mutating func snapshots() throws(GateProtocol.Malformed) -> [UInt64] {
+        let count: UInt32 = try u32()
+        guard count <= GateProtocol.maxStackedSnapshots else { throw .badValue(field: "snapshot count") }
+        var ids: [UInt64] = []
+        for _ in 0..<count { ids.append(try u64()) }
+        return ids
     }
 
     mutating func flag(_ field: String) throws(GateProtocol.Malformed) -> Bool {

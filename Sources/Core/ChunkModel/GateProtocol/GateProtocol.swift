@@ -20,8 +20,10 @@ package enum GateProtocol {
     package static let maxListedBlocked = 1024
     /// Maximum number of chain IDs in one `checkChain` frame: the layers of the largest native image.
     package static let maxNativeLayers: Int = 1 + 2 * Limits.maxBlobsPerImage
+    /// Maximum number of snapshots that one request stacks: the ancestors that chunksnap allows.
+    package static let maxStackedSnapshots: Int = 1024
     /// Revision of the requests that chunksnap makes. It is raised when chunksnap needs a new feature of the gate.
-    package static let snapshotterRevision: UInt32 = 4
+    package static let snapshotterRevision: UInt32 = 5
     /// The request number of `hello` from which chunkd accepts images with `Limits.maxFilesPerModel` blobs.
     package static let modelsRevision: UInt32 = 2
     /// The slot number of a fill that used no slot (`copy`).
@@ -98,6 +100,7 @@ package enum GateProtocol {
     /// One image that the gate has on disk.
     package struct ImageInfo: Equatable, Sendable {
         package var manifest: Digest
+        /// Whether it is mounted as a whole, or provides layers for containers.
         package var mounted: Bool
         /// Whether the group was lost while this image was mounted and partly filled; see docs/operate/troubleshooting.md.
         package var tainted: Bool
@@ -114,6 +117,25 @@ package enum GateProtocol {
             self.bootstrapSize = bootstrapSize
             self.path = path
             self.blobs = blobs
+        }
+
+        /// Whether the image is only here for containers. `blobs` are then the layers that they need of it.
+        package var isPartial: Bool { bootstrapSize == 0 }
+    }
+
+    /// A layer of an OCI image as a snapshot of containerd.
+    package struct SnapshotLayer: Equatable, Sendable {
+        package var id: UInt64
+        package var chain: Digest
+        /// The image that it came with.
+        package var manifest: Digest
+        /// Whether containerd has the snapshot already. Any image may then provide the layer, and it is not mounted.
+        package var isRestored: Bool
+        /// Its ancestors, nearest first.
+        package var below: [UInt64]
+
+        package init(id: UInt64, chain: Digest, manifest: Digest, isRestored: Bool, below: [UInt64]) {
+            (self.id, self.chain, self.manifest, self.isRestored, self.below) = (id, chain, manifest, isRestored, below)
         }
     }
 
@@ -196,6 +218,8 @@ package enum GateProtocol {
         case kernelDefect = 46
         /// Images that an earlier chunkgate mounted as file-backed EROFS, on a kernel where that is unsafe.
         case unsafeMounts = 47
+        /// Bytes that chunkgate has freed because containerd removed snapshots.
+        case releasedBytes = 48
     }
 
     /// The way by which reads come to the gate.
@@ -276,12 +300,22 @@ package enum GateProtocol {
         /// Remove layers that no image names. Its descriptor lists those that chunkd counts on. → `reply` with the bytes
         /// freed
         case removeLayers
-        /// Mount an ordinary image that begins with the layers that a chain ID names, for containerd. → `reply`, value = the
-        /// number of its other layers; ENOENT when there is no such image
-        case openLayers(manifest: Digest, chain: Digest)
-        /// Open an ordinary image whose layers are exactly those that the chain ID names, whatever its manifest, and mount
-        /// it for containerd if `mount` is true. → `image`, or `reply` with ENOENT
-        case openChain(Digest, mount: Bool)
+        /// Provide layers of an OCI image for containers. The descriptors are its manifest, its config and a list of those
+        /// layers. → `image`, or `reply`; ENOENT names a layer that is missing
+        case openPull(manifest: Digest)
+        /// Keep the images in the descriptor's list when containerd removes them. → `reply`
+        case keepImages
+        /// Whether an image provides the layer with this chain ID. Its layers then stay for the pull. → `reply`, or ENOENT
+        case findLayer(manifest: Digest, chain: Digest)
+        /// Make the file system of a layer. → `reply`; ENOENT when the layer, or one below it, is missing
+        case addLayer(SnapshotLayer)
+        /// Mount the layers of these snapshots. → `reply`, value = the number of incomplete ones; ENOENT when one has to be
+        /// added again
+        case mountLayers([UInt64])
+        /// Show the lower directories of snapshot `id` with the owners of a user namespace, for a short time. → `reply`
+        case mapLayers(id: UInt64, lowers: [UInt64], namespace: UserNamespace)
+        /// → `reply`, when the snapshots that were removed before are deleted
+        case awaitDeletion
         /// Check that these chain IDs, lowest first, follow from the content of a native image. → `reply`, value = the
         /// number of its further layers; EINVAL when they do not, ENOENT when there is no such image
         case checkChain(manifest: Digest, chains: [Digest])

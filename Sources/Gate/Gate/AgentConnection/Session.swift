@@ -178,7 +178,7 @@ struct AgentServer: Sendable {
             if number.number != 0 { outbox.send(refusal.map { .refused(EINVAL, $0) } ?? .done(), number: number) }
         case .hello: return false
         case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
-            .bootstrapFile:
+            .bootstrapFile, .openPull, .keepImages:
             let isQueued = gate.admin.add { [gate, maxBlobs = session.maxBlobs] in
                 if let refusal = gate.containerImages.refusal(of: request) {
                     gate.outbox.send(refusal, number: number)
@@ -192,8 +192,8 @@ struct AgentServer: Sendable {
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }
-        case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .openLayers, .openChain,
-            .checkChain:
+        case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain, .findLayer,
+            .addLayer, .mountLayers, .mapLayers, .awaitDeletion:
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.
             outbox.send(.refused(EPERM, "only chunksnap may request snapshots of containers"), number: number)

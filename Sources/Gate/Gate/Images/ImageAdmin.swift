@@ -12,6 +12,8 @@ final class ImageAdmin: Sendable {
     let remover: ImageRemover
     let verification: Verification
     let opener: ImageOpener
+    let reports: ImageReports
+    let pulls: Pulls
     private let outbox: Outbox
     private let log: GateLog
     /// Held while images are changed. The value is true once this process is about to end.
@@ -26,6 +28,8 @@ final class ImageAdmin: Sendable {
             store: store, blobs: blobs, mounts: mounts, engine: engine, keeper: context.keeper, syncer: syncer, log: log
         )
         opener = ImageOpener(store: store, blobs: blobs, mounts: mounts, remover: remover, log: log)
+        reports = ImageReports(store: store, blobs: blobs, mounts: mounts, taints: taints, log: log)
+        pulls = Pulls(opener: opener, reports: reports, counters: context.counters, outbox: outbox)
         verification = Verification(
             store: store, blobs: blobs, mounts: mounts, taints: taints, counters: context.counters, outbox: outbox,
             syncer: syncer, log: log)
@@ -43,19 +47,28 @@ final class ImageAdmin: Sendable {
         do throws(StoreError) {
             switch request {
             case .openImage(let digest, let mount, let blobCount):
+                if !mount, files.isEmpty, let partial = reports.info(ofPull: digest) {
+                    return outbox.send(.image(partial), number: number)
+                }
                 let image = try opener.open(digest, files, blobCount: Int(blobCount), mount: mount)
-                outbox.send(.image(try info(image)), number: number)
+                outbox.send(.image(try reports.info(image)), number: number)
             case .openNamed(let digest, let mount, let names):
                 let image = try opener.open(digest, files, blobCount: names.count, names: names, mount: mount)
-                outbox.send(.image(try info(image)), number: number)
+                outbox.send(.image(try reports.info(image)), number: number)
             case .openOrdinary(let digest, let mount):
-                outbox.send(.image(try info(try opener.openOrdinary(digest, files, mount: mount))), number: number)
+                let image = try opener.openOrdinary(digest, files, mount: mount)
+                outbox.send(.image(try reports.info(image)), number: number)
+            case .openPull(let digest):
+                try pulls.open(digest, files)
+                outbox.send(.image(reports.state(of: digest)), number: number)
+            case .keepImages:
+                store.kept.replace(with: try StoreFiles.digests(in: files.first))
+                outbox.send(.done(), number: number)
             case .closeImage(let digest):
                 try mounts.unmount(digest)
                 outbox.send(.done(), number: number)
             case .list:
-                let table: MountTable = try MountTable(store.directory)
-                for digest in try store.directory.imageDigests() { reportIfGood(digest, table, number, maxBlobs) }
+                try reports.each { if $0.blobs.count <= maxBlobs { outbox.send(.image($0), number: number) } }
                 outbox.send(.end, number: number)
             case .verify(let handle, let first, let count):
                 outbox.send(try verification.verify(handle, first: Int(first), count: Int(count)), number: number)
@@ -64,14 +77,18 @@ final class ImageAdmin: Sendable {
             case .removeLayers:
                 outbox.send(.done(try remover.removeLayers(but: files.first)), number: number)
             case .bootstrapFile(let digest):
-                let file = try store.records.bootstrap(of: digest)
+                let file = try store.records.bootstrap(of: try fileSystem(ofLayer: digest) ?? digest)
                 outbox.send(.done(), number: number, file: file)
             default: break
             }
         } catch {
             // A garbage collection asks to remove many images that are in use, and chunkd asks whether an image is here.
             // These refusals are normal, so they are not logged.
-            let isQuestion = if case .openNamed = request { files.isEmpty && error.code == .notFound } else { false }
+            let isQuestion: Bool =
+                switch request {
+                case .openNamed, .openImage, .removeImage: files.isEmpty && error.code == .notFound
+                default: false
+                }
             if error.code != .busy, !isQuestion {
                 log.log(.warning, "request refused", ["error": "\(error)", "code": error.code.rawValue])
             }
@@ -79,32 +96,9 @@ final class ImageAdmin: Sendable {
         }
     }
 
-    private func reportIfGood(_ digest: Digest, _ table: MountTable, _ number: Caller, _ maxBlobs: Int) {
-        do throws(StoreError) {
-            let image: StoredImage = try blobs.load(digest)
-            if image.blobs.count <= maxBlobs { outbox.send(.image(info(image, in: table)), number: number) }
-        } catch {
-            // One bad image never hides the others (invariant I5).
-            log.log(.warning, "image skipped", ["image": "\(digest)", "error": "\(error)"])
-        }
-    }
-
-    /// The description of an image for chunkd.
-    func info(_ image: StoredImage) throws(StoreError) -> GateProtocol.ImageInfo {
-        info(image, in: try MountTable(store.directory))
-    }
-
-    private func info(_ image: StoredImage, in table: MountTable) -> GateProtocol.ImageInfo {
-        .init(
-            manifest: image.digest, mounted: table.isMounted(image.digest),
-            tainted: taints.contains(image.digest) || store.trust.falseLayer(among: image.layers) != nil,
-            bootstrapSize: image.bootstrapSize, path: image.mountPath,
-            blobs: image.blobs.map { blob in
-                .init(
-                    handle: blobs.open(blob).handle, digest: blob.key.blob, rawSize: blob.boundaries.rawSize,
-                    chunkCount: UInt32(blob.boundaries.count), residentCount: UInt32(blob.resident.count),
-                    residentBytes: blob.residentBytes, graduated: blob.isGraduated)
-            })
+    /// A file system that shows only this layer; nil if there is none.
+    private func fileSystem(ofLayer archive: Digest) throws(StoreError) -> Digest? {
+        try store.index.read { table in table.byLayer[archive]?.first { table.parts[$0]?.chain != nil } }
     }
 
     /// Removes the leftovers of earlier stops, power cuts and failed pulls.

@@ -26,7 +26,7 @@ final class ImageMounts: Sendable {
 
     private func users() throws(StoreError) -> ImageUsers {
         try attempt("find the users of images") { () throws(SystemError) in
-            try ImageUsers.find(images: store.directory.root + "/images")
+            try ImageUsers.find(in: store.directory)
         }
     }
 
@@ -39,9 +39,15 @@ final class ImageMounts: Sendable {
         return users[digest]
     }
 
+    func isMounted(_ digest: Digest) throws(StoreError) -> Bool {
+        guard Mount.isMountPoint(store.directory.mountPoint(digest)) else { return false }
+        if store.chain(of: digest) != nil { return true }
+        return try MountTable(store.directory).isMounted(digest)
+    }
+
     func mount(_ image: StoredImage) throws(StoreError) {
         try store.trust.refuseFalseLayers(among: image.layers)
-        if try MountTable(store.directory).isMounted(image.digest) { return }
+        if try isMounted(image.digest) { return }
         let open = image.blobs.map(blobs.open)
         if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(settle) }
         try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
@@ -55,11 +61,11 @@ final class ImageMounts: Sendable {
             do throws(StoreError) { try prove(image, bootstrap, isNew: true) } catch {
                 try? unmountFiles(of: image.digest, lazily: true)  // only the refusal is reported
                 counters.add(.unguardedMounts)
-                log.log(.error, "mount refused", ["image": "\(image.digest)", "error": "\(error)"])
+                log.log(.error, "mount refused", ["image": "\(store.name(of: image.digest))", "error": "\(error)"])
                 throw error
             }
         }
-        log.log(.info, "mounted", ["image": "\(image.digest)", "path": image.mountPath])
+        log.log(.info, "mounted", ["image": "\(store.name(of: image.digest))", "path": image.mountPath])
     }
 
     /// A model that was downloaded just now can be read directly only after its sync and its proof. That of a file reads
@@ -79,37 +85,60 @@ final class ImageMounts: Sendable {
             hasEvents: engine.needsMarks && (isNew || !hasLoops), isOnLoopDevices: hasLoops)
     }
 
+    /// Only for engines without FUSE, since it inspects the mount.
     private func isOnLoopDevices(_ digest: Digest) -> Bool {
-        (try? MountTable(store.directory))?[digest].contains(where: \.isOnLoopDevice) ?? false
+        let loopMajor: UInt64 = 7
+        guard let root = try? FileIdentity(path: store.directory.mountPoint(digest)) else { return false }
+        return root.device >> 8 & 0xFFF == loopMajor
     }
 
     /// Throws while a file system may read the files of an image (law 7).
     func requireUnused(_ digest: Digest) throws(StoreError) {
-        if try MountTable(store.directory).isMounted(digest) {
+        if try isMounted(digest) {
             throw StoreError(.busy, "image \(digest) is mounted: unmount it first", errno: EBUSY)
         }
-        if store.live.isAlive(digest) { throw Self.inUse(digest, try user(of: digest) ?? Self.unnamedUse) }
+        if store.live.isAlive(digest) { throw inUse(digest, try user(of: digest) ?? Self.unnamedUse) }
     }
 
-    private static func inUse(_ image: Digest, _ user: String) -> StoreError {
-        StoreError(.busy, "image \(image) is in use: \(user)", errno: EBUSY)
+    private func inUse(_ image: Digest, _ user: String) -> StoreError {
+        StoreError(.busy, "image \(store.name(of: image)) is in use: \(user)", errno: EBUSY)
     }
 
     /// Unmounts an image unless it is in use elsewhere. An image that does not load any more is unmounted as well.
     func unmount(_ digest: Digest) throws(StoreError) {
-        guard try MountTable(store.directory).isMounted(digest) else { return }
-        if let user = try user(of: digest) { throw Self.inUse(digest, user) }
+        guard try isMounted(digest) else { return }
+        if let user = try user(of: digest) { throw inUse(digest, user) }
         try detach(digest)
         log.log(.info, "unmounted", ["image": "\(digest)"])
         unmarkUnused(digest)
+    }
+
+    /// Unmounts a layer without a search for its users: an overlay keeps the file system, and loses nothing. Throws while
+    /// reads wait for its data, since they may be such a user's.
+    func unmountLayer(_ digest: Digest) throws(StoreError) {
+        guard try isMounted(digest) else { return }
+        for open in ((try? blobs.load(digest))?.blobs ?? []).map(blobs.open)
+        where open.shard.outstanding.contains(where: { $0.blob == open.handle }) {
+            throw inUse(digest, "reads are waiting for its data")
+        }
+        let target: String = store.directory.mountPoint(digest)
+        try attempt("unmount \(target)") { () throws(SystemError) in
+            try Thread.aside { () throws(SystemError) in try Mount.unmount(target) }
+        }
+        unmarkUnused(digest)
+    }
+
+    /// Waits briefly for the end of a file system that was just unmounted. The kernel releases loop devices afterwards.
+    func awaitEnd(of digest: Digest) {
+        let end: Monotonic = .now.adding(milliseconds: 500)
+        while store.live.isAlive(digest), Monotonic.now < end { usleep(2000) }
     }
 
     /// Removes the marks of blobs that no file system needs any more. Otherwise a backup that reads their files would
     /// make chunkd fetch all absent chunks. The next mount sets the marks again.
     private func unmarkUnused(_ digest: Digest) {
         do throws(StoreError) {
-            guard let used = try store.live.blobsInUse() else { return }
-            for blob in try blobs.load(digest).blobs where !used.contains(blob.key) {
+            for blob in try blobs.load(digest).blobs where try !store.live.isInUse(blob.key) {
                 do throws(SystemError) { try engine.unmark(blob.data, in: blobs.open(blob).shard) } catch {
                     throw StoreError(error, "unmark blob \(blob.key.blob)")
                 }
@@ -135,11 +164,7 @@ final class ImageMounts: Sendable {
     /// left alone, and wait for their deadline.
     private func failReadsAhead(of digest: Digest) {
         do throws(StoreError) {
-            var shared: Set<ResidencyMap.Key> = []
-            for other in try store.live.all() where other != digest {
-                shared.formUnion(try blobs.load(other).blobs.map(\.key))
-            }
-            for blob in try blobs.load(digest).blobs where !shared.contains(blob.key) {
+            for blob in try blobs.load(digest).blobs where try !store.live.isInUse(blob.key, besides: digest) {
                 let open = blobs.open(blob)
                 open.shard.failAll(of: open)
             }
@@ -166,7 +191,7 @@ final class ImageMounts: Sendable {
         do throws(SystemError) {
             try unmountFiles(of: digest, lazily: true)
             counters.add(.lostMounts)
-            log.log(.warning, "image mounted again: restart its containers", ["image": "\(digest)"])
+            log.log(.warning, "image mounted again: restart its containers", ["image": "\(store.name(of: digest))"])
             mountAgain(digest)
         } catch { log.log(.error, "cannot remove a dead mount", ["image": "\(digest)", "error": "\(error)"]) }
     }
@@ -181,7 +206,7 @@ final class ImageMounts: Sendable {
         let guarded = Set(onDisk + mounted).filter { !isComplete($0, table) }
         let users = try users()
         for digest in guarded.sorted() {
-            if let user = users[digest] { throw Self.inUse(digest, user) }
+            if let user = users[digest] { throw inUse(digest, user) }
         }
         var unmounted: [Digest] = []
         do throws(StoreError) {
@@ -195,7 +220,7 @@ final class ImageMounts: Sendable {
             // Some uses are in no mount table: open files on a mount that is gone, and mount namespaces without a
             // process.
             for digest in guarded.sorted() where store.live.isAlive(digest) {
-                throw Self.inUse(digest, Self.unnamedUse)
+                throw inUse(digest, Self.unnamedUse)
             }
         } catch {
             for digest in unmounted { mountAgain(digest) }

@@ -3,6 +3,7 @@ import Glibc
 import ImageFormat
 import Integrity
 import LinuxSystem
+import Synchronization
 
 /// Opens images for chunkd, and adds those that are missing or damaged. The caller holds `ImageAdmin.turn`.
 ///
@@ -46,7 +47,7 @@ struct ImageOpener {
             throw StoreError(
                 .manifestMismatch, "a file that is not a sealed memory file was passed", errno: EINVAL)
         }
-        try blobs.requireRoom(for: files[2...], besides: try store.directory.imageDigests().count)
+        try blobs.requireRoom(for: files[2...], besides: try store.imageCount())
         _ = try store.images.add(
             digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names,
             validate: Self.validate)
@@ -75,10 +76,10 @@ struct ImageOpener {
         guard model != nil || OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
             throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
         }
-        try blobs.requireRoom(for: [], besides: try store.directory.imageDigests().count)
+        try blobs.requireRoom(for: [], besides: try store.imageCount())
         try checkKinds(of: layers, files: model?.contents ?? [], in: digest)
         let bootstrap: [UInt8]
-        do throws(StoreError) { bootstrap = try self.bootstrap(of: layers, model, uuid: digest) } catch {
+        do throws(StoreError) { bootstrap = try Bootstraps(store: store).merged(layers, model, of: digest) } catch {
             let vouched = archives.filter(store.trust.isVouched)
             guard error.errno == EINVAL, !vouched.isEmpty else { throw error }
             // These layers would be in the way of a right index.
@@ -91,6 +92,19 @@ struct ImageOpener {
         _ = try store.images.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)
         remover.newLayers.forget(where: Set(archives).contains)
         return try openKnown(digest, mount: mount)
+    }
+
+    /// The layers of an OCI image for containers, from its manifest and config. Those in `wanted` must be here.
+    func layers(ofPull digest: Digest, _ files: [File], wanted: Set<Digest>) throws(StoreError) -> [PullTable.Layer] {
+        let manifest: [UInt8] = try Self.document(files[0], expecting: digest, "manifest")
+        let (_, archives, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
+        // Anyone can compute the layer IDs of a model, and list them in a container image.
+        guard model == nil else { throw StoreError(.invalidLayer, "image \(digest) is a model", errno: EINVAL) }
+        try checkKinds(of: try archives.filter(wanted.contains).map(store.layers.layer), files: [], in: digest)
+        if store.pulls.table.withLock({ $0[digest] == nil }) {
+            try blobs.requireRoom(for: [], besides: try store.imageCount())
+        }
+        return zip(ChainID.all(of: archives), archives).map(PullTable.Layer.init)
     }
 
     /// The config for an image's record, its layers, and its files if it is a model.
@@ -130,37 +144,5 @@ struct ImageOpener {
         }
         try requireDigest(SHA256.hash(bytes), digest, of: "a \(what)")
         return bytes
-    }
-
-    /// The metadata of the layers' merged tree. Mounts of one image are one volume to overlayfs.
-    private func bootstrap(of layers: [OrdinaryParts.Layer], _ model: FileList?, uuid: Digest) throws(StoreError)
-        -> [UInt8]
-    {
-        let keys = OrdinaryParts.blobs(of: layers)
-        var tree = LayerTree()
-        var numbers: [Digest: UInt16] = [:]
-        for (slot, key) in keys.enumerated() { numbers[key.blob] = UInt16(slot + 1) }
-        for layer in layers.prefix(model?.archives.count ?? layers.count) {
-            tree.begin(device: numbers[layer.archive] ?? 0)
-            try store.directory.layer(layer.archive).eachEntry { entry throws(LayerError) in try tree.apply(entry) }
-        }
-        var devices: [BootstrapWriter.Device] = []
-        for key in keys {
-            let blob = try store.blobs.blob(key)
-            try store.trust.refuseFalseLayers(among: [blob])
-            devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
-        }
-        do {
-            if let model { try tree.add(model.files) { numbers[$0.layerID] ?? 0 } }
-            // overlayfs stores inode numbers of its lower volume in upper directories. Earlier releases numbered the
-            // inodes differently, so this must be another volume than theirs.
-            var id = Array(SHA256.hash(Array("chunkd volume 2\0".utf8) + uuid.rawBytes).rawBytes.prefix(16))
-            // Version 8 (RFC 9562 section 5.8): a format of our own.
-            id[6] = id[6] & 0x0F | 0x80
-            id[8] = id[8] & 0x3F | 0x80
-            let image = try BootstrapWriter.write(tree.fileTree(), devices: devices, uuid: id)
-            try image.withUnsafeBytes { _ = try BootstrapValidator.validate($0, devices: devices.map(\.size)) }
-            return image
-        } catch { throw StoreError(.invalidBootstrap, "image \(uuid): \(error)", errno: EINVAL) }
     }
 }

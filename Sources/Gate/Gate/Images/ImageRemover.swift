@@ -16,22 +16,32 @@ struct ImageRemover {
 
     func remove(_ digest: Digest) throws(StoreError) -> UInt64 {
         try mounts.requireUnused(digest)
-        let bytes = try store.images.remove(digest) + removeUnneeded()
-        log.log(.info, "removed", ["image": "\(digest)", "bytes": "\(bytes)"])
+        let parts: ImageIndex.Parts? = try store.index.read { $0.parts[digest] }
+        let name: Digest = store.name(of: digest)
+        let bytes = try store.images.remove(digest) + (parts.map(removeUnneeded) ?? removeUnneeded())
+        log.log(.info, parts?.chain == nil ? "removed" : "layer removed", ["image": "\(name)", "bytes": "\(bytes)"])
         return bytes
     }
 
     /// Removes the layers of failed pulls, and returns the bytes freed. `list` has a line for each layer that stays.
     func removeLayers(but list: File?) throws(StoreError) -> UInt64 {
-        guard let bytes = try? list?.contents(limit: Limits.maxManifestSize) else {
-            throw StoreError(.limit, "the list of layers is missing or too long", errno: EINVAL)
-        }
-        let kept = Set(
-            bytes.split(separator: 0x0A, maxSplits: 1 << 16).compactMap {
-                Digest(hex: String(decoding: $0, as: UTF8.self))
-            })
+        let kept: Set<Digest> = try StoreFiles.digests(in: list)
         newLayers.forget { !kept.contains($0) }
         return removeUnneeded()
+    }
+
+    private var spared: Set<Digest> {
+        newLayers.spared(at: .now).union(store.pulls.table.withLock { $0.pendingLayers })
+    }
+
+    /// Removes those of these blobs and layers that no image names. Returns the bytes freed.
+    func removeUnneeded(among parts: ImageIndex.Parts) -> UInt64 {
+        // A torn image would keep all blobs.
+        guard (try? store.index.read(\.unreadable.isEmpty)) == true else { return removeUnneeded() }
+        do throws(StoreError) { return try release(try store.removeUnnamed(parts, kept: spared)) } catch {
+            log.log(.warning, "blobs stay until the next removal", ["error": "\(error)"])
+            return 0
+        }
     }
 
     /// Removes blobs that no image names, including those that earlier stops have left, and images that a power cut
@@ -41,37 +51,51 @@ struct ImageRemover {
             for (digest, reason) in try store.removeTornImages() {
                 log.log(.warning, "partly written image removed", ["image": "\(digest)", "reason": reason])
             }
-            return try removeUnnamedBlobs()
+            return try release(try store.removeUnnamedBlobs(kept: spared))
         } catch {
             log.log(.warning, "blobs stay until the next removal", ["error": "\(error)"])
             return 0
         }
     }
 
-    private func removeUnnamedBlobs() throws(StoreError) -> UInt64 {
-        let (removed, bytes) = try store.removeUnnamedBlobs(kept: newLayers.spared(at: .now))
-        for blob in removed { try release(blob) }
+    private func release(_ removal: (blobs: [RemovedBlob], bytes: UInt64)) throws(StoreError) -> UInt64 {
+        for blob in removal.blobs {
+            // chunkd and systemd may close their descriptors much later, and the space is needed now.
+            if try release(blob) { try? blob.open?.data.truncate(to: 0) }
+        }
         // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
-        for open in blobs.all where open.blob.isVouched && !store.trust.isVouched(blob: open.blob.key) {
+        for open in blobs.all where open.blob.isVouched && !hasLayer(open.blob.key) {
             open.blob.noteProven()
             if open.blob.isGraduated { syncer.graduate(open) }
         }
-        return bytes
+        return removal.bytes
+    }
+
+    private func hasLayer(_ key: ResidencyMap.Key) -> Bool {
+        let name: String = StoreDirectory.name(key)
+        // Most incomplete blobs are those of an image's own layers, which the index knows without the disk.
+        let isNamed: Bool? = try? store.index.read { table in
+            table.byLayer[key.blob]?.first.flatMap { table.parts[$0] }?.blobs.contains(name) == true
+        }
+        return isNamed == true || store.trust.isVouched(blob: key)
     }
 
     /// Closes files that were removed or replaced on disk, so that the next try opens the files that are there.
     func forgetMisplaced() {
-        do throws(StoreError) { for blob in try store.blobs.forgetMisplaced() { try release(blob) } } catch {
+        do throws(StoreError) { for blob in try store.blobs.forgetMisplaced() { _ = try release(blob) } } catch {
             log.log(.warning, "files that were replaced stay open until the next worker", ["error": "\(error)"])
         }
     }
 
-    private func release(_ blob: RemovedBlob) throws(StoreError) {
+    /// Returns whether the blob was served, and so has lost its mark.
+    private func release(_ blob: RemovedBlob) throws(StoreError) -> Bool {
+        let served: OpenBlob? = blob.open.flatMap(blobs.close)
         do throws(SystemError) {
-            if let open = blob.open, let served = blobs.close(open) { try engine.unmark(open.data, in: served.shard) }
-            // The file's disk space and its mark go when the last descriptor is closed.
+            if let served { try engine.unmark(served.blob.data, in: served.shard) }
+            // The file's mark goes when the last descriptor is closed.
             for name in blob.keptNames { try keeper.drop(name) }
         } catch { throw StoreError(error, "release a removed blob") }
+        return served != nil
     }
 }
 

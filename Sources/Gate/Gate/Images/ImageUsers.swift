@@ -34,6 +34,7 @@ struct ImageUsers {
     /// The gate's own mounts by the hexadecimal digest, with their place in the file system that carries them.
     private var own: [String: Seat] = [:]
     private let images: String
+    private let links: LayerLinks
 
     /// A mount's place: the peer groups of the mount it stands on, and its path in that file system.
     private struct Seat {
@@ -44,9 +45,9 @@ struct ImageUsers {
     /// Images of other gates on this kernel: their directories, and the superblocks of their mounts.
     private var others: (directories: Set<String>, superblocks: Set<String>) = ([], [])
 
-    /// Looks through the mount tables of all processes. `images` is the directory that the gate mounts images beneath.
-    static func find(images: String) throws(SystemError) -> ImageUsers {
-        var found = ImageUsers(images: images)
+    /// Looks through the mount tables of all processes.
+    static func find(in directory: StoreDirectory) throws(SystemError) -> ImageUsers {
+        var found = ImageUsers(directory)
         let table = try readProcFile("/proc/self/mountinfo")
         found.findOwn(table)
         var sights = found.look(through: table, of: nil)
@@ -66,7 +67,7 @@ struct ImageUsers {
         return found
     }
 
-    private init(images: String) { self.images = images }
+    private init(_ directory: StoreDirectory) { (images, links) = (directory.root + "/images", LayerLinks(directory)) }
 
     /// The use of the image; nil when no mount beside the gate's own shows it.
     subscript(image: Digest) -> String? { users[image.hex]?.text }
@@ -122,6 +123,12 @@ struct ImageUsers {
                         image: hex, directory: directory, superblock: entry.device,
                         place: "mounted at \(entry.mountPoint)", mount: entry, pid: pid))
             case "overlay":
+                for hex in links.snapshots(below: entry).compactMap({ links.image(of: $0)?.hex }) {
+                    sights.append(
+                        Sight(
+                            image: hex, directory: "\(images)/\(hex)",
+                            place: "below the container file system at \(entry.mountPoint)", mount: entry, pid: pid))
+                }
                 for path in entry.superOptions.split(whereSeparator: { ":,=".contains($0) }) {
                     guard let (hex, directory) = Self.image(at: String(path), file: "mnt") else { continue }
                     sights.append(

@@ -42,7 +42,8 @@ final class Taints: Sendable {
     func set(_ image: Digest, _ reason: String) {
         counters.add(.integrityGaps)
         log.log(
-            .error, "integrity gap: \(reason). Restart the image's containers, then unmount it", ["image": "\(image)"])
+            .error, "integrity gap: \(reason). Restart the image's containers, then unmount it",
+            ["image": "\(store.name(of: image))"])
         images.withLock { _ = $0.insert(image) }
         do throws(SystemError) {
             try Directory.replaceFile(

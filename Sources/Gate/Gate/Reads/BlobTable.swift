@@ -6,7 +6,8 @@ import Synchronization
 /// The blobs that the gate serves, by handle and by key. Thread-safe.
 final class BlobTable: Sendable {
     private struct State {
-        var byHandle: [OpenBlob?] = []
+        var byHandle: [UInt32: OpenBlob] = [:]
+        var nextHandle: UInt32 = 0
         var byKey: [ResidencyMap.Key: OpenBlob] = [:]
     }
 
@@ -45,11 +46,10 @@ final class BlobTable: Sendable {
     }
 
     subscript(handle: UInt32) -> OpenBlob? {
-        state.withLock { Int(handle) < $0.byHandle.count ? $0.byHandle[Int(handle)] : nil }
+        state.withLock { $0.byHandle[handle] }
     }
 
-    /// All open blobs, in handle order.
-    var all: [OpenBlob] { state.withLock { $0.byHandle.compactMap { $0 } } }
+    var all: [OpenBlob] { state.withLock { Array($0.byHandle.values) } }
 
     /// Refuses a new image when its chunk indexes would make this process hold too much. ENOSPC makes chunkd remove
     /// unused images.
@@ -80,8 +80,9 @@ final class BlobTable: Sendable {
     func open(_ blob: Blob) -> OpenBlob {
         state.withLock { state in
             if let open = state.byKey[blob.key] { return open }
-            let open = OpenBlob(handle: UInt32(state.byHandle.count), blob: blob, engine: engine, trimmer: trimmer)
-            state.byHandle.append(open)
+            let open = OpenBlob(handle: state.nextHandle, blob: blob, engine: engine, trimmer: trimmer)
+            state.nextHandle += 1
+            state.byHandle[open.handle] = open
             state.byKey[blob.key] = open
             engine.serve(open)
             return open
@@ -92,7 +93,7 @@ final class BlobTable: Sendable {
     func close(_ blob: Blob) -> OpenBlob? {
         state.withLock { state in
             guard let open = state.byKey.removeValue(forKey: blob.key) else { return nil }
-            state.byHandle[Int(open.handle)] = nil
+            state.byHandle[open.handle] = nil
             engine.forget(open)
             return open
         }

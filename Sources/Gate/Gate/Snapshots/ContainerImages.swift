@@ -4,84 +4,77 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// The images that are mounted for containerd because chunksnap asked for it. chunkd may not unmount them: between the
-/// answer to containerd and containerd's own mount, nothing else shows that they are needed. All calls except
-/// `forgetAll` come on the admin thread.
+/// Carries out chunksnap's requests for images and layers, and keeps chunkd from taking them away: between the answer
+/// to containerd and containerd's own mount, nothing else shows that they are needed. All calls except `forgetAll` come on
+/// the admin thread.
 final class ContainerImages: Sendable {
     private let images: ImageAdmin
+    private let layers: SnapshotLayers
     /// Sends to chunkd, which has to know the mounted images, or it would not fetch for their readers.
     private let outbox: Outbox
+    private let counters: GateCounters
     private let log: GateLog
+    /// The native images that are mounted for containerd.
     private let held = Mutex<Set<Digest>>([])
-    /// Chain IDs by image. containerd asks for the size of every snapshot again and again.
-    private let chains = Mutex<[Digest: [Digest]]>([:])
-    /// Limit of images in `chains`: as many as the gate takes in.
-    private static let maxChains = 4096
 
-    init(images: ImageAdmin, outbox: Outbox, log: GateLog) {
-        (self.images, self.outbox, self.log) = (images, outbox, log)
+    init(images: ImageAdmin, layers: SnapshotLayers, outbox: Outbox, counters: GateCounters, log: GateLog) {
+        (self.images, self.layers, self.outbox, self.counters, self.log) = (images, layers, outbox, counters, log)
     }
 
-    /// Forgets all images. A chunksnap that has just connected names again those that it needs.
+    /// Forgets all native images. A chunksnap that has just connected names again those that it needs.
     func forgetAll() { held.withLock { $0 = [] } }
 
     /// The refusal of a request of chunkd; nil when the request may be carried out.
     func refusal(of request: GateProtocol.Request) -> GateProtocol.Event? {
-        guard case .closeImage(let digest) = request, held.withLock({ $0.contains(digest) }) else { return nil }
-        return .refused(EBUSY, "image \(digest) is mounted for containerd")
+        switch request {
+        case .closeImage(let digest), .removeImage(let digest):
+            let isNeeded: Bool =
+                held.withLock { $0.contains(digest) } || images.store.pulls.table.withLock { $0[digest] != nil }
+                || images.store.chain(of: digest) != nil
+            return isNeeded ? .refused(EBUSY, "image \(digest) is mounted for containerd") : nil
+        default: return nil
+        }
     }
 
     func carryOut(_ request: GateProtocol.Request, _ answer: SnapshotAnswer) {
         images.turn.withLock { isStopping in
-            guard isStopping else { return perform(request, answer) }
-            answer(.refused(EAGAIN, "chunkgate is stopping"))
+            guard !isStopping else { return answer(.refused(EAGAIN, "chunkgate is stopping")) }
+            do throws(StoreError) { answer(try perform(request)) } catch {
+                // A missing image is no problem: chunksnap has it fetched.
+                if error.errno != ENOENT {
+                    log.log(
+                        .warning, "request of chunksnap refused", ["error": "\(error)", "code": error.code.rawValue])
+                }
+                answer(.refused(error.errno, error.message))
+            }
         }
     }
 
-    private func perform(_ request: GateProtocol.Request, _ answer: SnapshotAnswer) {
-        do throws(StoreError) {
-            switch request {
-            case .openImage(let digest, let mount, _):
-                try requireNative(digest)
-                answer(.image(try open(digest, mount: mount)))
-            case .checkChain(let digest, let chains):
-                try requireNative(digest)
-                let digests: ManifestDigests = try images.store.records.manifestDigests(of: digest)
-                guard let above = ChainID.layersAbove(chains, in: digests) else {
-                    return answer(.refused(EINVAL, "image \(digest) has other layers"))
-                }
-                answer(.done(UInt64(above)))
-            case .openLayers(let digest, let chain):
-                let chains = try chains(of: digest)
-                guard let place = chains.firstIndex(of: chain) else {
-                    throw StoreError(
-                        .notFound, "image \(digest) with layers \(chain) is not on this node", errno: ENOENT)
-                }
-                _ = try open(digest, mount: true)
-                answer(.done(UInt64(chains.count - 1 - place)))
-            case .openChain(let chain, let mount):
-                guard let digest = try image(of: chain) else {
-                    throw StoreError(.notFound, "no image has exactly the layers \(chain)", errno: ENOENT)
-                }
-                answer(.image(try open(digest, mount: mount)))
-            case .openOrdinary(let chain, let mount):
-                let digest = if let known = try image(of: chain) { known } else { try buildBase(chain) }
-                answer(.image(try open(digest, mount: mount)))
-            case .closeImage(let digest):
-                try close(digest)
-                answer(.done())
-            default: break
-            }
-        } catch {
-            // A missing image is no problem: chunksnap has it fetched.
-            if error.errno != ENOENT {
-                log.log(.warning, "request of chunksnap refused", ["error": "\(error)", "code": error.code.rawValue])
-            }
-            answer(.refused(error.errno, error.message))
+    private func perform(_ request: GateProtocol.Request) throws(StoreError) -> GateProtocol.Event {
+        switch request {
+        case .openImage(let digest, let mount, _):
+            try requireNative(digest)
+            return .image(try open(digest, mount: mount))
+        case .checkChain(let digest, let chains):
+            try requireNative(digest)
+            let digests: ManifestDigests = try images.store.records.manifestDigests(of: digest)
+            return ChainID.layersAbove(chains, in: digests).map { .done(UInt64($0)) }
+                ?? .refused(EINVAL, "image \(digest) has other layers")
+        case .closeImage(let digest):
+            try requireNative(digest)
+            try close(digest)
+        case .findLayer(let manifest, let chain): try layers.find(chain, of: manifest)
+        case .addLayer(let layer): try layers.add(layer)
+        case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids)))
+        case .removeSnapshot(let id):
+            try layers.remove(id)
+            counters.add(.snapshotsRemoved)
+            return .done(1)
+        default: break
         }
+        return .done()
     }
 
-    /// Pods may run on the lower layers of an ordinary image alone, so chunksnap names those by their chain.
     private func requireNative(_ digest: Digest) throws(StoreError) {
         _ = try images.store.records.path(of: digest)
         guard try images.store.records.ordinaryParts(of: digest) == nil else {
@@ -91,64 +84,22 @@ final class ContainerImages: Sendable {
 
     private func open(_ digest: Digest, mount: Bool) throws(StoreError) -> GateProtocol.ImageInfo {
         let image = try images.blobs.load(digest)
-        var info = try images.info(image)
+        var info = try images.reports.info(image)
         guard mount else { return info }
         if !info.mounted {
             try images.mounts.mount(image)
-            info = try images.info(image)
+            info = try images.reports.info(image)
             outbox.send(.image(info))
         }
         held.withLock { _ = $0.insert(digest) }
         return info
     }
 
-    /// The chain IDs of an ordinary image's layers, lowest first. Empty for other images and for those that are not here.
-    private func chains(of digest: Digest) throws(StoreError) -> [Digest] {
-        if let known = chains.withLock({ $0[digest] }) { return known }
-        // Anyone can compute the layer IDs of a model, and list them in a container image.
-        guard let parts = try images.store.records.ordinaryParts(of: digest), !parts.isOfModel else { return [] }
-        let found = ChainID.all(of: parts.layers.map(\.archive))
-        if !found.isEmpty {
-            chains.withLock { chains in
-                if chains.count >= Self.maxChains { chains = [:] }
-                chains[digest] = found
-            }
-        }
-        return found
-    }
-
-    /// The image whose layers are exactly those of a chain. Images that containers use already come first.
-    private func image(of chain: Digest) throws(StoreError) -> Digest? {
-        let used = held.withLock { $0 }
-        let candidates =
-            used.sorted() + (try images.store.directory.imageDigests()).filter { !used.contains($0) }.sorted()
-        for digest in candidates {
-            // A damaged image does not hide the others.
-            if let chains = try? chains(of: digest), chains.last == chain { return digest }
-        }
-        return nil
-    }
-
-    /// Builds an image from the lower layers of another, as chunkd does when it runs. They must be complete.
-    private func buildBase(_ chain: Digest) throws(StoreError) -> Digest {
-        for digest in try images.store.directory.imageDigests() {
-            guard let last = (try? chains(of: digest))?.firstIndex(of: chain),
-                let parts = try images.store.records.ordinaryParts(of: digest)
-            else { continue }
-            let layers = Array(parts.layers[...last])
-            guard try OrdinaryParts.blobs(of: layers).map(images.store.blobs.blob).allSatisfy(\.isGraduated) else {
-                continue
-            }
-            let base = BaseImage(layers)
-            let files = try attempt("describe the layers \(chain)") { () throws(SystemError) in try base.files() }
-            return try images.opener.openOrdinary(base.digest, files, mount: false).digest
-        }
-        throw StoreError(.notFound, "no image begins with the complete layers \(chain)", errno: ENOENT)
-    }
-
     private func close(_ digest: Digest) throws(StoreError) {
         held.withLock { _ = $0.remove(digest) }
         try images.mounts.unmount(digest)
-        outbox.send(.image(try images.info(try images.blobs.load(digest))))
+        images.mounts.awaitEnd(of: digest)
+        images.pulls.discard(digest)
+        outbox.send(.image(images.reports.state(of: digest)))
     }
 }

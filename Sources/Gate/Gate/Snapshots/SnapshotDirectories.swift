@@ -11,6 +11,7 @@ typealias SnapshotAnswer = @Sendable (GateProtocol.Event) -> Void
 /// One thread makes, removes and lists them, one measures them, and one deletes removed ones.
 final class SnapshotDirectories: Sendable {
     private let path: String
+    let mapped: MappedLayers
     private let trash: SnapshotTrash
     private let store: Store
     private let counters: GateCounters
@@ -25,6 +26,7 @@ final class SnapshotDirectories: Sendable {
         self.engine = engine
         (self.store, self.counters, self.log) = (store, counters, log)
         path = store.directory.root + "/snapshots"
+        mapped = MappedLayers(store.directory)
         trash = SnapshotTrash(store.directory.root + "/trash", counters: counters, log: log)
         do throws(SystemError) {
             try Directory.create(path, mode: 0o700)
@@ -55,6 +57,7 @@ final class SnapshotDirectories: Sendable {
 
     /// Queues a request about snapshots; false when too many wait.
     func take(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) -> Bool {
+        if request == .awaitDeletion { return trash.afterDeletion { answer(.done()) } }
         guard case .snapshotUsage(let id) = request else { return quick.add { [self] in carryOut(request, answer) } }
         if !slow.add({ [self] in measure(id, answer) }) {
             refuse(
@@ -79,9 +82,15 @@ final class SnapshotDirectories: Sendable {
                 if let user = try user(of: id) {
                     throw SystemError(EBUSY, "remove snapshot", "\(id) is mounted at \(user)")
                 }
+                mapped.remove(id)
                 let found = try trash.take("\(id)", from: opened())
                 if found { counters.add(.snapshotsRemoved) }
                 return .done(found ? 1 : 0)
+            }
+        case .mapLayers(let id, let lowers, let namespace):
+            attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in
+                try mapped.show(lowers, for: id, in: namespace)
+                return .done()
             }
         case .listSnapshots(let after):
             attempt(answer, .snapshotUsageErrors) { () throws(SystemError) in .snapshots(try list(after: after)) }
@@ -201,16 +210,16 @@ final class SnapshotDirectories: Sendable {
         }
     }
 
-    /// The lowest numbers above `after`, ascending. At most twice as many as are returned are held in memory.
+    /// The lowest numbers of directories and layers above `after`, ascending.
     private func list(after: UInt64) throws(SystemError) -> [UInt64] {
         let limit = GateProtocol.maxListedSnapshots
         let stream = try DirectoryStream(opened())
-        var ids: [UInt64] = []
+        var ids: [UInt64] = try LayerLinks(store.directory).all().filter { $0 > after }
         while let (name, _) = try stream.next() {
             let text = DirectoryStream.text(name)
             guard let id = UInt64(text), id > after, "\(id)" == text else { continue }
             ids.append(id)
-            if ids.count == 2 * limit { ids = Array(ids.sorted().prefix(limit)) }
+            if ids.count >= 2 * limit { ids = Array(ids.sorted().prefix(limit)) }
         }
         return Array(ids.sorted().prefix(limit))
     }

@@ -32,6 +32,9 @@ final class SnapshotTrash: Sendable {
     /// Number of trees that wait.
     var count: Int { lane.count }
 
+    /// Calls `body` when the trees that wait now are deleted; false when too many wait.
+    func afterDeletion(_ body: @escaping @Sendable () -> Void) -> Bool { lane.add(body) }
+
     /// Moves a tree here at once, to be deleted later; false when there is none.
     func take(_ name: String, from parent: File) throws(SystemError) -> Bool {
         guard lane.hasRoom else {

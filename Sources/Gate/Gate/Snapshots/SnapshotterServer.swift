@@ -53,7 +53,14 @@ final class SnapshotterServer: Sendable {
         var isGreeted = false
         do {
             while let message = try socket.receive(limit: GateProtocol.maxFrameSize) {
-                let (request, number) = try GateProtocol.decodeRequest(message.bytes)
+                let (request, number): (GateProtocol.Request, UInt32)
+                do throws(GateProtocol.Malformed) {
+                    (request, number) = try GateProtocol.decodeRequest(message.bytes)
+                } catch {
+                    guard isGreeted, case .unknownKind(_, let number) = error else { throw error }
+                    Self.send(.refused(ENOSYS, "chunkgate was upgraded: restart chunksnap"), number, to: socket)
+                    continue
+                }
                 if case .snapshotterHello(let revision) = request {
                     isGreeted = greet(revision, number, socket)
                 } else if isGreeted {
@@ -92,10 +99,18 @@ final class SnapshotterServer: Sendable {
 
     private func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) {
         let isQueued: Bool
+        let layers: SnapshotLayers = gate.snapshotLayers
+        if case .mountLayers(let ids) = request, let incomplete: Int = layers.promise(ids) {
+            return answer(.done(UInt64(incomplete)))
+        }
         switch request {
-        case .openImage, .closeImage, .openLayers, .openChain, .checkChain, .openOrdinary:
+        case .openImage, .closeImage, .checkChain, .findLayer, .addLayer, .mountLayers:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
-        case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots:
+        case .removeSnapshot(let id) where layers.links.image(of: id) != nil:
+            isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
+        case .snapshotUsage(let id) where layers.links.image(of: id) != nil:
+            isQueued = gate.admin.add { answer(layers.usage(of: id) ?? .refused(ENOENT, "no snapshot \(id)")) }
+        case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
         default:
             return answer(.refused(EPERM, "only chunkd may request this"))

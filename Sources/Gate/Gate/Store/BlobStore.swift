@@ -53,9 +53,11 @@ final class BlobStore: Sendable {
     /// Forgets open blobs whose data file was removed or replaced by another program, unless a file system still reads
     /// it, and returns them. The next request opens the file that is there.
     func forgetMisplaced() throws(StoreError) -> [RemovedBlob] {
-        guard let used = try live.blobsInUse() else { return [] }
-        let misplaced = blobs.withLock { Array($0.values) }.filter { !used.contains($0.key) && !$0.isInPlace }
-        return misplaced.map { forget(StoreDirectory.name($0.key)) }
+        var forgotten: [RemovedBlob] = []
+        for blob in blobs.withLock({ Array($0.values) }) where !blob.isInPlace {
+            if try !live.isInUse(blob.key) { forgotten.append(forget(StoreDirectory.name(blob.key))) }
+        }
+        return forgotten
     }
 
     /// Forgets the blob of a directory that was removed.

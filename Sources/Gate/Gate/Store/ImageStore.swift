@@ -5,6 +5,7 @@ import LinuxSystem
 /// Loads, adds and removes images.
 struct ImageStore {
     let records: ImageRecords
+    let index: ImageIndex
     let blobs: BlobStore
 
     /// Loads an image: its manifest is checked, its blobs are opened. `.notFound` when there is none.
@@ -69,6 +70,7 @@ struct ImageStore {
     }
 
     /// Adds an ordinary image whose layers are here. `bootstrap` was made of them.
+    /// The file system of one layer has no manifest.
     func addOrdinary(_ parts: OrdinaryParts, manifest: [UInt8], bootstrap: [UInt8]) throws(StoreError)
         -> StoredImage
     {
@@ -101,9 +103,11 @@ struct ImageStore {
         records.forgetBootstrap(digest)
         try attempt("add image \(digest)") { () throws(SystemError) in
             // A disk that cannot be written any more is noticed here, not when the image is in use.
-            try File(path: temporary + "/manifest", flags: O_RDONLY).sync()
+            // The snapshot of a layer is synced in chunksnap's ledger.
+            if !bytes.isEmpty { try File(path: temporary + "/manifest", flags: O_RDONLY).sync() }
             try StoreFiles.commit(path)
         }
+        index.noteAdded(digest)
         return try image(digest)
     }
 
@@ -112,6 +116,7 @@ struct ImageStore {
     func remove(_ digest: Digest) throws(StoreError) -> UInt64 {
         let path: String = try records.path(of: digest)
         records.forgetBootstrap(digest)
+        defer { if !Directory.exists(path) { index.noteRemoved(digest) } }
         return try StoreFiles.removeDirectory(path)
     }
 }

@@ -5,9 +5,14 @@ import LinuxSystem
 /// The images that the kernel has in memory.
 struct LiveImages {
     let records: ImageRecords
+    let index: ImageIndex
     let needsMarks: Bool
     /// Says whether this process serves an image in place of EROFS.
     let hasTree: @Sendable (Digest) -> Bool
+
+    init(records: ImageRecords, needsMarks: Bool, hasTree: @escaping @Sendable (Digest) -> Bool) {
+        (self.records, index, self.needsMarks, self.hasTree) = (records, ImageIndex(records), needsMarks, hasTree)
+    }
 
     /// Whether the kernel has an image's file system: mounted anywhere, below an overlay, or held by an open file
     /// (docs/internals/kernel.md, law 18). True also when that cannot be found out.
@@ -15,8 +20,9 @@ struct LiveImages {
     /// EROFS keeps the bootstrap open as long as a superblock of it lives, and the kernel says whether a file is open
     /// elsewhere. So neither a mount table, a note on disk nor a clock is needed. This process and chunkd share one
     /// open file, which does not count.
-    func isAlive(_ digest: Digest) -> Bool {
-        guard mayHaveFileSystems else { return false }
+    func isAlive(_ digest: Digest) -> Bool { isOpen(digest) && mayHaveFileSystems }
+
+    private func isOpen(_ digest: Digest) -> Bool {
         if hasTree(digest) { return true }
         do throws(SystemError) {
             return try records.bootstrapFile(digest).isOpenElsewhere()
@@ -36,7 +42,7 @@ struct LiveImages {
     /// Images on disk that the kernel has in memory.
     func all() throws(StoreError) -> [Digest] {
         guard mayHaveFileSystems else { return [] }
-        return try records.directory.imageDigests().filter { isAlive($0) }
+        return try records.directory.imageDigests().filter(isOpen)
     }
 
     /// Without pre-content marks chunkgate may serve images itself, in place of EROFS.
@@ -51,16 +57,12 @@ struct LiveImages {
     }
 
     /// Whether a blob may be under a living file system: a living image names it, or its manifest cannot be read.
-    func isInUse(_ key: ResidencyMap.Key) throws(StoreError) -> Bool { try blobsInUse()?.contains(key) ?? true }
-
-    /// The blobs under living file systems. Nil when the manifest of a living image cannot be read: then any blob may
-    /// be in use.
-    func blobsInUse() throws(StoreError) -> Set<ResidencyMap.Key>? {
-        var used: Set<ResidencyMap.Key> = []
-        for digest in try all() {
-            guard let named = try? records.manifestDigests(of: digest).blobs else { return nil }
-            used.formUnion(named)
+    func isInUse(_ key: ResidencyMap.Key, besides image: Digest? = nil) throws(StoreError) -> Bool {
+        let name: String = StoreDirectory.name(key)
+        let (users, unreadable): (Set<Digest>, [Digest]) = try index.read {
+            ($0.byBlob[name] ?? [], Array($0.unreadable.keys))
         }
-        return used
+        func lives(_ other: Digest) -> Bool { other != image && isAlive(other) }
+        return users.contains(where: lives) || unreadable.contains(where: lives)
     }
 }

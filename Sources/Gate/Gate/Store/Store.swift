@@ -1,16 +1,20 @@
 import ChunkModel
 import Glibc
 import LinuxSystem
+import Synchronization
 
 /// The parts of the gate's directory, each built on those before it, and the removals that concern them all.
 struct Store {
     let directory: StoreDirectory
     let records: ImageRecords
+    let index: ImageIndex
     let live: LiveImages
     let trust: LayerTrust
     let blobs: BlobStore
     let layers: LayerStore
     let images: ImageStore
+    let pulls: PullStore
+    let kept: KeptImages
 
     init(
         root: String, kept: [String: File], needsMarks: Bool = true,
@@ -20,10 +24,24 @@ struct Store {
         try directory.prepare(needsMarks: needsMarks)
         records = ImageRecords(directory)
         live = LiveImages(records: records, needsMarks: needsMarks, hasTree: hasTree)
+        index = live.index
         trust = LayerTrust(directory)
         blobs = BlobStore(directory, trust: trust, live: live, kept: kept, keep: keep)
         layers = LayerStore(directory: directory, trust: trust, blobs: blobs)
-        images = ImageStore(records: records, blobs: blobs)
+        images = ImageStore(records: records, index: index, blobs: blobs)
+        pulls = PullStore(directory)
+        self.kept = KeptImages(directory)
+    }
+
+    /// The number of images that chunkd knows, or more.
+    func imageCount() throws(StoreError) -> Int { try index.read(\.count) + pulls.table.withLock { $0.count } }
+
+    /// The chain ID, if an image is the file system of one layer.
+    func chain(of image: Digest) -> Digest? { try? index.read { $0.parts[image]?.chain } }
+
+    /// The digest by which users know an image. For the file system of a layer, that of an image with the layer.
+    func name(of image: Digest) -> Digest {
+        chain(of: image).flatMap { chain in pulls.table.withLock { $0.manifests(listing: chain).min() } } ?? image
     }
 
     /// Directories of the blobs that an image names. All blobs when its manifest cannot be read.
@@ -39,31 +57,39 @@ struct Store {
     func removeUnnamedBlobs(
         kept: Set<Digest> = []
     ) throws(StoreError) -> (blobs: [RemovedBlob], bytes: UInt64) {
-        var needed: Set<String> = []
-        var layers = kept.filter { !trust.isFalse($0) }
-        for layer in layers {
-            guard let index = (try? self.layers.layer(layer))?.index else { continue }
-            needed.insert(StoreDirectory.name(.init(blob: layer, index: index)))
+        index.invalidate()
+        let layers: [Digest] = try directory.names(of: "layers").compactMap { Digest(hex: $0) }
+        return try removeUnnamed(.init(blobs: try directory.names(of: "blobs"), layers: layers), kept: kept)
+    }
+
+    /// Like `removeUnnamedBlobs`, for only these blobs and layers, and the blobs of those layers.
+    func removeUnnamed(
+        _ parts: ImageIndex.Parts, kept: Set<Digest>
+    ) throws(StoreError) -> (blobs: [RemovedBlob], bytes: UInt64) {
+        if let (image, error) = try index.read({ $0.unreadable.first }) {
+            throw StoreError(
+                error.code, "no blob is removed while image \(image) cannot be read: \(error.message)",
+                errno: error.errno)
         }
-        for digest in try directory.imageDigests() {
-            do throws(StoreError) {
-                for key in try records.manifestDigests(of: digest).blobs { needed.insert(StoreDirectory.name(key)) }
-                for layer in try records.ordinaryParts(of: digest)?.layers ?? [] { layers.insert(layer.archive) }
-            } catch {
-                throw StoreError(
-                    error.code, "no blob is removed while image \(digest) cannot be read: \(error.message)",
-                    errno: error.errno)
-            }
+        func blob(of layer: Digest) -> String? {
+            (try? directory.layer(layer).indexDigest()).map { StoreDirectory.name(.init(blob: layer, index: $0)) }
         }
-        for layer in try directory.names(of: "layers").compactMap({ Digest(hex: $0) }) where !layers.contains(layer) {
+        let kept: Set<Digest> = kept.filter { !trust.isFalse($0) }
+        var unnamed: Set<String> = Set(parts.blobs)
+        for layer in try index.read({ table in parts.layers.filter { table.byLayer[$0] == nil } })
+        where !kept.contains(layer) {
+            if let name: String = blob(of: layer) { unnamed.insert(name) }
             try attempt("remove layer \(layer)") { () throws(SystemError) in
                 try Directory.removeFlat(directory.layer(layer).path)
             }
         }
+        unnamed = try index.read { table in unnamed.filter { table.byBlob[$0] == nil } }
+        if !unnamed.isEmpty { unnamed.subtract(kept.compactMap(blob)) }
         var removed: [RemovedBlob] = []
         var bytes: UInt64 = 0
-        for name in try directory.names(of: "blobs") where !needed.contains(name) {
-            bytes += try StoreFiles.removeDirectory("\(directory.root)/blobs/\(name)")
+        for name in unnamed.sorted() {
+            let path: String = "\(directory.root)/blobs/\(name)"
+            if Directory.exists(path) { bytes += try StoreFiles.removeDirectory(path) }
             removed.append(blobs.forget(name))
         }
         return (removed, bytes)
@@ -79,8 +105,7 @@ struct Store {
                 _ = try records.bootstrap(of: digest)
             } catch {
                 guard error.code == .digestMismatch || error.errno == ENOENT, !live.isAlive(digest) else { continue }
-                records.forgetBootstrap(digest)
-                _ = try StoreFiles.removeDirectory(directory.image(digest))
+                _ = try images.remove(digest)
                 removed.append((digest, error.message))
             }
         }

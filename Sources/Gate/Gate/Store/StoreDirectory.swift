@@ -8,6 +8,8 @@ import LinuxSystem
 ///     FORMAT                          layout version
 ///     blobs/KEY/{data,map,index.caibx}
 ///     images/DIGEST/{manifest,bootstrap.erofs,mnt/}
+///     lower/SNAPSHOT -> ../images/DIGEST/mnt
+///     pulls/MANIFEST
 ///
 /// Immutable files (manifest, bootstrap, index) are checked against their digests whenever they are loaded. So they
 /// need no fsync: a file that a power cut tore is refused and fetched again.

@@ -12,6 +12,15 @@ enum StoreFiles {
         try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: limit)
     }
 
+    /// Parses a list with one hexadecimal digest per line.
+    static func digests(in list: File?) throws(StoreError) -> Set<Digest> {
+        guard let bytes = try? list?.contents(limit: Limits.maxManifestSize) else {
+            throw StoreError(.limit, "a list of digests is missing or too long", errno: EINVAL)
+        }
+        let lines: [ArraySlice<UInt8>] = bytes.split(separator: 0x0A, maxSplits: 1 << 16)
+        return Set(lines.compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) })
+    }
+
     /// The path beside `path` whose name has a prefix.
     static func sibling(of path: String, _ prefix: String = newPrefix) -> String {
         let name: Int = path.reversed().prefix { $0 != "/" }.count

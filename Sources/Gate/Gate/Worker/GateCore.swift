@@ -16,6 +16,7 @@ final class GateCore: Sendable {
     let fills: FillPool
     let images: ImageAdmin
     let snapshots: SnapshotDirectories
+    let snapshotLayers: SnapshotLayers
     let containerImages: ContainerImages
     let layers: LayerAdmin
     let ports: KeptPorts
@@ -32,6 +33,8 @@ final class GateCore: Sendable {
     /// Milliseconds before each removal of leftovers: ten minutes. An image that a power cut tore comes again
     /// with its next container, and can then use the chunks that are still here.
     private static let leftoverDelay = 600_000
+    /// Milliseconds between two rounds of the upkeep of containers' layers.
+    private static let upkeepInterval: Int = 5000
 
     init(_ context: EngineContext, engine: any Engine, fresh: Bool) throws {
         (options, log, counters, outbox) = (context.options, context.log, context.counters, context.outbox)
@@ -62,7 +65,9 @@ final class GateCore: Sendable {
         layers = LayerAdmin(
             images: images, authorities: options.indexers, syncer: syncer, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(keeper: keeper)
-        containerImages = ContainerImages(images: images, outbox: outbox, log: log)
+        snapshotLayers = SnapshotLayers(images: images, log: log)
+        containerImages = ContainerImages(
+            images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
     }
 
     /// Starts every thread. From then on events are answered.
@@ -85,7 +90,18 @@ final class GateCore: Sendable {
             }
         }
         // Device files can be opened now, and no request can come yet.
-        images.turn.withLock { _ in images.mounts.revive(isFresh: isFresh) }
+        images.turn.withLock { _ in
+            images.mounts.revive(isFresh: isFresh)
+            snapshotLayers.load()
+        }
+        try Thread.start("upkeep") { [self] in
+            let never = Monitor(())
+            while true {
+                _ = never.wait(until: Monotonic.now.adding(milliseconds: Self.upkeepInterval)) { _ -> Bool? in nil }
+                snapshots.mapped.removeExpired()
+                snapshotLayers.maintain()
+            }
+        }
         if case let count = unsafeMounts.count(), count > 0 {
             log.log(
                 .error, "images are mounted in a way that is unsafe on this kernel: drain the node and reboot it",
@@ -146,6 +162,7 @@ final class GateCore: Sendable {
     /// Unmounts everything. Returns the reason if this process must not stop; then nothing has changed.
     func prepareToStop() -> String? {
         syncer.syncAll()
+        snapshots.mapped.removeAll()
         return images.stop()
     }
 }

@@ -159,7 +159,7 @@ actor Preheater {
     /// The raw size of each image that has all its chunks.
     private func completeImages() async throws -> [Digest: UInt64] {
         let complete: [GateProtocol.ImageInfo] = try await images.parts.gate.list().filter {
-            $0.residentCount == $0.chunkCount
+            !$0.isPartial && $0.residentCount == $0.chunkCount
         }
         return Dictionary(complete.map { ($0.manifest, $0.rawSize) }, uniquingKeysWith: { first, _ in first })
     }

@@ -82,7 +82,7 @@ final class ContainerPuller: Sendable {
             let manifest: ImageManifest = try await manifest(for: request, reference, facts)
             if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
-            guard try await mount(manifest, name: ImageResolver.canonical(reference), request.chain, facts, wait) else {
+            guard try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) else {
                 count(.pulling)
                 return nil
             }
@@ -102,16 +102,18 @@ final class ContainerPuller: Sendable {
 
     /// False if the caller left the download.
     private func mount(
-        _ manifest: ImageManifest, name: String, _ chain: Digest?, _ facts: PullPlan.Facts, _ wait: Wait?
+        _ manifest: ImageManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
+        _ wait: Wait?
     ) async throws -> Bool {
         let work: @Sendable () async throws -> Void = { [images] in
             if facts.isNative {
                 images.containers.log(PullPlan(facts), name, manifest.digest)
                 _ = try await images.opener.open(manifest, name: name, mount: true)
-            } else if let chain {
-                try await images.containers.openBeginning(of: manifest, upTo: chain)
+            } else if request.chain != nil {
+                // containerd has snapshots of these layers, so they cannot be left to it.
+                _ = try await images.opener.open(try manifest.with(layersOf: request), name: nil, mount: true)
             } else {
-                try await images.containers.openForContainers(manifest, name: name, facts)
+                try await images.containers.openForContainers(try manifest.with(layersOf: request), name: name, facts)
             }
         }
         if facts.isNative {
@@ -124,7 +126,7 @@ final class ContainerPuller: Sendable {
             return true
         }
         // Another repository may be slower, or not serve the image.
-        let key: String = "\(manifest.reference.name)@\(manifest.digest) \(chain?.description ?? "")"
+        let key: String = "\(manifest.reference.name)@\(manifest.digest) \([request.fromChain, request.chain])"
         return try await wait(downloads.begin(key, work).flight)
     }
 

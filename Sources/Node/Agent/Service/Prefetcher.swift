@@ -66,7 +66,8 @@ struct Prefetcher {
         report(BulkJob.Outcome())
         let wait: Duration? = resident < chunks ? images.parts.cluster?.images.headStart(for: manifest.digest) : nil
         try await admit(resident == chunks ? 0 : total - min(total, before))
-        let outcome = await images.locks.holding(manifest.digest) { [pipeline] in
+        let outcome = await images.locks.holding(manifest.digest) { [pipeline, images] in
+            await images.evictor.kept.tell()
             // A cancellation also ends the prefetch.
             if let wait { try? await Task.sleep(for: wait) }
             return await pipeline.prefetch(manifest.keys, progress: report)

@@ -16,8 +16,7 @@ struct Verifier {
     func verify(_ request: VerifyRequest, progress: @escaping ControlCall.Progress) async throws -> VerifyReply {
         let start = Monotonic.now
         try await images.sync.waitUntilSynced()
-        let manifest = try await images.resolver.stored(request.reference)
-        let info = try await images.opener.open(manifest, name: nil, mount: false)
+        let (manifest, info) = try await images.opener.reopen(try await images.resolver.stored(request.reference))
         var run = VerifyRun(
             total: info.chunkCount,
             totalBytes: info.rawSize, progress: progress)

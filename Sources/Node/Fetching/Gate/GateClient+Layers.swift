@@ -85,12 +85,33 @@ extension GateClient {
 
     /// Removes layers that no image names, except for `kept`. Returns the bytes freed.
     package func removeLayers(but kept: Set<Digest>) async throws -> UInt64 {
-        let list = try Array(kept.map { $0.hex + "\n" }.joined().utf8).withUnsafeBytes {
-            try File.sealed(name: "layers", $0)
-        }
-        let events = try await call(.removeLayers, descriptors: [list]).events
+        let events = try await call(.removeLayers, descriptors: [try Self.list(kept)]).events
         guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
         return value
+    }
+
+    private static func list(_ digests: some Sequence<Digest>) throws -> File {
+        try File.sealed(name: "digests", Array(digests.map { $0.hex + "\n" }.joined().utf8))
+    }
+
+    /// Names the images that stay when containerd removes them.
+    package func keepImages(_ images: Set<Digest>) async throws {
+        try await call(.keepImages, descriptors: [try Self.list(images)])
+    }
+
+    /// Provides these layers of an OCI image for containers. The gate must have them.
+    package func openPull(_ manifest: Digest, layers: [Digest], documents: [File]) async throws -> Opened {
+        try await open(.openPull(manifest: manifest), documents + [try Self.list(layers)])
+    }
+
+    /// What the gate has of an image now; nil if it has nothing.
+    package func find(_ manifest: Digest) async throws(AgentError) -> Opened? {
+        do throws(AgentError) {
+            return try await openImage(manifest, mount: false, blobCount: 0, descriptors: [])
+        } catch {
+            guard error.errno == ENOENT else { throw error }
+            return nil
+        }
     }
 
     /// Opens an ordinary image whose layers the gate has.

@@ -22,6 +22,7 @@ package struct Evictor {
     let recorder: ImageRecorder
     let hydrator: Hydrator
     let replayer: TraceReplayer
+    package let kept: KeptImages
 
     /// Removes images, least recently used first. With `dryRun`, only lists those that it would remove.
     package func collect(_ collection: EvictionPolicy, dryRun: Bool) async throws -> [GarbageItem] {
@@ -94,6 +95,7 @@ package struct Evictor {
                     .notFound, "the catalogue does not have image \(digest): mount it by its reference first")
             }
         }
+        await kept.tell()
         parts.logger.info(
             isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
     }
@@ -107,33 +109,63 @@ package struct Evictor {
             guard !preheat.images.contains(digest) else { throw AgentError(.conflict, "image \(digest) is preheated") }
             await replayer.learner.finish(digest)
             let freed = try await parts.gate.removeImage(digest)
-            let keys = table.states[digest]?.keys ?? []
-            // Another image may have come meanwhile.
-            let alone = table.alone(keys, but: digest)
-            hydrator.stop(digest)
-            replayer.stop(digest)
-            parts.pipeline.post(.detach(alone))
-            parts.pipeline.post(.removed(digest, keys))
-            parts.cluster?.images.part(digest, keys, alone: alone)
-            table.states[digest] = nil
             parts.metrics.evictedBytes.increment(by: freed)
-            parts.metrics.events.note(.imageRemoved, "\(digest)", "\(freed) bytes")
-            parts.logger.info("image removed", metadata: ["manifest": "\(digest)", "bytes": "\(freed)"])
-            await recorder.attempt { try await $0.remove(digest) }
-            let (content, others) = (parts.content, Array(table.states.keys))
-            // Layers with equal data have one chunk index.
-            let indexes = Set(alone.map(\.index)).subtracting(table.states.values.flatMap(\.keys).map(\.index))
-            let layers: Set<Digest> = Set(alone.map(\.blob)).subtracting(locks.neededLayers.joined())
-                .subtracting(table.states.values.flatMap(\.names))
-            await parts.disk.run {
-                for layer in layers { content.remove(.access, layer) }
-                content.removeTables(of: digest, others: others)
-                content.removeDocuments(of: digest, others: others)
-                content.remove(.image, digest)
-                for index in indexes { content.remove(.index, index) }
-            }
+            await forget(digest, "\(freed) bytes", ["bytes": "\(freed)"])
             return freed
         }
+    }
+
+    /// Forgets an image that the gate has removed for containerd. The caller holds its lock.
+    func noteReleased(_ digest: Digest) async {
+        await replayer.learner.finish(digest)
+        await forget(digest, "by containerd", ["by": "containerd"])
+    }
+
+    private func forget(_ digest: Digest, _ detail: String, _ metadata: Logger.Metadata) async {
+        let keys: [BlobKey] = table.states[digest]?.keys ?? []
+        // Another image may have come meanwhile.
+        let alone: [BlobKey] = withdraw(keys, of: digest)
+        table.states[digest] = nil
+        parts.metrics.events.note(.imageRemoved, "\(digest)", detail)
+        parts.logger.info("image removed", metadata: metadata.merging(["manifest": "\(digest)"]) { $1 })
+        await removeRecords(of: digest, alone: alone)
+    }
+
+    /// Removes the records and files of an image that is gone. `alone` are the blobs that no other image has.
+    func removeRecords(of digest: Digest, alone: [BlobKey]) async {
+        await recorder.attempt { try await $0.remove(digest) }
+        // It is being pulled again.
+        guard locks.held[digest] == nil else { return }
+        let (content, others) = (parts.content, Array(table.states.keys))
+        // Layers with equal data have one chunk index.
+        let indexes = Set(alone.map(\.index)).subtracting(table.states.values.flatMap(\.keys).map(\.index))
+        let layers: Set<Digest> = Set(alone.map(\.blob)).subtracting(locks.neededLayers.joined())
+            .subtracting(table.states.values.flatMap(\.names))
+        await parts.disk.run {
+            for layer in layers { content.remove(.access, layer) }
+            content.removeTables(of: digest, others: others)
+            content.removeDocuments(of: digest, others: others)
+            content.remove(.image, digest)
+            for index in indexes { content.remove(.index, index) }
+        }
+    }
+
+    /// Prepares for another list of an image's blobs, if it differs. The caller then opens the image with the new one.
+    func forgetBlobs(of digest: Digest, but staying: [BlobKey]) {
+        guard let keys: [BlobKey] = table.states[digest]?.keys, keys != staying else { return }
+        _ = withdraw(keys.filter { !staying.contains($0) }, of: digest)
+        table.states[digest]?.keys = keys.filter(staying.contains)
+    }
+
+    /// Ends an image's work and its sharing, and drops these of its blobs. Returns those that no other image has.
+    private func withdraw(_ dropped: [BlobKey], of digest: Digest) -> [BlobKey] {
+        let alone: [BlobKey] = table.alone(dropped, but: digest)
+        hydrator.stop(digest)
+        replayer.stop(digest)
+        parts.pipeline.post(.detach(alone))
+        parts.pipeline.post(.removed(digest, dropped))
+        parts.cluster?.images.part(digest, table.states[digest]?.keys ?? [], alone: alone)
+        return alone
     }
 
     /// Removes one image on a user's request. `name` is the user's name for it. Returns the bytes freed. Throws an

@@ -61,7 +61,7 @@ package final class ContainerImages {
         return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }
 
-    /// Mounts an OCI image, or throws `LeftToContainerd`.
+    /// Provides an OCI image, or throws `LeftToContainerd`.
     package func openForContainers(_ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts) async throws {
         do {
             try await opener.locks.holding(manifest.digest) { try await self.pullAndMount(manifest, name: name, facts) }
@@ -96,21 +96,19 @@ package final class ContainerImages {
             content.removeDocuments(of: manifest, others: others)
         }
     }
+}
 
-    /// Mounts the lower layers of an ordinary image, as an image of their own, for containers of its base image.
-    package func openBeginning(of manifest: ImageManifest, upTo chain: Digest) async throws {
-        guard let documents = try manifest.beginning(upTo: chain) else {
-            throw AgentError(.notFound, "image \(manifest.digest) has no layers \(chain)")
+extension ImageManifest {
+    /// The manifest with the layers that a request of chunksnap names.
+    package func with(layersOf request: ContainerPullRequest) throws(AgentError) -> ImageManifest {
+        guard request.fromChain != nil || request.chain != nil else { return self }
+        let chains: [Digest] = ChainID.all(of: allLayers.map(\.archive))
+        let first: Int? = request.fromChain.map(chains.firstIndex) ?? 0
+        let last: Int? = request.chain.map(chains.firstIndex) ?? chains.count - 1
+        guard let first, let last, first <= last else {
+            let named: [String] = [request.fromChain, request.chain].compactMap { $0?.description }
+            throw AgentError(.notFound, "image \(digest) has no layers \(named.joined(separator: " to "))")
         }
-        // The index of the whole image has these layers too.
-        _ = try await puller.space.keepingLayers(of: manifest) { await puller.indexes.indexed(manifest) }
-        let digest = SHA256.hash(documents.manifest)
-        let content = parts.content
-        try await parts.disk.run { () throws(SystemError) in
-            try content.write(.config, documents.config.digest, documents.configBytes)
-            try content.write(.manifest, digest, documents.manifest)
-        }
-        _ = try await opener.open(try await puller.loader.manifest(digest, manifest.origins), name: nil, mount: true)
-        opener.hydrator.hasten(digest)
+        return forContainers(first..<last + 1)
     }
 }

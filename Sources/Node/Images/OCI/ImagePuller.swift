@@ -71,7 +71,7 @@ struct ImagePuller {
     private func share(_ manifest: ImageManifest, _ missing: [OrdinaryImage.Layer]) async -> SharedPull? {
         guard let exchange, let sharing = await peers.sharing(of: manifest) else { return nil }
         return await exchange.join(
-            manifest.digest, manifest.layers.filter { !$0.isFile }.map(\.descriptor),
+            manifest.digest, manifest.allLayers.filter { !$0.isFile }.map(\.descriptor),
             missing: missing.map(\.descriptor.digest),
             of: manifest.reference, key: sharing.key)
     }

@@ -64,8 +64,10 @@ package final class IndexOffers: Sendable {
 
     private func run(_ manifest: ImageManifest) async {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
-        for (image, layers) in IndexProtocol.groups(of: manifest.layers, manifest: manifest.bytes) {
-            var progress: [Progress] = layers.map { Progress(layer: $0) }
+        for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
+            // The layers that containerd has unpacked are left to a node that pulls them.
+            var progress: [Progress] = layers.filter { manifest.scope?.contains($0.archive) != false }
+                .map { Progress(layer: $0) }
             await repeatOffer(of: reference, isModel: manifest.isModel) { mayDownload in
                 try await offer(
                     &progress, of: image, reference, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)

@@ -163,7 +163,7 @@ package struct IndexSources: Sendable {
 
     private func layers(of manifest: ImageManifest, at indexer: IndexerClient) async throws -> [Digest: StoredLayer] {
         var found: [Digest: StoredLayer] = [:]
-        for (id, layers) in IndexProtocol.groups(of: manifest.layers, manifest: manifest.bytes) {
+        for (id, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             for (archive, parts) in try await indexer.index(of: id, layers: layers)?.layers ?? [:] {
                 found[archive] = StoredLayer(id: id, parts: parts)
             }

@@ -2,7 +2,6 @@ import Catalogue
 import ChunkModel
 import Fetching
 import ImageFormat
-import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient
@@ -42,7 +41,11 @@ struct OCIImageKind: ImageKind {
     }
 
     func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened {
-        try await parts.gate.openOrdinary(manifest.digest, mount: mount, documents: documents)
+        guard manifest.inheritedLayers != nil else {
+            return try await parts.gate.openOrdinary(manifest.digest, mount: mount, documents: documents)
+        }
+        return try await parts.gate.openPull(
+            manifest.digest, layers: manifest.layers.map(\.archive), documents: documents)
     }
 
     /// `blobs` has announced its metadata.
@@ -62,24 +65,5 @@ struct OCIImageKind: ImageKind {
                     .files(BlobKey(blob: layer.archive, index: index.digest), data.files(in: index.index)))
             }
         }
-    }
-}
-
-extension ImageManifest {
-    /// The layers of an OCI image. Other kinds have none.
-    var layers: [OrdinaryImage.Layer] { if case .ordinary(let image, _, _) = content { image.layers } else { [] } }
-
-    /// The documents of an image that has only the layers up to the one with this chain ID. Nil when there is no such
-    /// layer. The same layers give the same documents on every node, as long as the registry has them in the same form.
-    func beginning(upTo chain: Digest) throws -> (manifest: [UInt8], config: Descriptor, configBytes: [UInt8])? {
-        guard let last = ChainID.all(of: layers.map(\.archive)).firstIndex(of: chain) else { return nil }
-        let layers = self.layers[...last]
-        let archives = layers.map { "\"\($0.archive)\"" }.joined(separator: ",")
-        let text = "{\"rootfs\":{\"type\":\"layers\",\"diff_ids\":[\(archives)]}}"
-        let bytes = Array(text.utf8)
-        let config = Descriptor(
-            mediaType: MediaTypes.ociConfig, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
-        let manifest = Manifest(config: config, layers: layers.map(\.descriptor))
-        return (try OCIJSON.encode(manifest), config, bytes)
     }
 }

@@ -49,6 +49,11 @@ package struct ImageManifest: Sendable {
     /// Whether `requested` has shown access to all files of the model.
     var isAdmitted: Bool = false
 
+    /// The layers of an OCI image that this node is concerned with, by their archives; nil for all.
+    private(set) var scope: [Digest]?
+    /// In a pull for containers, the number of its lowest layers that containerd has already. Otherwise nil.
+    private(set) var inheritedLayers: Int?
+
     /// The best of the repositories.
     package var reference: Reference { origins[0].reference }
 
@@ -118,6 +123,33 @@ package struct ImageManifest: Sendable {
 
     // MARK: - Layers
 
+    /// All layers of an OCI image. Other kinds have none.
+    var allLayers: [OrdinaryImage.Layer] { if case .ordinary(let image, _, _) = content { image.layers } else { [] } }
+
+    /// The layers in `scope`.
+    var layers: [OrdinaryImage.Layer] {
+        let all: [OrdinaryImage.Layer] = allLayers
+        return scope?.compactMap { archive in all.first { $0.archive == archive } } ?? all
+    }
+
+    /// The manifest for a pull by containerd, which needs the layers in `range`. It has those below, and this image becomes
+    /// another source of the ones that chunkd provides.
+    func forContainers(_ range: Range<Int>) -> ImageManifest {
+        guard case .ordinary(let image, _, let indexes) = content else { return self }
+        let wanted: Set<Digest> = Set(image.layers[range].map(\.archive))
+            .union(image.layers[..<range.lowerBound].map(\.archive).filter { indexes[$0] != nil })
+        var copy: ImageManifest = self
+        (copy.scope, copy.inheritedLayers) = (image.layers.map(\.archive).filter(wanted.contains), range.lowerBound)
+        return copy
+    }
+
+    /// The manifest with the layers that the gate has of it.
+    func scoped(to info: GateProtocol.ImageInfo?) -> ImageManifest {
+        var copy: ImageManifest = self
+        copy.scope = info?.isPartial == true ? info?.blobs.map(\.digest) : nil
+        return copy
+    }
+
     /// The manifest with the chunk indexes of its layers, by the digests of their archives.
     package func with(indexes: [Digest: LayerIndex?]) -> ImageManifest {
         guard case .ordinary(let image, let config, _) = content else { return self }
@@ -142,9 +174,9 @@ package struct ImageManifest: Sendable {
 
     /// Layers whose file data is not known yet, each once. Only ordinary images have any.
     package var missingLayers: [OrdinaryImage.Layer] {
-        guard case .ordinary(let image, _, let indexes) = content else { return [] }
+        guard case .ordinary(_, _, let indexes) = content else { return [] }
         var seen: Set<Digest> = []
-        return image.layers.filter { indexes[$0.archive] == nil && seen.insert($0.archive).inserted }
+        return layers.filter { indexes[$0.archive] == nil && seen.insert($0.archive).inserted }
     }
 
     /// The missing layers that are tar archives.
@@ -152,9 +184,9 @@ package struct ImageManifest: Sendable {
 
     /// The layers of an ordinary image that have a device, in the order of the devices.
     package var devices: [(layer: OrdinaryImage.Layer, index: LayerIndex)] {
-        guard case .ordinary(let image, _, let indexes) = content else { return [] }
+        guard case .ordinary(_, _, let indexes) = content else { return [] }
         var seen: Set<Digest> = []
-        return image.layers.compactMap { layer in
+        return layers.compactMap { layer in
             guard seen.insert(layer.archive).inserted, let index = indexes[layer.archive] ?? nil else { return nil }
             return (layer, index)
         }

@@ -17,6 +17,7 @@ package struct ImageOpener {
     let recorder: ImageRecorder
     let peers: ImagePeers
     let space: SpaceManager
+    let evictor: Evictor
     let hydrator: Hydrator
     let replayer: TraceReplayer
 
@@ -49,6 +50,44 @@ package struct ImageOpener {
         }
     }
 
+    /// Opens what the gate has of an image again, without mounting it. Of an image for containers, that is only the layers
+    /// that they need now. Returns the manifest with these.
+    @discardableResult
+    package func reopen(_ stored: ImageManifest) async throws -> (ImageManifest, GateProtocol.ImageInfo) {
+        let found: (ImageManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
+            guard let opened = try await parts.gate.find(stored.digest) else {
+                if table.states[stored.digest]?.info.isPartial != true { return nil }
+                throw AgentError(.notFound, "containerd has removed image \(stored.digest)")
+            }
+            return opened.info.isPartial ? try await follow(opened, stored) : nil
+        }
+        if let found { return found }
+        let whole: ImageManifest = stored.scoped(to: nil)
+        return (whole, try await open(whole, name: nil, mount: false))
+    }
+
+    /// Makes an image independent of containerd's snapshots, which may take layers that containerd has unpacked.
+    package func makeWhole(_ digest: Digest) async throws {
+        guard table.states[digest]?.info.isPartial == true else { return }
+        _ = try await open(try await resolver.storedManifest(digest).scoped(to: nil), name: nil, mount: false)
+    }
+
+    /// Serves the layers that the gate has of an image for containers. The caller holds the image's lock.
+    func follow(
+        _ opened: GateClient.Opened, _ stored: ImageManifest
+    ) async throws -> (ImageManifest, GateProtocol.ImageInfo) {
+        let manifest: ImageManifest = stored.scoped(to: opened.info)
+        evictor.forgetBlobs(of: manifest.digest, but: manifest.keys)
+        await peers.join(manifest, isMounting: false)
+        let blobs: [BlobParts] = try await prepare(manifest, mount: true, isNew: false)
+        try await adopt(opened, manifest.keys, isDescribed: true)
+        describe(blobs, isMounted: true)
+        table.states[manifest.digest]?.repository = manifest.reference
+        parts.pipeline.post(.shared(manifest.keys))
+        hydrator.start(manifest.digest)
+        return (manifest, opened.info)
+    }
+
     /// Whether a layer was removed meanwhile, with another image.
     private static func hasLostLayer(_ manifest: ImageManifest, _ error: any Error) -> Bool {
         (error as? AgentError)?.errno == ENOENT && !manifest.devices.isEmpty
@@ -69,16 +108,27 @@ package struct ImageOpener {
     }
 
     private func openNow(
-        _ manifest: ImageManifest, name: String?, mount: Bool
+        _ pulled: ImageManifest, name: String?, mount: Bool
     ) async throws -> GateProtocol.ImageInfo {
-        if table.states[manifest.digest] == nil { try await kinds.of(manifest).checkAccess() }
+        let known: GateProtocol.ImageInfo? = table.states[pulled.digest]?.info
+        // An image that is here as a whole stays so.
+        let manifest: ImageManifest = known?.isPartial == false ? pulled.scoped(to: known) : pulled
+        if known?.isPartial != false { try await kinds.of(manifest).checkAccess() }
+        if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
-        let lookup = mount ? replayer.lookForTrace(manifest, known: table.states[manifest.digest]?.info) : nil
+        let lookup = mount ? replayer.lookForTrace(manifest, known: known) : nil
         do {
             await peers.join(manifest, isMounting: true)
             var (opened, blobs) = try await openKnownOrNew(manifest, mount: mount)
             var tries = 0
             while true {
+                if manifest.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob) {
+                    // Another request needs further layers of the image.
+                    lookup?.cancel()
+                    parts.cluster?.images.part(manifest.digest, manifest.keys, alone: [])
+                    await recorder.record(name, of: manifest, blobs)
+                    return try await follow(opened, await resolver.loader.located(manifest)).1
+                }
                 do throws(AgentError) {
                     try await adopt(opened, manifest.keys, isDescribed: true)
                     break
@@ -126,13 +176,14 @@ package struct ImageOpener {
     private func openKnown(
         _ manifest: ImageManifest, mount: Bool
     ) async throws -> (GateClient.Opened, [BlobParts]) {
+        if manifest.inheritedLayers != nil { return try await openNew(manifest, mount: mount) }
         let blobs = try await prepare(manifest, mount: mount, isNew: false)
         do {
             let opened = try await space.inGate {
                 try await parts.gate.openImage(
                     manifest.digest, mount: mount, blobCount: blobs.count, descriptors: [])
             }
-            return (opened, blobs)
+            return opened.info.isPartial ? try await openNew(manifest, mount: mount) : (opened, blobs)
         } catch let error as AgentError where error.errno == ENOENT {
             return try await openNew(manifest, mount: mount)
         }

@@ -111,7 +111,7 @@ struct ManifestLoader: Sendable {
     /// Adds the chunk indexes of the layers that the gate has.
     func located(_ manifest: ImageManifest) async -> ImageManifest {
         var indexes: [Digest: ImageManifest.LayerIndex?] = [:]
-        for layer in manifest.layers where indexes[layer.archive] == nil {
+        for layer in manifest.allLayers where indexes[layer.archive] == nil {
             // A layer that the gate does not have is brought before the image is opened.
             guard let file = try? await parts.gate.layerIndex(layer.archive) as File?? else { continue }
             guard let file else {

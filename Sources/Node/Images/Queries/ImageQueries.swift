@@ -91,10 +91,11 @@ package struct ImageQueries {
     /// The path of a file that has data in a chunk; nil when none has, or when that cannot be found out.
     package func file(in chunk: Int, of key: BlobKey) async -> String? {
         guard let (image, state) = table.states.first(where: { $0.value.keys.contains(key) }),
-            let device = state.keys.firstIndex(of: key).map({ $0 + 1 }),
+            let device = state.info.isPartial ? 1 : state.keys.firstIndex(of: key).map({ $0 + 1 }),
             let index = try? await chunkIndex(of: key), chunk < index.count,
-            let bootstrap = try? await parts.gate.bootstrapFile(image)
+            let bootstrap = try? await parts.gate.bootstrapFile(state.info.isPartial ? key.blob : image)
         else { return nil }
+        let hidden: Int = state.info.isPartial ? LayerTree.directoryName.utf8.count + 1 : 0
         let wanted = index[chunk].range
         return await parts.disk.run {
             guard let bytes = try? bootstrap.contents(limit: Limits.maxBootstrapSize) else { return nil }
@@ -103,7 +104,7 @@ package struct ImageQueries {
                     range.overlaps(wanted) ? max(range.lowerBound, wanted.lowerBound) : nil
                 }
             }
-            return found?[device].map { "/" + String(decoding: $0.path, as: UTF8.self) }
+            return found?[device].map { "/" + String(decoding: $0.path.dropFirst(hidden), as: UTF8.self) }
         }
     }
 

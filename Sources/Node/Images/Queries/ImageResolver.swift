@@ -25,7 +25,7 @@ package struct ImageResolver {
     /// node.
     package func resolve(_ text: String) async throws -> (manifest: ImageManifest, name: String?) {
         if RegistryClient.requester?.isExclusive == true { return try await resolveAtOrigin(try Reference(text)) }
-        if DigestPrefix(text) != nil { return (try await stored(text), nil) }
+        if DigestPrefix(text) != nil { return (try await stored(text).scoped(to: nil), nil) }
         let reference = try Reference(text)
         let name = Self.canonical(reference)
         var known: Digest? = await lastKnownImage(reference)
@@ -38,7 +38,7 @@ package struct ImageResolver {
             // A request's credentials are kept for later reads only once the origin has accepted them.
             guard RegistryClient.requester != nil else { return (try await loader.manifest(digest, [origin]), name) }
             if let info = table.states[digest]?.info {
-                if info.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) {
+                if !info.isPartial, info.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) {
                     return (try await loader.manifest(digest, [origin]), name)
                 }
                 known = digest
@@ -169,7 +169,7 @@ package struct ImageResolver {
         try await storedManifest(try await storedDigest(text), orIn: try? Reference(text))
     }
 
-    /// The manifest of an image on this node. `known` is its record, if the caller has it. `fallback` is its
+    /// The manifest of an image, with the layers that are on this node. `known` is its record, if the caller has it. `fallback` is its
     /// repository if the catalogue has none.
     func storedManifest(
         _ digest: Digest, _ known: CatalogueImage? = nil, orIn fallback: Reference? = nil
@@ -180,7 +180,7 @@ package struct ImageResolver {
         guard !origins.isEmpty else {
             throw AgentError(.notFound, "the origin of image \(digest) is not known: mount it by its reference")
         }
-        return await named(try await loader.manifest(digest, origins))
+        return await named(try await loader.manifest(digest, origins)).scoped(to: table.states[digest]?.info)
     }
 
     /// The manifest of a built image with the names of its blobs. An image keeps those with which it came to this node.

@@ -56,13 +56,17 @@ package final class GateSync {
             for info in images where table.states[info.manifest] == nil {
                 table.states[info.manifest] = ImageTable.State(info: info)
             }
-            let records = await reconcile(images)
+            let (records, gone) = await reconcile(images)
             await recorder.tellLayerSources()
+            Task { await self.evictor.kept.tell() }
             isSynced = true
             parts.logger.info(
                 "synchronized with chunkgate",
                 metadata: ["images": "\(images.count)", "mounted": "\(images.count { $0.mounted })"])
-            Task { await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, records) }
+            Task {
+                await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, records)
+                await self.removeRecords(of: gone)
+            }
         } catch {
             parts.logger.error("cannot synchronize with chunkgate", metadata: ["error": "\(error)"])
             if parts.gate.current?.number == connection { parts.gate.reconnect() }
@@ -70,23 +74,34 @@ package final class GateSync {
     }
 
     /// Makes the catalogue agree with the gate: where they differ, the gate's residency map is right. Returns the
-    /// images that the catalogue had.
-    private func reconcile(_ images: [GateProtocol.ImageInfo]) async -> [Digest: CatalogueImage] {
+    /// images that the catalogue had, and those that the gate no longer has.
+    private func reconcile(_ images: [GateProtocol.ImageInfo]) async -> (
+        records: [Digest: CatalogueImage], gone: [CatalogueImage]
+    ) {
         var records: [Digest: CatalogueImage] = [:]
+        var gone: [CatalogueImage] = []
         await recorder.attempt { catalogue in
             let known = try await catalogue.images()
             for image in known { records[image.manifest] = image }
             let inGate = Set(images.map(\.manifest))
-            let gone = known.filter { !inGate.contains($0.manifest) && isUnused($0.manifest) }
+            gone = known.filter { !inGate.contains($0.manifest) && isUnused($0.manifest) }
             parts.pipeline.post(.detach(table.alone(gone.flatMap(\.blobs).map(\.key))))
-            // An image may be opened again while others are removed.
-            for image in gone where isUnused(image.manifest) { try await catalogue.remove(image.manifest) }
             // A catalogue that was rebuilt has no blobs.
             for info in images where records[info.manifest].map({ $0.blobs.isEmpty && !info.blobs.isEmpty }) ?? true {
                 await recorder.relearn(info, records.removeValue(forKey: info.manifest), resolver.loader)
             }
         }
-        return records
+        return (records, gone)
+    }
+
+    /// Forgets images that were removed while this process was away.
+    private func removeRecords(of gone: [CatalogueImage]) async {
+        for image in gone {
+            await locks.exclusively(image.manifest) {
+                guard table.states[image.manifest] == nil, isSynced else { return }
+                await evictor.removeRecords(of: image.manifest, alone: table.alone(image.blobs.map(\.key)))
+            }
+        }
     }
 
     private func isUnused(_ image: Digest) -> Bool { table.states[image] == nil && !locks.isBusy(image) }
@@ -178,7 +193,7 @@ package final class GateSync {
             hydrator.start(info.manifest)
         } catch {
             // If the gate was replaced, the next connection brings the image again.
-            guard parts.gate.current === image.connection, !Self.isBaseOfGate(info, error) else { return }
+            guard parts.gate.current === image.connection, await !hasChanged(info) else { return }
             parts.logger.error(
                 "an image of chunkgate cannot be served",
                 metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
@@ -186,9 +201,11 @@ package final class GateSync {
         }
     }
 
-    /// Whether an image has no origin and needs none: chunkgate built it from complete layers while chunkd was away.
-    private static func isBaseOfGate(_ info: GateProtocol.ImageInfo, _ error: any Error) -> Bool {
-        (error as? AgentError)?.code == .notFound && info.blobs.allSatisfy(\.graduated)
+    /// Whether containerd has removed layers of an image since the gate described it. The notice is then on its way.
+    private func hasChanged(_ info: GateProtocol.ImageInfo) async -> Bool {
+        do throws(AgentError) {
+            return try await parts.gate.find(info.manifest)?.info.blobs.map(\.digest) != info.blobs.map(\.digest)
+        } catch { return false }
     }
 
     /// Joins the peers of an image that was taken over. If that fails, peers have other nodes to ask, and this node can
@@ -197,7 +214,7 @@ package final class GateSync {
         let digest = image.info.manifest
         guard parts.gate.current === image.connection, table.states[digest] != nil else { return }
         do { try await opener.share(try await resolver.storedManifest(digest)) } catch {
-            if Self.isBaseOfGate(image.info, error) { return }
+            if await hasChanged(image.info) { return }
             parts.logger.warning(
                 "an image is not shared with peers", metadata: ["manifest": "\(digest)", "error": "\(error)"])
         }
@@ -252,7 +269,7 @@ package final class GateSync {
         for (digest, state) in table.states.sorted(by: { $0.key < $1.key }) where state.isUnserved && state.info.mounted
         {
             guard !locks.isBusy(digest), let manifest = try? await resolver.storedManifest(digest) else { continue }
-            _ = try? await opener.open(manifest, name: nil, mount: true)
+            _ = try? await opener.reopen(manifest)
         }
     }
 
@@ -260,10 +277,8 @@ package final class GateSync {
     /// got in step with the gate, so this was not looked up then. The disk has lost data since.
     package func findDescription(of key: BlobKey) async {
         for (digest, state) in table.states where !state.isDescribed && state.keys.contains(key) {
-            do {
-                _ = try await opener.open(
-                    try await resolver.storedManifest(digest), name: nil, mount: state.info.mounted)
-            } catch {
+            do { try await opener.reopen(try await resolver.storedManifest(digest)) } catch {
+                if await hasChanged(state.info) { continue }
                 parts.logger.error(
                     "a damaged image cannot be fetched again",
                     metadata: ["manifest": "\(digest)", "error": "\(error)"])
@@ -275,32 +290,45 @@ package final class GateSync {
 
     /// Fetches damaged chunks again. Returns those that are repaired.
     func refetch(_ chunks: [Int], blob number: Int, of digest: Digest) async throws -> Set<Int> {
-        let manifest = try await resolver.storedManifest(digest)
-        _ = try await opener.open(manifest, name: nil, mount: false)
+        let (manifest, _) = try await opener.reopen(try await resolver.storedManifest(digest))
         guard number < manifest.keys.count else { return [] }
         return await parts.pipeline.repair(manifest.keys[number], chunks)
     }
 
-    /// Handles an image that chunksnap had the gate mount or unmount. If it was mounted, its readers need this node's
-    /// help. If it was unmounted, containerd has no snapshot of it any more: it is removed, unless it is pinned.
-    package func noteContainerImage(_ info: GateProtocol.ImageInfo, _ connection: UInt64) async {
-        guard self.connection == connection, isSynced else { return }
+    /// Handles an image that has changed for containerd: it was mounted, has other layers, is no longer needed, or is gone.
+    /// containerd removes one layer after the other, so the gate is asked what holds now.
+    package func noteContainerImage(_ notice: GateProtocol.ImageInfo, _ connection: UInt64) async {
+        let digest: Digest = notice.manifest
+        // A notice may be newer than the list that is being taken over.
+        guard (try? await waitUntilSynced()) != nil, self.connection == connection else { return }
+        var info: GateProtocol.ImageInfo = notice
         do {
+            guard let current = try await locks.exclusively(digest, { try await findOrForget(digest) }) else { return }
+            info = current
             if info.mounted {
-                table.states[info.manifest]?.info.mounted = true
-                _ = try await opener.open(try await resolver.storedManifest(info.manifest), name: nil, mount: false)
-                hydrator.hasten(info.manifest)
+                let state: ImageTable.State? = table.states[digest]
+                table.states[digest]?.info.mounted = true
+                let isCurrent: Bool =
+                    info.isPartial && state?.info.isPartial == true && state?.isDescribed == true
+                    && state?.names == info.blobs.map(\.digest)
+                if !isCurrent { try await opener.reopen(try await resolver.storedManifest(digest)) }
+                hydrator.hasten(digest)
             } else {
-                evictor.noteUnmounted(info.manifest)
-                _ = try await evictor.removeIfUnused(info.manifest)
+                evictor.noteUnmounted(digest)
+                _ = try await evictor.removeIfUnused(digest)
             }
         } catch {
-            if info.mounted, Self.isBaseOfGate(info, error) { return }
+            guard let gate = parts.gate.current, gate.number == connection, await !hasChanged(info) else { return }
             parts.logger.error(
                 "an image used by containers cannot be served",
-                metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
-            guard info.mounted, let gate = parts.gate.current, gate.number == connection else { return }
-            await refuse(GateClient.Opened(info: info, connection: gate))
+                metadata: ["manifest": "\(digest)", "mounted": "\(info.mounted)", "error": "\(error)"])
+            if info.mounted { await refuse(GateClient.Opened(info: info, connection: gate)) }
         }
+    }
+
+    private func findOrForget(_ digest: Digest) async throws -> GateProtocol.ImageInfo? {
+        if let found: GateClient.Opened = try await parts.gate.find(digest) { return found.info }
+        if table.states[digest] != nil { await evictor.noteReleased(digest) }
+        return nil
     }
 }

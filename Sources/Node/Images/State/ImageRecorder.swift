@@ -135,7 +135,7 @@ package final class ImageRecorder {
             // No registry is asked here, since the readers of all images wait meanwhile.
             let stored = try ImageManifest(
                 digest: info.manifest, bytes: bytes, origins: Self.origins(origins), config: config)
-            let manifest = await loader.located(stored).with(names: info.blobs.map(\.digest))
+            let manifest = await loader.located(stored).with(names: info.blobs.map(\.digest)).scoped(to: info)
             guard manifest.keys.count == info.blobs.count else { return }
             let blobs = zip(manifest.keys, info.blobs).map { key, blob in
                 CatalogueBlob(key: key, rawSize: blob.rawSize, chunkCount: Int(blob.chunkCount))

@@ -38,6 +38,14 @@ package struct SnapshotFilter: Sendable {
         self.selectors = selectors
     }
 
+    /// The value that a field must have; nil if the filter allows several.
+    func required(_ path: [String]) -> String? {
+        for selector in selectors where selector.path == path {
+            if case .equals(let value) = selector.test { return value }
+        }
+        return nil
+    }
+
     /// - Parameter field: the value of a path, as `name` or `labels`, `KEY`; nil when there is none.
     package func matches(_ field: (_ path: [String]) -> String?) -> Bool {
         selectors.allSatisfy { selector in

@@ -17,6 +17,12 @@ enum LedgerFile {
             guard try Bool.fetchOne(database, sql: "SELECT firstID > 0 FROM ledger") == true else {
                 throw CatalogueError(.corrupt, "snapshots \(path): no first number")
             }
+            // containerd looks up each layer of a pull by this label. The index is no migration, so that earlier
+            // releases still open the file. A full disk has no room for it, and lookups are then only slower.
+            try? database.execute(
+                sql:
+                    "CREATE INDEX IF NOT EXISTS label_of_target ON label (value) WHERE key = '\(SnapshotLedger.targetLabel)'"
+            )
             // Removals that are not in the file yet. Queries use the view.
             try database.execute(
                 sql: """

@@ -13,26 +13,30 @@ extension SnapshotLedger {
     }
 
     /// Snapshots with numbers above `id`, at most `limit`, in order of their numbers.
-    package func records(after id: UInt64, limit: Int) async throws -> [SnapshotRecord] {
-        try await read { database in
-            try Row.fetchAll(
-                database, sql: Self.selection + " WHERE snapshot.id > ? ORDER BY snapshot.id LIMIT ?",
-                arguments: [Int64(clamping: id), limit]
-            ).map { try Self.record($0, database) }
+    /// - Parameter target: if given, only those that have it as their `targetLabel`.
+    package func records(after id: UInt64, limit: Int, target: String? = nil) async throws -> [SnapshotRecord] {
+        try await read { [self] database in
+            let labelled: String =
+                "AND id IN (SELECT snapshot FROM label WHERE key = '\(Self.targetLabel)' AND value = :target)"
+            let statement: Statement = try database.cachedStatement(
+                sql: "SELECT id FROM live WHERE id > :id \(target == nil ? "" : labelled) ORDER BY id LIMIT :limit")
+            var arguments: StatementArguments = ["id": Int64(clamping: id), "limit": limit]
+            if let target { arguments += ["target": target] }
+            return try Int64.fetchAll(statement, arguments: arguments).map { try listed($0, database) }
         }
     }
 
-    /// The images of snapshots that containerd may start containers on: those with no layer above them, and those that
-    /// have other snapshots than images above them. Each once.
-    package func topImages() async throws -> [SnapshotRecord.Image] {
+    /// The label with the name that containerd expects for a layer.
+    static let targetLabel: String = "containerd.io/snapshot.ref"
+
+    /// The native images that have snapshots, each once. Those of OCI images have a space in `reference`.
+    package func nativeImages() async throws -> [SnapshotRecord.Image] {
         try await read { database in
             try Self.images(
                 database,
                 """
-                SELECT image, max(reference) FROM live AS snapshot WHERE image IS NOT NULL AND (
-                    NOT EXISTS (SELECT 1 FROM live AS above WHERE above.parent = snapshot.id)
-                    OR EXISTS (SELECT 1 FROM live AS above WHERE above.parent = snapshot.id AND above.image IS NULL)
-                ) GROUP BY image ORDER BY image
+                SELECT image, max(reference) FROM live WHERE image IS NOT NULL AND reference NOT LIKE '% %'
+                GROUP BY image ORDER BY image
                 """, [])
         }
     }
@@ -46,7 +50,7 @@ extension SnapshotLedger {
         }
     }
 
-    /// The names of all snapshots that stand for native images. Those of OCI images have a space in `reference`.
+    /// The names of all snapshots that stand for native images.
     func nativeSnapshots() async throws -> [String] {
         try await read { database in
             try String.fetchAll(
@@ -63,10 +67,11 @@ extension SnapshotLedger {
         }
     }
 
-    /// Numbers of the snapshots that have a directory.
+    /// Numbers of the snapshots that have a directory or a layer.
     package func directories() async throws -> Set<UInt64> {
         try await read { database in
-            Set(try Int64.fetchAll(database, sql: "SELECT id FROM live WHERE image IS NULL").map { UInt64($0) })
+            let sql: String = "SELECT id FROM live WHERE image IS NULL OR reference LIKE '% %'"
+            return Set(try Int64.fetchAll(database, sql: sql).map { UInt64($0) })
         }
     }
 }

@@ -12,13 +12,12 @@ package struct SnapshotRecord: Equatable, Sendable {
         case committed
     }
 
-    /// The EROFS image that stands for a snapshot and its ancestors.
+    /// What chunkd provides for a snapshot: one layer of an OCI image, or a whole native image.
     package struct Image: Hashable, Sendable {
         package var manifest: Digest
         /// The reference by which it is fetched.
         package var reference: String
-        /// For a layer of an ordinary image, its chain ID: the snapshot shows this layer and those below it, and none
-        /// above. Nil for an image that chunkd built, which all of its layers show as a whole.
+        /// For a layer of an OCI image, its chain ID. Nil for a native image, which all of its layers show as a whole.
         package var chain: Digest?
 
         /// The digest of what the snapshot shows. Snapshots with the same one show the same files.
@@ -45,6 +44,11 @@ package struct SnapshotRecord: Equatable, Sendable {
     package var image: Image?
     /// The usage, measured when it was committed.
     package var usage = Usage()
+
+    /// Whether it is one layer of an OCI image that chunkd provides.
+    var isLayer: Bool { image?.chain != nil }
+    /// The native image that it stands for, together with its ancestors.
+    var nativeImage: Image? { isLayer ? nil : image }
 
     package init(
         id: UInt64 = 0, name: String, parent: String?, kind: Kind, created: Int64, labels: [String: String],

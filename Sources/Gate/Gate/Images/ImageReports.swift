@@ -1,0 +1,82 @@
+import ChunkModel
+import Glibc
+import Synchronization
+
+/// Describes images for chunkd and chunksnap. The caller holds `ImageAdmin.turn`.
+///
+/// An image is on the node as a whole, as a pull for containers, or both. A pull counts as a mount, since containers may
+/// read its layers at any time.
+struct ImageReports {
+    let store: Store
+    let blobs: BlobTable
+    let mounts: ImageMounts
+    let taints: Taints
+    let log: GateLog
+
+    func info(_ image: StoredImage) throws(StoreError) -> GateProtocol.ImageInfo {
+        let pulled: [PullTable.Layer]? = store.pulls.table.withLock { $0.layersInUse(of: image.digest) }
+        let isMounted: Bool = if pulled != nil { true } else { try mounts.isMounted(image.digest) }
+        return GateProtocol.ImageInfo(
+            manifest: image.digest, mounted: isMounted,
+            tainted: taints.contains(image.digest) || isTainted(pulled ?? [], image.layers),
+            bootstrapSize: image.bootstrapSize, path: image.mountPath, blobs: image.blobs.map(info))
+    }
+
+    /// Nil unless an image is here only as a pull.
+    func info(ofPull digest: Digest) -> GateProtocol.ImageInfo? {
+        var known: [Digest: Blob?] = [:]
+        return (try? store.records.path(of: digest)) == nil ? info(ofPull: digest, &known) : nil
+    }
+
+    /// What is known of an image now. One that is gone has no bootstrap and no blobs, and is not mounted.
+    func state(of digest: Digest) -> GateProtocol.ImageInfo {
+        var known: [Digest: Blob?] = [:]
+        return (try? info(try blobs.load(digest))) ?? info(ofPull: digest, &known)
+            ?? .init(manifest: digest, mounted: false, tainted: false, bootstrapSize: 0, path: "", blobs: [])
+    }
+
+    /// Passes on all images, by digest. One that cannot be loaded never hides the others (invariant I5).
+    func each(_ take: (GateProtocol.ImageInfo) -> Void) throws(StoreError) {
+        let whole: Set<Digest> = Set(try store.directory.imageDigests().filter { store.chain(of: $0) == nil })
+        var known: [Digest: Blob?] = [:]
+        for digest in whole.union(store.pulls.table.withLock { $0.manifests }).sorted() {
+            if whole.contains(digest) {
+                do throws(StoreError) {
+                    take(try info(try blobs.load(digest)))
+                    continue
+                } catch { log.log(.warning, "image skipped", ["image": "\(digest)", "error": "\(error)"]) }
+            }
+            info(ofPull: digest, &known).map(take)
+        }
+    }
+
+    /// - Parameter known: the blobs of the layers that were looked up before.
+    private func info(ofPull digest: Digest, _ known: inout [Digest: Blob?]) -> GateProtocol.ImageInfo? {
+        guard let layers = store.pulls.table.withLock({ $0.layersInUse(of: digest) }) else { return nil }
+        var seen: Set<Digest> = []
+        let found: [Blob] = layers.map(\.archive).filter { seen.insert($0).inserted }.compactMap { archive in
+            if let blob: Blob? = known[archive] { return blob }
+            // A damaged layer is left out. It is fetched again when a container needs it.
+            let index: Digest? = try? store.directory.layer(archive).indexDigest()
+            let blob: Blob? = index.flatMap { try? store.blobs.blob(.init(blob: archive, index: $0)) }
+            known[archive] = .some(blob)
+            return blob
+        }
+        return GateProtocol.ImageInfo(
+            manifest: digest, mounted: true, tainted: isTainted(layers, found), bootstrapSize: 0,
+            path: store.directory.mountPoint(digest), blobs: found.map(info))
+    }
+
+    private func isTainted(_ layers: [PullTable.Layer], _ blobs: [Blob]) -> Bool {
+        let images: [Digest] = store.pulls.table.withLock { table in layers.flatMap { table.fileSystems(of: $0.chain) }
+        }
+        return images.contains(where: taints.contains) || store.trust.falseLayer(among: blobs) != nil
+    }
+
+    private func info(_ blob: Blob) -> GateProtocol.BlobInfo {
+        GateProtocol.BlobInfo(
+            handle: blobs.open(blob).handle, digest: blob.key.blob, rawSize: blob.boundaries.rawSize,
+            chunkCount: UInt32(blob.boundaries.count), residentCount: UInt32(blob.resident.count),
+            residentBytes: blob.residentBytes, graduated: blob.isGraduated)
+    }
+}

@@ -1,0 +1,117 @@
+import ChunkModel
+import Glibc
+import Integrity
+import LinuxSystem
+import Synchronization
+
+/// Begins and ends the pulls of OCI images for containers, frees what they leave, and tells chunkd when the layers of
+/// an image change. The caller holds `ImageAdmin.turn`.
+struct Pulls {
+    let opener: ImageOpener
+    let reports: ImageReports
+    let counters: GateCounters
+    let outbox: Outbox
+
+    private var store: Store { opener.store }
+
+    private func table<Value: Sendable>(_ body: (inout PullTable) -> Value) -> Value {
+        store.pulls.table.withLock { body(&$0) }
+    }
+
+    /// Begins a pull for chunkd, which has checked that the image may use the layers in the last file.
+    func open(_ manifest: Digest, _ files: [File]) throws(StoreError) {
+        guard files.count == 3 else { throw StoreError(.manifestMismatch, "files are missing", errno: EINVAL) }
+        let wanted: Set<Digest> = try StoreFiles.digests(in: files[2])
+        let earlier: [PullTable.Layer] = table { $0.layersInUse(of: manifest) } ?? []
+        let layers: [PullTable.Layer] = try opener.layers(ofPull: manifest, files, wanted: wanted)
+            .filter { wanted.contains($0.archive) || earlier.contains($0) }
+        try store.pulls.write(manifest, layers)
+        store.pulls.begin(manifest, layers)
+        opener.remover.newLayers.forget(where: wanted.contains)
+    }
+
+    /// The layer of an image with a chain ID; nil if the image is not here, or may not use it. The image's layers then
+    /// stay until containerd has the last one.
+    func layer(_ chain: Digest, of manifest: Digest) -> Digest? {
+        let known: [PullTable.Layer]? = table { $0[manifest] }
+        let layers: [PullTable.Layer] =
+            known?.contains { $0.chain == chain } == true ? known ?? [] : self.layers(ofWhole: manifest)
+        guard let found = layers.first(where: { $0.chain == chain }) else { return nil }
+        // Without the file, the next process finds the layers in the whole image again.
+        if layers != known { try? store.pulls.write(manifest, layers) }
+        changing([manifest]) { store.pulls.begin(manifest, layers) }
+        return found.archive
+    }
+
+    /// Like `layer`, from any image. It may read them all, which only a snapshot of an earlier release needs.
+    func anyLayer(_ chain: Digest) -> Digest? {
+        if let other: Digest = table({ $0.manifests(listing: chain).first }) { return layer(chain, of: other) }
+        let images: [Digest] = (try? store.index.read { $0.parts.filter { $0.value.chain == nil }.map(\.key) }) ?? []
+        for image in images.sorted() { if let found: Digest = layer(chain, of: image) { return found } }
+        return nil
+    }
+
+    private func layers(ofWhole manifest: Digest) -> [PullTable.Layer] {
+        // Anyone can compute the layer IDs of a model, and list them in a container image.
+        guard let parts = try? store.records.ordinaryParts(of: manifest), !parts.isOfModel, parts.snapshotChain == nil
+        else { return [] }
+        let archives: [Digest] = parts.layers.map(\.archive)
+        return zip(ChainID.all(of: archives), archives).map(PullTable.Layer.init)
+    }
+
+    func noteAdded(_ image: Digest, of chain: Digest) {
+        let listers: Set<Digest> = table { $0.fileSystems(of: chain).isEmpty ? $0.manifests(listing: chain) : [] }
+        changing(listers) { table { $0.add(fileSystem: image, of: chain) } }
+        end(table { table in listers.filter(table.hasLastLayer) })
+    }
+
+    /// Removes the file system of a layer, which must be unused, and all that was here only for it.
+    func remove(_ image: Digest, of chain: Digest?) throws(StoreError) {
+        let listers: Set<Digest> = chain.map { chain in table { $0.manifests(listing: chain) } } ?? []
+        var failure: StoreError?
+        // A pull that is under way holds its snapshots, so these are over.
+        end(listers) {
+            do throws(StoreError) {
+                counters.add(.releasedBytes, try opener.remover.remove(image))
+            } catch  where error.code != .notFound { return failure = error } catch {}
+            if let chain { table { $0.remove(fileSystem: image, of: chain) } }
+        }
+        if let failure { throw failure }
+    }
+
+    /// Ends the pulls that containerd has finished or abandoned.
+    func endDue() { end(table { $0.ended(at: .now) }) }
+
+    func end(_ manifests: some Collection<Digest>, with change: () -> Void = {}) {
+        changing(manifests) {
+            let layers: [Digest] = table { table in manifests.flatMap { table[$0] ?? [] } }.map(\.archive)
+            for manifest in manifests { table { $0.end(manifest) } }
+            change()
+            for manifest in manifests.sorted() where !table({ $0.hasLastLayer(manifest) }) {
+                discard(manifest)
+                if !table({ $0.isNeeded(manifest) }) { store.pulls.forget(manifest) }
+            }
+            if !layers.isEmpty {
+                counters.add(.releasedBytes, opener.remover.removeUnneeded(among: .init(layers: layers)))
+            }
+        }
+    }
+
+    /// Removes a whole image that containerd no longer has, unless chunkd keeps it or something else uses it.
+    func discard(_ image: Digest) {
+        guard (try? store.records.path(of: image)) != nil else { return }
+        let wasMounted: Bool = (try? opener.mounts.isMounted(image)) == true
+        guard (try? opener.mounts.unmount(image)) != nil, store.kept.mayRemove(image) else { return }
+        if wasMounted { opener.mounts.awaitEnd(of: image) }
+        counters.add(.releasedBytes, (try? opener.remover.remove(image)) ?? 0)
+    }
+
+    /// Runs `body`, and tells chunkd of those images whose layers it has changed.
+    private func changing(_ manifests: some Collection<Digest>, _ body: () -> Void) {
+        let before: [[PullTable.Layer]?] = table { manifests.map($0.layersInUse) }
+        body()
+        for (manifest, layers) in zip(manifests, before) where table({ $0.layersInUse(of: manifest) }) != layers {
+            outbox.send(.image(reports.state(of: manifest)))
+        }
+    }
+}

@@ -1,0 +1,87 @@
+import ChunkModel
+import Glibc
+import ImageFormat
+import LinuxSystem
+import Synchronization
+
+/// The lower directories of a container in a user namespace: docs/internals/formats/snapshots.md, "User namespaces".
+///
+/// `mapped/ID/l/LOWER/fs` has the right owners however containerd maps it. A bind mount at `l/LOWER` shows the
+/// unmapped layer. Versions that map only the common parent do not see that mount. They find a symbolic link beneath it,
+/// to a mapped copy at `m/LOWER`. An overlay needs neither once it is mounted, so both are removed soon.
+final class MappedLayers: Sendable {
+    private let root: String
+    private let links: LayerLinks
+    /// When containerd was last told of each snapshot's directories. The lock is held while they change.
+    private let promised: Mutex<[UInt64: Monotonic]>
+
+    init(_ directory: StoreDirectory) {
+        (root, links) = (directory.root, LayerLinks(directory))
+        let earlier: [UInt64] = ((try? Directory.names(root + "/mapped")) ?? []).compactMap { UInt64($0) }
+        promised = Mutex(Dictionary(earlier.map { ($0, Monotonic.now) }) { first, _ in first })
+    }
+
+    func show(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) throws(SystemError) {
+        try promised.withLock { promised throws(SystemError) in
+            let base: String = "\(root)/mapped/\(id)"
+            promised[id] = .now
+            // containerd asks several times for one start, and may be using the directories now.
+            if let last: UInt64 = lowers.last, Mount.isMountPoint("\(base)/l/\(last)") { return }
+            try clear(base)
+            let users: File = try Self.open(namespace)
+            for path in [root + "/mapped", base, base + "/l", base + "/m"] { try Directory.create(path, mode: 0o700) }
+            for lower in lowers {
+                let source: String = links.image(of: lower) == nil ? "\(root)/snapshots/\(lower)" : links.path(lower)
+                let (mapped, plain): (String, String) = ("\(base)/m/\(lower)", "\(base)/l/\(lower)")
+                for path in [mapped, plain] { try Directory.create(path, mode: 0o700) }
+                try Directory.link("\(plain)/\(LayerTree.directoryName)", to: "\(mapped)/\(LayerTree.directoryName)")
+                try Mount.show(source, at: mapped, in: users)
+                try Mount.show(source, at: plain)
+            }
+        }
+    }
+
+    private static func open(_ namespace: UserNamespace) throws(SystemError) -> File {
+        func text(_ mapping: IDMapping) -> String {
+            mapping.ranges.map { "\($0.inside) \($0.outside) \($0.count)\n" }.joined()
+        }
+        do throws(SystemError) {
+            return try Mount.userNamespace(users: text(namespace.users), groups: text(namespace.groups))
+        } catch  where error.errno == EPERM {
+            throw SystemError(
+                EPERM, error.call,
+                "chunkgate still runs with the restrictions of an earlier unit; see docs/install/upgrading.md")
+        }
+    }
+
+    func remove(_ id: UInt64) { remove { other, _ in other == id } }
+    func removeAll() { remove { _, _ in true } }
+
+    func removeExpired() {
+        let expired: Monotonic = .now.subtracting(milliseconds: LayerMounts.promiseMilliseconds)
+        remove { _, time in time < expired }
+    }
+
+    /// What cannot be removed is tried again with the expired ones.
+    private func remove(where isOver: (UInt64, Monotonic) -> Bool) {
+        promised.withLock { promised in
+            for (id, time) in promised where isOver(id, time) && (try? clear("\(root)/mapped/\(id)")) != nil {
+                promised[id] = nil
+            }
+        }
+    }
+
+    private func clear(_ base: String) throws(SystemError) {
+        let paths: [String] = ["l", "m"].flatMap { kind in
+            ((try? Directory.names("\(base)/\(kind)")) ?? []).map { "\(base)/\(kind)/\($0)" }
+        }
+        if paths.isEmpty, !Directory.exists(base) { return }
+        try Thread.aside { () throws(SystemError) in
+            for path in paths {
+                while Mount.isMountPoint(path) { try Mount.unmount(path, lazily: true) }
+                try Directory.removeFlat(path)
+            }
+        }
+        try Directory.removeFlat(base)
+    }
+}

@@ -1,0 +1,186 @@
+import ChunkModel
+import Glibc
+import Integrity
+import LinuxSystem
+import Synchronization
+
+/// The layers of OCI images as containerd's snapshots: docs/internals/formats/snapshots.md, "Layers". Each is a file
+/// system of its own, stored and guarded like an image with one blob.
+///
+/// The caller holds `ImageAdmin.turn`, unless a call says otherwise.
+final class SnapshotLayers: Sendable {
+    let links: LayerLinks
+    private let images: ImageAdmin
+    private let mounts: LayerMounts
+    private let log: GateLog
+    /// File systems without a snapshot, with their chain IDs and the time from which they may be removed.
+    private let unwanted: Mutex<[Digest: (chain: Digest?, due: Monotonic)]> = Mutex([:])
+
+    /// Time that chunksnap has to claim a file system whose link is lost.
+    private static let claimMilliseconds: Int = 600_000
+
+    private var store: Store { images.store }
+
+    init(images: ImageAdmin, log: GateLog) {
+        (self.images, self.log) = (images, log)
+        (links, mounts) = (LayerLinks(images.store.directory), LayerMounts(images))
+    }
+
+    /// Takes over what an earlier process has left.
+    func load() {
+        store.pulls.load()
+        do {
+            var layers: [Digest: Digest] = try store.index.read { $0.parts.compactMapValues(\.chain) }
+            store.pulls.table.withLock { for (image, chain) in layers { $0.add(fileSystem: image, of: chain) } }
+            for id in try links.all() {
+                guard let image: Digest = links.image(of: id), layers.removeValue(forKey: image) != nil else {
+                    continue
+                }
+                // A layer that does not load is repaired when a container needs it.
+                if (try? images.mounts.isMounted(image)) == true { try? mounts.mount(id, image) }
+            }
+            // A power cut or a rollback may have taken the link. chunksnap adds the layer again if it is needed.
+            let due: Monotonic = .now.adding(milliseconds: Self.claimMilliseconds)
+            unwanted.withLock { $0 = layers.mapValues { ($0, due) } }
+        } catch { log.log(.error, "the layers of containers cannot be listed", ["error": "\(error)"]) }
+    }
+
+    // MARK: Adding
+
+    func find(_ chain: Digest, of manifest: Digest) throws(StoreError) {
+        guard let archive: Digest = images.pulls.layer(chain, of: manifest) else { throw Self.missing(chain) }
+        _ = try store.layers.layer(archive)
+    }
+
+    private static func missing(_ chain: Digest) -> StoreError {
+        StoreError(.notFound, "layer \(chain) is not on this node", errno: ENOENT)
+    }
+
+    func add(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
+        let image: Digest = LayerLinks.image(for: layer)
+        let linked: Digest? = links.image(of: layer.id)
+        guard linked ?? image == image else {
+            throw StoreError(.busy, "snapshot \(layer.id) already has another layer", errno: EEXIST)
+        }
+        let isThere: Bool = store.chain(of: image) != nil
+        if layer.isRestored, linked != nil, isThere, hasSource(layer.chain) { return }
+        guard
+            let archive: Digest = images.pulls.layer(layer.chain, of: layer.manifest)
+                ?? (layer.isRestored ? images.pulls.anyLayer(layer.chain) : nil)
+        else {
+            if layer.isRestored, linked != nil, isThere, (try? isComplete(image)) == true { return }
+            throw Self.missing(layer.chain)
+        }
+        if linked == nil {
+            try attempt("add snapshot \(layer.id)") { () throws(SystemError) in try links.link(layer.id, to: image) }
+        }
+        unwanted.withLock { $0[image] = nil }
+        if !isThere { try make(image, of: archive, layer) }
+        images.pulls.noteAdded(image, of: layer.chain)
+        if !layer.isRestored { try mounts.mount(layer.id, image) }
+    }
+
+    private func make(_ image: Digest, of archive: Digest, _ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
+        let stored: OrdinaryParts.Layer = try store.layers.layer(archive)
+        let bootstrap: [UInt8]
+        do throws(StoreError) {
+            bootstrap = try Bootstraps(store: store)
+                .single(stored, chain: layer.chain, above: LowerSnapshots(layer.below, in: store))
+        } catch {
+            // containerd unpacks the rest. If an indexer is at fault, the layer would be in the way of a right index.
+            if !layer.isRestored { images.pulls.end([layer.manifest]) }
+            throw error
+        }
+        let parts: OrdinaryParts = OrdinaryParts(
+            snapshot: image, chain: layer.chain, bootstrap: SHA256.hash(bootstrap), layer: stored)
+        _ = try store.images.addOrdinary(parts, manifest: [], bootstrap: bootstrap)
+    }
+
+    /// Whether chunkd knows an image through which it can fetch the layer.
+    private func hasSource(_ chain: Digest) -> Bool {
+        store.pulls.table.withLock { !$0.manifests(listing: chain).isEmpty }
+    }
+
+    private func isComplete(_ image: Digest) throws(StoreError) -> Bool {
+        try images.blobs.load(image).blobs.allSatisfy(\.isGraduated)
+    }
+
+    // MARK: Mounting
+
+    /// The number of incomplete layers; nil unless all are mounted. It needs no turn.
+    func promise(_ ids: [UInt64]) -> Int? {
+        guard let incomplete = mounts.promise(ids)?.filter({ !$0.blobs.allSatisfy(\.isGraduated) }) else { return nil }
+        return incomplete.allSatisfy { store.chain(of: $0.digest).map(hasSource) == true } ? incomplete.count : nil
+    }
+
+    /// Returns the number of incomplete layers. Damaged ones are removed, so that chunksnap can add them again.
+    func mount(_ ids: [UInt64]) throws(StoreError) -> Int {
+        var damage: StoreError?
+        for id in ids.reversed() {
+            guard let image: Digest = links.image(of: id) else {
+                throw StoreError(.notFound, "snapshot \(id) has no layer", errno: ENOENT)
+            }
+            do throws(StoreError) { try mounts.mount(id, image) } catch {
+                // A backing file may have been replaced, and then the next try succeeds.
+                images.remover.forgetMisplaced()
+                if (try? mounts.mount(id, image)) != nil { continue }
+                guard error.isDamage, !store.live.isAlive(image) else { throw error }
+                log.log(.warning, "damaged layer is replaced", ["snapshot": "\(id)", "error": "\(error)"])
+                _ = try? store.images.remove(image)
+                damage = error
+            }
+        }
+        guard damage == nil, let incomplete: Int = promise(ids) else {
+            throw StoreError(.notFound, damage?.message ?? "the origin of a layer is not known", errno: ENOENT)
+        }
+        return incomplete
+    }
+
+    // MARK: Removing
+
+    /// Removes a snapshot. Its space is free on return, unless the kernel still uses the layer.
+    func remove(_ id: UInt64) throws(StoreError) {
+        guard let image: Digest = links.image(of: id) else { return }
+        try attempt("remove snapshot \(id)") { () throws(SystemError) in try links.unlink(id) }
+        mounts.forget(id)
+        let chain: Digest? = store.chain(of: image) ?? store.pulls.table.withLock { $0.chain(ofFileSystem: image) }
+        if !discard(image, of: chain) { unwanted.withLock { $0[image] = (chain, .now) } }
+    }
+
+    private func discard(_ image: Digest, of chain: Digest?) -> Bool {
+        do throws(StoreError) {
+            if try images.mounts.isMounted(image) {
+                try images.mounts.unmountLayer(image)
+                images.mounts.awaitEnd(of: image)
+            }
+            if store.live.isAlive(image), (try? store.records.path(of: image)) != nil { return false }
+            try images.pulls.remove(image, of: chain)
+            return true
+        } catch { return false }
+    }
+
+    /// The size of a snapshot's layer once it is complete, since containerd asks only once.
+    func usage(of id: UInt64) -> GateProtocol.Event? {
+        guard let digest: Digest = links.image(of: id) else { return nil }
+        guard let image = try? store.images.image(digest) else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
+        let inodeCountOffset: UInt64 = 1024 + 16
+        var field: ByteReader = ByteReader(
+            (try? store.records.bootstrapFile(digest).bytes(at: inodeCountOffset, count: 8)) ?? [])
+        return .snapshotUsage(
+            id: id, bytes: image.blobs.reduce(image.bootstrapSize) { $0 + $1.boundaries.rawSize },
+            inodes: field.integer() ?? 0)
+    }
+
+    /// Does what no request triggers. It takes the turn itself.
+    func maintain() {
+        mounts.dropCopies()
+        images.turn.withLock { isStopping in
+            guard !isStopping else { return }
+            images.pulls.endDue()
+            for (image, entry) in unwanted.withLock({ $0 }) where entry.due < .now && discard(image, of: entry.chain) {
+                unwanted.withLock { $0[image] = nil }
+            }
+            mounts.unmountIdle()
+        }
+    }
+}

@@ -1,0 +1,46 @@
+import Catalogue
+import ChunkModel
+import ControlAPI
+import Fetching
+import Glibc
+
+/// Tells chunkgate which images must stay when containerd removes them. It frees all others at once, also while this
+/// process is away.
+@ImageActor
+package final class KeptImages {
+    private let parts: ImageDependencies
+    private let table: ImageTable
+    private let locks: ImageLocks
+    private let preheat: PreheatHolds
+    /// The last list, and the connection that has taken it.
+    private var told: (connection: UInt64, images: Set<Digest>)?
+    private var lastCall: Task<Void, Never>?
+
+    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ locks: ImageLocks, _ preheat: PreheatHolds) {
+        (self.parts, self.table, self.locks, self.preheat) = (parts, table, locks, preheat)
+    }
+
+    /// Calls run in order, so that an older list cannot replace a newer one.
+    package func tell() async {
+        let call: Task<Void, Never> = Task { [lastCall] in
+            await lastCall?.value
+            await tellNow()
+        }
+        lastCall = call
+        await call.value
+    }
+
+    private func tellNow() async {
+        guard let pinned: [Digest] = try? await parts.catalogue.pinnedImages(), let gate = parts.gate.current else {
+            return
+        }
+        let fetched: [Digest] = locks.held.keys.filter { table.states[$0]?.info.isPartial == false }
+        let images: Set<Digest> = preheat.images.union(pinned).union(fetched)
+        guard told?.connection != gate.number || told?.images != images else { return }
+        // An earlier chunkgate leaves every removal to this process, and logs each request that it does not know.
+        do { try await parts.gate.keepImages(images) } catch {
+            guard (error as? AgentError)?.errno == ENOSYS else { return }
+        }
+        told = (gate.number, images)
+    }
+}
