@@ -303,16 +303,16 @@ final class FakeGate: Sendable {
                     }
                 }
                 return [(.blocked(waits), true)]
-            case .extendDeadline: return [Self.refusal(0, "")]
+            case .extendDeadline, .keepImages: return [Self.refusal(0, "")]
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]
             case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .removeLayers,
-                .openOrdinary:
+                .openOrdinary, .openPull:
                 return [Self.refusal(ENOENT, "no ordinary images here")]
             case .openNamed, .beginFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
-            case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .openLayers,
-                .openChain, .checkChain:
+            case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
+                .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion:
                 return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]
             }
         }

@@ -25,7 +25,10 @@ import Testing
             .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,
             .openNamed(manifest: digest, mount: true, names: [digest, digest]),
             .extendDeadline(from: 30_000, to: 600_000), .checkChain(manifest: digest, chains: [digest, digest]),
-        ]
+            .openPull(manifest: digest), .keepImages, .findLayer(manifest: digest, chain: digest), .awaitDeletion,
+            .addLayer(.init(id: 1 << 40, chain: digest, manifest: digest, isRestored: true, below: [3, 2])),
+            .mountLayers([4, 1 << 41]),
+        ] + [namespace].compactMap { $0 }.map { .mapLayers(id: 9, lowers: [4, 2], namespace: $0) }
     }
 
     private var events: [GateProtocol.Event] {

@@ -182,8 +182,9 @@ final class ModelTests {
         #expect(try client.filled(target, slot: GateProtocol.noSlot) == .mismatch)
 
         client = try gate.connectSnapshotter()
-        #expect(try code(.openChain(id, mount: true)) == ENOENT)
-        #expect(try code(.openLayers(manifest: model.manifest, chain: id)) == ENOENT)
+        let layer = GateProtocol.SnapshotLayer(id: 1, chain: id, manifest: model.manifest, isRestored: true, below: [])
+        #expect(try code(.addLayer(layer)) == ENOENT)
+        #expect(try code(.findLayer(manifest: model.manifest, chain: id)) == ENOENT)
         #expect(try code(.openImage(manifest: model.manifest, mount: true, blobCount: 0)) == ENOENT)
     }
 

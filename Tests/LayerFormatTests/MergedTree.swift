@@ -1,4 +1,5 @@
 import TestSupport
+import Testing
 
 @testable import ImageFormat
 
@@ -8,7 +9,7 @@ struct MergedTree {
     /// Numbers of inodes.
     private(set) var inodes: [String: Int] = ["": 0]
 
-    /// Also writes the bootstrap, and has it checked.
+    /// Also writes the bootstrap, has it checked, and compares it with an overlay of the single layers.
     init(_ layers: TarArchive...) throws { try self.init(archives: layers.map(\.whole)) }
 
     init(archives: [[UInt8]]) throws {
@@ -22,7 +23,12 @@ struct MergedTree {
         }
         tree = merged.fileTree()
         let bootstrap = try BootstrapWriter.write(tree, devices: devices.map { .init(size: $0) })
-        _ = try bootstrap.withUnsafeBytes { try BootstrapValidator.validate($0, devices: devices) }
+        let whole = try BootstrapTree(bootstrap, devices: devices)
+        let (expected, found) = (
+            try StackedLayers.listing([(whole, whole.root)]), try StackedLayers(archives: archives).listing()
+        )
+        let differences = Set(expected.keys).union(found.keys).filter { expected[$0] != found[$0] }.sorted()
+        #expect(differences.prefix(3).map { "\($0): \(expected[$0] ?? "none"), stacked \(found[$0] ?? "none")" } == [])
         var pending = [("", 0)]
         while let (path, number) = pending.popLast() {
             guard case .directory(let directory) = tree.inodes[number].body else { continue }

@@ -120,7 +120,7 @@ struct LedgerRecoveryTests {
         for name in ["container"] + (0..<3).reversed().map({ rig.name(10, $0) }) { try await rig.service.remove(name) }
         #expect(rig.host.state.withLock { $0.made.isEmpty && $0.released.map(\.manifest) == [image.manifest] })
         #expect(try await rig.ledger.records(after: 0, limit: .max).isEmpty)
-        #expect(try await rig.ledger.topImages().isEmpty)
+        #expect(try await rig.ledger.nativeImages().isEmpty)
         #expect(try await rig.ledger.read { try Table("snapshot").fetchCount($0) } == 4)
 
         try await rig.ledger.read { try $0.execute(sql: "DROP TRIGGER disk") }

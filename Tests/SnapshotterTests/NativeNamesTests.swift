@@ -89,7 +89,7 @@ struct NativeNamesTests {
         try await rig.service.cleanup()
         #expect(!rig.service.counters.hasMislabelledImages)
         let mounts = try await rig.service.prepare("new", parent: try await rig.pull(base.labels), labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/i/\(base.chains[0].hex.prefix(4))")
+        #expect(mounts.first?.options.last == "lowerdir=/l/\(try await rig.ledger.record(name).id)")
     }
 
     @Test("annotations of a layer do not choose the owners of its files")

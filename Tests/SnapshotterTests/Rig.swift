@@ -23,8 +23,14 @@ final class ScriptedHost: SnapshotHost {
         var chains: [Digest: [Digest]] = [:]
         /// Manifests of ordinary images that can be read lazily.
         var indexed: Set<Digest> = []
-        /// The images that had to stay when others were released.
-        var needed: [SnapshotRecord.Image] = []
+        /// The layers that have file systems, and the chain IDs of which the node has lost the data.
+        var added: [UInt64: GateProtocol.SnapshotLayer] = [:]
+        var lost: Set<Digest> = []
+        /// The images that were asked for lost layers.
+        var refetched: [Digest] = []
+        var addFailure: SnapshotError?
+        var deletionsAwaited = 0
+        var listings = 0
         /// Manifests of incomplete images while chunkd is absent.
         var stranded: Set<Digest> = []
         /// No registry says what an image is.
@@ -57,12 +63,18 @@ final class ScriptedHost: SnapshotHost {
     }
     func removeDirectory(_ id: UInt64) async throws(SnapshotError) {
         if state.withLock({ $0.busy.contains(id) }) { throw SnapshotError(.unavailable, "\(id) is mounted") }
-        try attempt { $0.made[id] = nil }
+        try attempt { ($0.made[id], $0.added[id]) = (nil, nil) }
     }
+    func awaitDeletion() async throws(SnapshotError) { try attempt { $0.deletionsAwaited += 1 } }
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage {
         try attempt { _ in .init(bytes: 4096 * id, inodes: id) }
     }
-    func directories() async throws(SnapshotError) -> [UInt64] { try attempt { $0.made.keys.sorted() } }
+    func directories() async throws(SnapshotError) -> [UInt64] {
+        try attempt { state in
+            state.listings += 1
+            return (Array(state.made.keys) + state.added.keys).sorted()
+        }
+    }
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         if let failure = state.withLock({ $0.takeFailure }) { throw failure }
         if state.withLock({ $0.isSlow }) {
@@ -87,13 +99,37 @@ final class ScriptedHost: SnapshotHost {
         let own = try attempt { $0.chains[manifest] ?? [] }
         return own == chains ? .whole : own.starts(with: chains) ? .part : .wrong
     }
-    func isStranded(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
-        try attempt { $0.stranded.contains(image.manifest) }
+    var isAgentAbsent: Bool { state.withLock { !$0.stranded.isEmpty } }
+    func isComplete(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
+        try attempt { !$0.stranded.contains(image.manifest) }
     }
-    func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> MountedImage {
+    func directory(ofLayer id: UInt64) -> String { "/l/\(id)" }
+    func findLayer(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
+        try attempt { $0.mounts.append(image) }
+    }
+    func addLayer(_ layer: GateProtocol.SnapshotLayer) async throws(SnapshotError) {
+        if let failure = state.withLock({ $0.addFailure }) { throw failure }
+        if state.withLock({ $0.lost.contains(layer.chain) }) { throw SnapshotError(.notFound, "no such layer") }
+        try attempt { $0.added[layer.id] = layer }
+    }
+    func fetchLayers(of image: SnapshotRecord.Image, from lowest: Digest) async throws(SnapshotError) {
+        try attempt { state in
+            state.refetched.append(image.manifest)
+            if !state.isUndecided { state.lost = [] }
+        }
+    }
+    func mountLayers(_ ids: [UInt64]) async throws(SnapshotError) -> Bool {
+        let layers = try attempt { state in ids.compactMap { state.added[$0] } }
+        guard layers.count == ids.count else { throw SnapshotError(.notFound, "a layer is missing") }
+        return try attempt { $0.stranded.isDisjoint(with: layers.map(\.manifest)) }
+    }
+    func map(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) async throws(SnapshotError) -> [String] {
+        lowers.map { "/m/\(id)/\($0)" }
+    }
+    func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String {
         try attempt { state in
             state.mounts.append(image)
-            return MountedImage(image: image.content, path: "/i/" + image.content.hex.prefix(4))
+            return "/i/" + image.manifest.hex.prefix(4)
         }
     }
     func keepMounted(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
@@ -104,10 +140,6 @@ final class ScriptedHost: SnapshotHost {
     }
     func release(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
         try attempt { $0.released.append(image) }
-    }
-    func releaseOrdinary(but needed: [SnapshotRecord.Image]) async -> Bool {
-        state.withLock { $0.needed = needed }
-        return true
     }
 }
 

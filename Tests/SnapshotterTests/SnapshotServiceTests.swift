@@ -142,55 +142,51 @@ struct OrdinaryImageSnapshotTests {
         #expect(try await rig.pull(base.labels) == "\(app.chains[1])")
         #expect(try await rig.pull(other.labels) == "\(other.chains[2])")
         #expect(try await rig.ledger.record("\(other.chains[2])").parent == "\(app.chains[1])")
-        for (number, chain) in [app.chains[2], app.chains[1], other.chains[2]].enumerated() {
+        let expected = [
+            (app.chains[2], "/l/3:/l/2:/l/1"), (app.chains[1], "/l/2:/l/1"), (other.chains[2], "/l/4:/l/2:/l/1"),
+        ]
+        for (number, (chain, lowers)) in expected.enumerated() {
             let mounts = try await rig.service.prepare("c\(number)", parent: "\(chain)", labels: [:])
-            #expect(mounts.first?.options.last == "lowerdir=/i/\(chain.hex.prefix(4))")
-            #expect(rig.host.state.withLock { $0.made[UInt64(5 + number)] } == .image(chain))
+            #expect(mounts.first?.options.last == "lowerdir=\(lowers)" && mounts.first?.options[1] == "xino=on")
+            #expect(rig.host.state.withLock { $0.made[UInt64(5 + number)] } == GateProtocol.SnapshotLike.none)
         }
-        // chunkd is asked for an image that has the layers.
-        let asked = rig.host.state.withLock { $0.mounts.last { $0.chain == app.chains[1] } }
-        #expect(asked?.manifest == rig.digest(1) && asked?.reference == "registry.test/app:1")
+        #expect(
+            rig.host.state.withLock { $0.added[4] }
+                == .init(id: 4, chain: other.chains[2], manifest: rig.digest(3), isRestored: false, below: [2, 1]))
     }
 
-    @Test("a directory that cannot be removed keeps neither other directories nor images")
+    @Test("a directory that cannot be removed keeps neither other directories nor layers")
     func busyDirectory() async throws {
         let rig = try Rig()
-        let app = rig.addOrdinary(1, layers: [10])
-        let top = try await rig.pull(app.labels)
-        try await rig.service.cleanup()
-        #expect(rig.host.state.withLock { $0.needed.compactMap(\.chain) } == app.chains)
-        try await rig.service.remove(top)
+        try await rig.service.remove(try await rig.pull(rig.addOrdinary(1, layers: [10]).labels))
         rig.host.state.withLock { state in
             state.made = [98: .none, 99: .none]
             state.busy = [98]
         }
         let error = await #expect(throws: SnapshotError.self) { try await rig.service.cleanup() }
         #expect(error?.message == "98 is mounted")
-        #expect(rig.host.state.withLock { $0.made.keys.sorted() } == [98])
-        #expect(rig.host.state.withLock { $0.needed.isEmpty })
+        #expect(rig.host.state.withLock { $0.made.keys.sorted() == [98] && $0.added.isEmpty })
+        rig.host.state.withLock { $0.busy = [] }
+        #expect(try await rig.service.cleanup() == 1)
     }
 
-    @Test("an image stays as long as a container may start on it, with as many layers as that needs")
+    @Test("a layer goes with its snapshot, and a cleanup waits for the space without reading the other snapshots")
     func release() async throws {
         let rig = try Rig()
         let app = rig.addOrdinary(1, layers: [10, 11, 12])
-        let top = try await rig.pull(app.labels)
-        func needed() async throws -> Set<Digest> {
+        _ = try await rig.pull(app.labels)
+        try await rig.service.cleanup()
+        for (left, chain) in app.chains.enumerated().reversed() {
+            try await rig.service.remove("\(chain)")
             try await rig.service.cleanup()
-            return Set(rig.host.state.withLock { $0.needed.compactMap(\.chain) })
+            #expect(rig.host.state.withLock { $0.added.count } == left)
         }
-        #expect(try await needed() == [app.chains[2]])
-        _ = try await rig.service.prepare("c", parent: "\(app.chains[0])", labels: [:])
-        #expect(try await needed() == [app.chains[2], app.chains[0]])
-        try await rig.service.remove(top)
-        #expect(try await needed() == [app.chains[1], app.chains[0]], "the base image may still be there")
-        for name in ["\(app.chains[1])", "c", "\(app.chains[0])"] { try await rig.service.remove(name) }
-        #expect(try await needed() == [])
+        #expect(rig.host.state.withLock { $0.listings == 1 && $0.deletionsAwaited == 4 && $0.released.isEmpty })
     }
 
-    @Test("an image is mounted also when containerd has unpacked its base layer for another image")
+    @Test("layers stack on a base that containerd has unpacked, also in a user namespace")
     func unpackedBase() async throws {
-        let rig = try Rig()
+        let rig = try Rig(idMapsSkipSubmounts: true)
         let base = rig.addOrdinary(1, layers: [10])
         _ = try await rig.service.prepare("x", parent: "", labels: [:])
         try await rig.service.commit("x", as: "\(base.chains[0])", parent: "", labels: base.labels[0])
@@ -198,7 +194,55 @@ struct OrdinaryImageSnapshotTests {
         let top = try await rig.pull(app.labels)
         #expect(top == "\(app.chains[2])")
         let mounts = try await rig.service.prepare("c", parent: top, labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/i/\(app.chains[2].hex.prefix(4))")
+        #expect(mounts.first?.options.last == "lowerdir=/l/3:/l/2:/s/1/fs")
+        let labels = Dictionary(
+            uniqueKeysWithValues: ["uid", "gid"].map { ("containerd.io/snapshot/\($0)mapping", "0:200000:65536") })
+        let mapped = try await rig.service.prepare("u", parent: top, labels: labels)
+        #expect(mapped.first?.options.last == "lowerdir=/m/5/3:/m/5/2:/m/5/1")
+    }
+
+    @Test("containerd unpacks a layer whose file system cannot be made, and no snapshot is left of it")
+    func unmountable() async throws {
+        let rig = try Rig()
+        let app = rig.addOrdinary(1, layers: [10])
+        rig.host.state.withLock { $0.addFailure = SnapshotError(.unavailable, "too deep") }
+        #expect(try await rig.pull(app.labels) == "prepared")
+        await #expect(throws: SnapshotError.self) { try await rig.service.stat("\(app.chains[0])") }
+    }
+
+    @Test("no layer is stacked on a native image, whose lower snapshots show more than their names say")
+    func aboveNative() async throws {
+        let rig = try Rig()
+        let top = try await rig.pull(rig.addImage(20).labels)
+        _ = try await rig.service.prepare("x", parent: top, labels: rig.addOrdinary(1, layers: [10, 11]).labels[1])
+        #expect(rig.host.state.withLock { $0.added.isEmpty })
+    }
+
+    @Test("the layers of an earlier release get file systems, lowest first, without a download")
+    func upgrade() async throws {
+        let rig = try Rig()
+        _ = try await rig.pull(rig.addOrdinary(1, layers: [10, 11]).labels)
+        rig.host.state.withLock { ($0.added, $0.mounts) = ([:], []) }
+        await rig.service.resume()
+        let state = rig.host.state.withLock { $0 }
+        #expect(state.added.mapValues(\.below) == [1: [], 2: [1]] && state.added.values.allSatisfy(\.isRestored))
+        #expect(state.mounts.count == 2 && state.refetched.isEmpty)
+    }
+
+    @Test("a lost base is fetched through the container's own image, not the one that it came with")
+    func lostLayer() async throws {
+        let rig = try Rig()
+        let old = rig.addOrdinary(1, layers: [10, 11])
+        _ = try await rig.pull(old.labels)
+        let top = try await rig.pull(rig.addOrdinary(2, layers: [10, 12]).labels)
+        rig.host.state.withLock { ($0.added[1], $0.lost, $0.isUndecided) = (nil, [old.chains[0]], true) }
+        let error = await #expect(throws: SnapshotError.self) {
+            try await rig.service.view("c", parent: top, labels: [:])
+        }
+        #expect(error?.code == .unavailable)
+        rig.host.state.withLock { $0.isUndecided = false }
+        #expect(try await rig.service.view("c", parent: top, labels: [:]).first?.options.last == "lowerdir=/l/3:/l/1")
+        #expect(rig.host.state.withLock { $0.refetched } == [rig.digest(2), rig.digest(2)])
     }
 
     @Test("an image that containerd has begun to unpack is not requested again for each layer")
@@ -229,7 +273,7 @@ struct OrdinaryImageSnapshotTests {
         let other = rig.addOrdinary(2, layers: [10, 11, 12])
         rig.host.state.withLock { _ = $0.indexed.remove(rig.digest(2)) }
         let mounts = try await rig.service.prepare("z", parent: top, labels: other.labels[2])
-        #expect(mounts.first?.options.last == "lowerdir=/i/\(app.chains[1].hex.prefix(4))")
+        #expect(mounts.first?.options.last == "lowerdir=/l/2:/l/1")
     }
 }
 

@@ -34,10 +34,27 @@ let layerFuzzTargets: [FuzzTarget] = [
 
 /// The layers of an image, as headers without data, one behind the other.
 @Sendable private func fuzzLayerHeaders(_ bytes: [UInt8]) {
-    var tree = LayerTree(maxSize: 64 << 20)
+    fuzzLayerHeaders(bytes, above: nil)
+    fuzzLayerHeaders(bytes, above: LinkedLayers())
+}
+
+/// Lower layers in which the length of a name decides what it is.
+private struct LinkedLayers: LowerLayers {
+    let count = 2
+
+    func entry(at path: [[UInt8]], in layer: Int) -> LowerEntry? {
+        let kinds: [LowerEntry?] = [
+            .directory(.init(permissions: 0o2750)), nil, .symlink(Array("../abcd".utf8)), .other,
+        ]
+        return kinds[(path[path.count - 1].count + layer) % kinds.count]
+    }
+}
+
+private func fuzzLayerHeaders(_ bytes: [UInt8], above lower: LinkedLayers?) {
+    var tree = LayerTree(maxSize: 64 << 20, above: lower)
     var devices: [BootstrapWriter.Device] = []
     var rest = bytes[...]
-    while !rest.isEmpty, devices.count < 4 {
+    while !rest.isEmpty, devices.count < (lower == nil ? 4 : 1) {
         var parser = TarParser()
         tree.begin(device: UInt16(devices.count + 1))
         reading: while true {
