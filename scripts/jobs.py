@@ -56,7 +56,7 @@ TEST = [
     Job("readme", 60, "Tests/Readme/run", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 90, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
-    Job("host-upgrade", 15, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
+    Job("host-upgrade", 50, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
     Job("docker", 45, "Tests/Docker/run daily_use", FANOTIFY),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
     Job("chart", 90, "scripts/check-chart"),

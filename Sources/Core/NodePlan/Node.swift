@@ -14,6 +14,8 @@ package struct Node: Equatable, Sendable {
     package var enforcesSELinux = false
     /// The command line of the running gate.
     package var gateCommand: [String] = []
+    /// Whether it was started under an earlier unit, without the capabilities for user namespaces.
+    package var gateLacksCapabilities = false
     /// Of the desired and the running gate's state directories, those in which containers have mounts.
     package var busyStateDirectories: Set<String> = []
     /// Whether the kubelet has volumes of the driver, mounted or not.

@@ -122,6 +122,7 @@ enum Installation {
             if draft.isDue(Units.gate) {
                 draft.add(.say("upgrading: replacing the worker process; the new one serves the blocked reads"))
                 draft.add(.reload(Units.gate))
+                if draft.node.gateLacksCapabilities { draft.add(.restartGate) }
             }
             if let options, !draft.node.gateCommand.isEmpty, Array(draft.node.gateCommand.dropFirst()) != options.words
             {

@@ -52,6 +52,7 @@ struct NodeObserver {
         }
         if node.activeUnits.contains(Units.gate), let pid = try systemd.mainPID(of: Units.gate) {
             node.gateCommand = files.strings(of: pid, "cmdline")
+            node.gateLacksCapabilities = GateRestart.lacksCapabilities(pid, files)
         }
         node.kubeletCommand = try kubelet(of: node.runtime.platform, systemd).map { files.strings(of: $0, "cmdline") }
         let mounts = try readProcFile(files.root + "/proc/1/mounts", limit: 256 << 20)

@@ -102,8 +102,8 @@ final class Systemd {
     /// Also clears the count of failed starts, which has a limit.
     func resetFailed(_ unit: String) throws { _ = try call("ResetFailedUnit", [.string(unit)]) }
 
-    func terminate(_ unit: String) throws {
-        try result(try call("KillUnit", [.string(unit), .string("main"), .integer(SIGTERM)]))
+    func terminate(_ unit: String, signal: Int32 = SIGTERM) throws {
+        try result(try call("KillUnit", [.string(unit), .string("main"), .integer(signal)]))
     }
 
     enum Job: String { case start = "Start", restart = "Restart", reload = "Reload", stop = "Stop" }
