@@ -74,10 +74,27 @@ struct EvictionPolicyTests {
         #expect(EvictionPolicy.freed(by: images[0], among: [images[0]]) == 210)
     }
 
-    @Test func onePercentMoreThanTheReserveIsFreed() {
-        #expect(SpaceManager.missing(in: FileSystemSpace(free: 80, total: 1000), percent: 10) == 30)
-        #expect(SpaceManager.missing(in: FileSystemSpace(free: 100, total: 1000), percent: 10) == nil)
-        #expect(SpaceManager.missing(in: FileSystemSpace(free: 0, total: 1000), percent: 0) == nil)
+    @Test func evictionBeginsFivePointsAboveTheReserveAndFreesOneMore() throws {
+        let marks: SpaceMarks = try #require(SpaceMarks(total: 1000, minFreePercent: 15, cachedBytes: 0))
+        #expect([200, 199, 0].map(marks.excess) == [0, 11, 210])
+        #expect(SpaceMarks(total: 1000, minFreePercent: 0, cachedBytes: 500) == nil)
+    }
+
+    @Test func aSmallCacheStaysLongerOnALargeDiskThatOthersFill() {
+        let starts: [UInt64?] = [0, 20, 600].map {
+            SpaceMarks(total: 1000 << 30, minFreePercent: 15, cachedBytes: $0 << 30)?.start
+        }
+        #expect(starts == [154 << 30, 170 << 30, 200 << 30])
+    }
+
+    @Test func aLayerOfTwoDownloadsCountsOnceAndShrinksAsItArrives() {
+        let downloads: RunningDownloads = RunningDownloads()
+        let (first, second) = (downloads.begin([digest(1): 100]), downloads.begin([digest(1): 100, digest(2): 8]))
+        #expect(downloads.unwritten == 108)
+        downloads.note(first, done: 3, of: 4)
+        #expect(downloads.unwritten == 33)
+        for download in [first, second] { downloads.end(download) }
+        #expect(downloads.unwritten == 0)
     }
 }
 

@@ -62,6 +62,76 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
+        /// Takes space until this percentage of the disk is free.
+        private func leave(percent: UInt64) throws {
+            let space: FileSystemSpace = try FileSystemSpace(at: disk.path)
+            try Command.run("fallocate", "-l", "\(space.free - space.total / 100 * percent)", disk.path + "/ballast")
+        }
+
+        @Test("eviction begins above quota.minFree, without an alarm if it finds nothing")
+        func early() throws {
+            let (node, tree, mount, used) = try node()
+            try images.compare(tree, mount)
+            try leave(percent: 28)
+            #expect(try Wait.until(.seconds(30)) { try left(node) == [used] }, "\(node.agentLog.suffix(3000))")
+            try Command.run("sh", "-ec", "cd \(disk.path); sync -f .; mv ballast first")
+            try leave(percent: 28)
+            try node.build(try images.plainTree("new", [("d", 1 << 20)]), to: images.reference("new"))
+            _ = try node.control(PrefetchReply.self, "prefetch", images.reference("new"))
+            // Time matters: two checks of the disk must pass.
+            sleep(5)
+            #expect(try left(node).count == 2 && !node.agentLog.contains("no image can be removed"))
+        }
+
+        @Test("room is made before a download, although enough is free now", arguments: ["prefetch", "hydration"])
+        func beforeDownload(kind: String) throws {
+            let (node, _, _, used) = try node()
+            let unused: [Digest] = try left(node).filter { $0 != used }
+            try node.build(try images.plainTree("new", [("d", 40 << 20)]), to: images.reference("new"))
+            try leave(percent: 42)
+            // The download cannot have taken the space by the end of the wait.
+            try #require(try node.control(["limits", "--prefetch", "64KiB/s"]).status == 0)
+            let command: [String] = [
+                Programs.path("chunkctl"), "prefetch", images.reference("new"), "--config", node.configFile,
+            ]
+            let prefetch: ProcessFixture? =
+                kind == "prefetch" ? try ProcessFixture(command, logFile: node.scratch.appending("prefetch.log")) : nil
+            defer { withExtendedLifetime(prefetch) {} }
+            if prefetch == nil { _ = try node.mount(images.reference("new")) }
+            #expect(try Wait.until(.seconds(30)) { try !left(node).contains(unused[0]) }, "\(prefetch?.log ?? "")")
+        }
+
+        @Test(
+            "hydration leaves most of a slow disk's bandwidth",
+            .enabled(if: Directory.exists("/sys/fs/cgroup/blkio"), "the disk is throttled with cgroup v1"))
+        func slowDisk() throws {
+            let (bandwidth, slow): (Int, LoopFileSystem) = (125_000_000, try LoopFileSystem(.ext4, size: 2 << 30))
+            let group: String = "/sys/fs/cgroup/blkio/chunkd-slow-\(getpid())"
+            try Directory.create(group, mode: 0o755)
+            defer { _ = Wait.until(.seconds(10)) { rmdir(group) == 0 } }
+            var options = Node.Options()
+            options.stateParent = slow.path
+            let node = try Node([images.registry], options)
+            try Command.run(
+                "sh", "-ec",
+                "cd \(group); echo $(mountpoint -d \(slow.path)) \(bandwidth) >blkio.throttle.write_bps_device; "
+                    + "echo \(try #require(node.gateChildPid)) >cgroup.procs")
+            let tree = try images.scratch.makeDirectory("large")
+            try Command.run("sh", "-c", "yes $(seq 999) | head -c 700M >\(tree)/file")
+            try node.build(tree, to: images.reference("large"))
+            _ = try node.mount(images.reference("large"))
+            func wait(forMebibytes count: Int) throws -> Monotonic {
+                try #require(try Wait.until(.seconds(120)) { try node.gateBytes() >= count << 20 })
+                return .now
+            }
+            // The first seconds are not limited, since the disk has not been measured yet.
+            let (start, end) = (try wait(forMebibytes: 350), try wait(forMebibytes: 650))
+            let share: Double = Double(300 << 20) * 1000 / Double(end.milliseconds(since: start) * bandwidth)
+            print("hydration took \(Int(share * 100)) % of the disk's bandwidth")
+            #expect(share < 0.35)
+            try node.expectHealthy()
+        }
+
         @Test("a state directory below a symbolic link is like any other")
         func linkedDisk() throws {
             let (place, link) = (try ScratchDirectory("link"), "disk")

@@ -192,6 +192,54 @@ extension EndToEnd {
             #expect(isRight("z/039", in: try node.mount(small)))
         }
 
+        @Test(
+            "a full pull shares the chunks that the node has, and no damage",
+            arguments: [LoopFileSystem.Kind.xfs, .btrfs])
+        func shared(kind: LoopFileSystem.Kind) throws {
+            let disk = try LoopFileSystem(kind, size: 1 << 30)
+            let node = try node(on: disk)
+            func available() throws -> Int {
+                try Command.run("sync", "-f", disk.path)
+                return Int(try disk.availableBytes())
+            }
+            let old = try push("app:1", megabytes: 48, by: "zstd", isIndexed: false)
+            _ = try node.control(PrefetchReply.self, "prefetch", old)
+            #expect(try Wait.until(.seconds(30)) { try node.stat().graduatedBlobs == 1 })
+            let blobs = BytePath(node.stateDirectory + "/gate/blobs")
+            let blob = try #require(try blobs.entries().first)
+            try Files.flipBit(blobs.appending(blob).appending("data").description, at: 3_000_000)
+            let before: Int = try available()
+
+            // The layer is rebuilt with one more file in front of the others.
+            try Command.run(
+                "sh", "-ec", "cd \(scratch.path); head -c 1234567 /dev/urandom >a/0; tar --sort=name -cf a.tar a")
+            let mount = try node.mount(try push("app:2", megabytes: 0, by: "zstd", isIndexed: false))
+            let isShared: Bool = try Wait.until(.seconds(60)) { try before - available() < 8 << 20 }
+            #expect(isShared, "\((try? before - available()) ?? 0) bytes")
+            _ = try node.control(["image", "rm", old])
+            #expect(try node.control(ImagesReply.self, "images").images.count == 1)
+            try node.dropCaches()
+            try Command.run("diff", "-r", scratch.appending("a"), mount + "/a")
+            try node.expectHealthy()
+        }
+
+        @Test("a full pull evicts a recently used image first, if it would take the disk below quota.minFree")
+        func roomForPull() throws {
+            let disk = try LoopFileSystem(.ext4, size: 256 << 20)
+            let node = try node(on: disk)
+            let old = try push("old:1", megabytes: 48, by: "zstd", isIndexed: false)
+            _ = try node.control(PrefetchReply.self, "prefetch", old)
+            try Command.run("fallocate", "-l", "\(try disk.availableBytes() - 56 << 20)", disk.path + "/ballast")
+            let new = try push("new:1", layers: "b", megabytes: 32, by: "zstd", isIndexed: false)
+            _ = try node.control(PrefetchReply.self, "prefetch", new)
+            let events = node.agentLog.split(separator: "\n").compactMap { line in
+                ["image removed", "layers pulled"].first { line.contains($0) }
+            }
+            #expect(events == ["layers pulled", "image removed", "layers pulled"])
+            #expect(try disk.availableBytes() > 64 << 20)
+            try node.expectHealthy()
+        }
+
         @Test("whole layers keep to the limit for registries", arguments: [false, true])
         func limited(isIndexed: Bool) throws {
             let node = try node(["limits: {registry: 4MiB/s}"])

@@ -42,6 +42,19 @@ import Testing
         try cache.open(digest, size: UInt64(size), trust: trust)?.file.contents(limit: size)
     }
 
+    @Test("for free space, the least recently used blobs go, unless they are being sent or were just used")
+    func shrinks() throws {
+        let rig = try Rig()
+        let cache = try rig.open(quota: 1 << 20)
+        let digests: [Digest] = try (1...4).map { try Self.put(Self.bytes($0), in: cache) }
+        let lease: BlobCache.Lease? = cache.open(digests[0], size: 1024, trust: .zero)
+        #expect(cache.shrink(by: .max, unusedFor: .seconds(120)) == 0)
+        #expect(cache.shrink(by: 1025, unusedFor: .zero) == 2048)
+        #expect(cache.shrink(by: .max, unusedFor: .zero) == 1024)
+        withExtendedLifetime(lease) { #expect(rig.gone.withLock { $0 } == Array(digests[1...])) }
+        #expect(try Directory.names(rig.path + "/blobs") == [digests[0].hex] && cache.bytes == 1024)
+    }
+
     @Test("what was written is found again, also by the next process; a draft is not")
     func keeps() throws {
         let rig = try Rig()

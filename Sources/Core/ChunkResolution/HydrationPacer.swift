@@ -3,10 +3,11 @@
 /// A value that asks no clock; one user at a time.
 package struct HydrationPacer: Sendable {
     /// Bytes per second; nil is unlimited.
-    private let rate: UInt64?
+    private var rate: UInt64?
+    private let largestChunk: Int
     /// Bytes that may be fetched at once: one second's worth, at least one chunk of the largest size.
-    private let burst: Double
-    private var tokens: Double
+    private var burst: Double { max(Double(rate ?? 0), Double(largestChunk)) }
+    private var tokens: Double = 0
     private var last: Duration?
     /// Time that background work rests after the last reader was served: readers come in groups.
     private let rest: Duration
@@ -15,8 +16,14 @@ package struct HydrationPacer: Sendable {
     package init(bytesPerSecond rate: UInt64?, largestChunk: Int, rest: Duration = .milliseconds(20)) {
         self.rate = rate
         self.rest = rest
-        burst = max(Double(rate ?? 0), Double(largestChunk))
+        self.largestChunk = largestChunk
         tokens = burst
+    }
+
+    /// Changes the rate. The balance stays, as far as the new rate allows.
+    package mutating func setRate(_ rate: UInt64?) {
+        self.rate = rate
+        tokens = min(tokens, burst)
     }
 
     /// The number of bytes that may be requested now. 0 while readers wait and shortly after.

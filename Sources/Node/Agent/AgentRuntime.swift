@@ -147,7 +147,8 @@ package final class AgentRuntime: Sendable {
             onMissingIndex: { indexRequests?.ask($0) })
         images = ImageService(
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
-            sharing: sharing, offers: indexOffers)
+            sharing: sharing, offers: indexOffers,
+            shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
         ports = PortKeeper(

@@ -81,7 +81,8 @@ package struct ImageService: Sendable {
 
     package init(
         _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
-        puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?
+        puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?,
+        shrinkMirror: @escaping SpaceManager.Shrink
     ) {
         self.parts = parts
         let loader: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
@@ -98,7 +99,7 @@ package struct ImageService: Sendable {
         evictor = Evictor(
             parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
             replayer: replayer, kept: KeptImages(parts, table, locks, preheat))
-        space = SpaceManager(parts, evictor, hydrator, exchange, settings)
+        space = SpaceManager(parts, evictor, hydrator, exchange, settings, shrinkMirror)
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             exchange: exchange, offers: offers)

@@ -97,7 +97,7 @@ package final class LayerExchange: PieceSupplier {
 
     /// Forgets images that are not being pulled, because their space is needed. False when there are none.
     @discardableResult
-    func dropUnused() -> Bool { drop { _ in true } }
+    func dropUnused(for age: Duration = .zero) -> Bool { drop { $0 + age <= .now } }
 
     private func drop(_ isOver: (_ unusedSince: ContinuousClock.Instant) -> Bool) -> Bool {
         let dropped = pulls.withLock { pulls in

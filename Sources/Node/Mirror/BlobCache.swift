@@ -20,6 +20,8 @@ package final class BlobCache: Sendable {
         /// The time when its time of use was last written to disk.
         var touched: Monotonic?
         var leases = 0
+        /// The time when this process last wrote or served it.
+        var used: Monotonic?
     }
 
     private struct State {
@@ -164,7 +166,12 @@ package final class BlobCache: Sendable {
         return lease
     }
 
-    private func release(_ digest: Digest) { state.withLock { $0.entries[digest]?.leases -= 1 } }
+    private func release(_ digest: Digest) {
+        state.withLock { state in
+            state.entries[digest]?.leases -= 1
+            state.entries[digest]?.used = .now
+        }
+    }
 
     private static func hash(_ file: File, _ size: UInt64) -> Digest? {
         guard (try? file.size()) == size else { return nil }
@@ -243,7 +250,7 @@ package final class BlobCache: Sendable {
             if let old = state.entries[digest] { state.bytes -= old.size }
             state.entries[digest] = Entry(
                 size: draft.size, use: state.uses, hashed: .now, stamp: stamp, touched: .now,
-                leases: (state.entries[digest]?.leases ?? 0) + 1)
+                leases: (state.entries[digest]?.leases ?? 0) + 1, used: .now)
             state.bytes += draft.size
         }
         return Lease(file: draft.file, size: draft.size) { [weak self] in self?.release(digest) }
@@ -263,6 +270,25 @@ package final class BlobCache: Sendable {
             guard let victim else { return }
             delete(victim)
         }
+    }
+
+    /// Evicts the least recently used blobs that have been unused for `age`, until `bytes` are freed. Returns the bytes
+    /// freed.
+    package func shrink(by bytes: UInt64, unusedFor age: Duration) -> UInt64 {
+        var freed: UInt64 = 0
+        let victims: [Digest] = state.withLock { state in
+            var victims: [Digest] = []
+            let unused = state.entries.filter { $0.value.leases == 0 && !Self.isRecent($0.value.used, age) }
+            for (digest, entry) in unused.sorted(by: { $0.value.use < $1.value.use }) where freed < bytes {
+                state.entries[digest] = nil
+                state.bytes -= entry.size
+                freed += entry.size
+                victims.append(digest)
+            }
+            return victims
+        }
+        for victim in victims { delete(victim) }
+        return freed
     }
 
     /// Removes a blob that turned out to be damaged.

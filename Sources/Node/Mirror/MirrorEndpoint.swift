@@ -57,6 +57,13 @@ package final class MirrorEndpoint: Sendable {
     /// The values for `chunkctl stat`.
     package var stat: MirrorStat { parts.mirrorMetrics.stat(quota: settings.quotaBytes) }
 
+    /// Frees about `bytes` of the cache, from blobs that have been unused for `age`. Returns the bytes freed.
+    package func shrinkCache(by bytes: UInt64, unusedFor age: Duration) async -> UInt64 {
+        let freed: UInt64 = await parts.disk.run { [cache = parts.cache] in cache.shrink(by: bytes, unusedFor: age) }
+        parts.mirrorMetrics.cacheBytes.set(parts.cache.bytes)
+        return freed
+    }
+
     private static func impatient(_ configuration: RegistryConfiguration) -> RegistryConfiguration {
         var configuration = configuration
         configuration.servesOthers = true

@@ -104,7 +104,8 @@ package enum SettingsTable {
         .bool("hydrate.enabled", \.hydrate.enabled, true, "Fetch the rest of mounted images in the background.")
             .reloaded(),
         .rate(
-            "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s", "Maximum rate of hydration, across all images."
+            "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s",
+            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth."
         ).reloaded(),
         .automaticDuration(
             "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),
@@ -154,7 +155,7 @@ package enum SettingsTable {
         ).reloaded(),
         .percentage(
             "quota.minFree", \.quota.minFreePercent, 15, 0...90,
-            "Percentage of the file system of `stateDir` to keep free. Below it, unmounted images are evicted, least recently used first. 0: none."
+            "Percentage of the file system of `stateDir` to keep free. Unused images and caches are evicted up to 5 points above it, least recently used first. 0: none."
         ).reloaded(),
         .bool(
             "scrub.enabled", \.scrub.enabled, true,

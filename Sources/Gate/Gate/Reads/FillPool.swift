@@ -29,6 +29,8 @@ final class FillPool: Sendable {
     /// The bytes are checked in the buffers of these threads, which chunkd cannot reach. There are at least two, so
     /// that one write that waits for the disk does not stop all others.
     private let pool: WorkerPool
+    /// Shares the extents of resident chunks. That waits for the disk, and no reader must wait behind it.
+    private let sharing: WorkerPool = WorkerPool("share", threads: 0...1, capacity: maxJobs)
     private let hasher: BatchHasher
     /// Separate, so that a blocked reader's chunk is not batched with read-ahead.
     private let batches: (awaited: JobBatches<Fill>, others: JobBatches<Fill>)
@@ -72,11 +74,34 @@ final class FillPool: Sendable {
     }
 
     /// Queues the copy of a resident chunk of another blob, in the same way.
+    ///
+    /// A target that is already resident shares the source's extents instead, where the file system can. If it is its own
+    /// source, the answer follows a sync, by which chunkd measures the disk.
     func addCopy(_ session: Session, to: GateProtocol.ChunkAddress, from: GateProtocol.ChunkAddress) -> Bool {
-        pool.add(isUrgent: isAwaited(to)) { [self] buffer in
-            let (status, errno) = copy(to, from, buffer)
-            session.reply(.filled(at: to, slot: GateProtocol.noSlot, status: status, errno: UInt32(errno)))
+        @Sendable func answer(_ verdict: Verdict) {
+            session.reply(
+                .filled(at: to, slot: GateProtocol.noSlot, status: verdict.status, errno: UInt32(verdict.errno)))
         }
+        guard blobs[to]?.blob.resident.contains(Int(to.chunk)) == true, !isAwaited(to) else {
+            return pool.add(isUrgent: isAwaited(to)) { [self] in answer(copy(to, from, $0)) }
+        }
+        if to == from { return syncer.hurry { [self] in answer(verdict(onResident: to)) } }
+        return sharing.add(isUrgent: false) { [self] _ in
+            share(to, from)
+            answer(verdict(onResident: to))
+        }
+    }
+
+    /// A sync that fails takes chunks away.
+    private func verdict(onResident at: GateProtocol.ChunkAddress) -> Verdict {
+        (blobs[at]?.blob.resident.contains(Int(at.chunk)) == true ? .resident : .unknown, 0)
+    }
+
+    private func share(_ to: GateProtocol.ChunkAddress, _ from: GateProtocol.ChunkAddress) {
+        guard let target = blobs[to], let source = blobs[from], source.blob.resident.contains(Int(from.chunk))
+        else { return }
+        for (open, at) in [(source, from), (target, to)] where !open.blob.isDurable(Int(at.chunk)) { syncer.sync(open) }
+        if target.blob.share(Int(to.chunk), with: source.blob, chunk: Int(from.chunk)) { counters.add(.localCopies) }
     }
 
     private func isAwaited(_ at: GateProtocol.ChunkAddress) -> Bool { blobs[at]?.shard.isAwaited(at) ?? false }

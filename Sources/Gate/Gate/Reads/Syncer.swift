@@ -7,11 +7,13 @@ final class Syncer: Sendable {
     private struct State {
         var dirtySince: Monotonic?
         var urgent = false
+        var completions: [@Sendable () -> Void] = []
     }
 
     /// Time from the first write to the sync. A power cut costs at most the chunks of this time, which are fetched
     /// again.
     private static let delayMilliseconds = 2000
+    private static let maxCompletions = 4096
     /// Called with a complete blob whose layer is not proven.
     let onVouched = Mutex<@Sendable (OpenBlob) -> Void>({ _ in })
     private let state = Monitor(State())
@@ -30,8 +32,9 @@ final class Syncer: Sendable {
     func start() throws(SystemError) {
         try Thread.start("sync") { [self] in
             while true {
-                waitForWork()
+                let completions: [@Sendable () -> Void] = waitForWork()
                 syncAll()
+                for completion in completions { completion() }
             }
         }
     }
@@ -49,8 +52,20 @@ final class Syncer: Sendable {
     /// Syncs the chunks that were written without the usual delay.
     func hurry() { state.update { if $0.dirtySince != nil { $0.urgent = true } } }
 
-    private func waitForWork() {
+    /// Syncs without delay, and calls `completion` afterwards. False when too many wait for that.
+    func hurry(then completion: @escaping @Sendable () -> Void) -> Bool {
+        state.update { state in
+            guard state.completions.count < Self.maxCompletions else { return false }
+            (state.dirtySince, state.urgent) = (state.dirtySince ?? .now, true)
+            state.completions.append(completion)
+            return true
+        }
+    }
+
+    /// Returns the completions of the sync that is due.
+    private func waitForWork() -> [@Sendable () -> Void] {
         var due: Monotonic?
+        var completions: [@Sendable () -> Void] = []
         while true {
             let ready: Bool? = state.wait(until: due) { state in
                 guard let since = state.dirtySince else { return nil }
@@ -60,10 +75,10 @@ final class Syncer: Sendable {
                     return false
                 }
                 guard state.urgent || Monotonic.now >= end else { return nil }
-                state = State()
+                (completions, state) = (state.completions, State())
                 return true
             }
-            if ready == true { return }
+            if ready == true { return completions }
         }
     }
 

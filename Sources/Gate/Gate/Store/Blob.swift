@@ -322,6 +322,20 @@ final class Blob: Sendable {
         try write(verified, at: number)
     }
 
+    /// Stores a resident chunk together with an equal one of a blob; returns whether it has. Both must be durable: the
+    /// source is read from the disk, so that a copy that is damaged there does not replace a good one.
+    func share(_ number: Int, with source: Blob, chunk: Int) -> Bool {
+        guard file == nil, source.file == nil, isDurable(number), let own = try? entry(number),
+            let other = try? source.entry(chunk), own.digest == other.digest, own.size == other.size,
+            source.dropCacheIfDurable(other.range)
+        else { return false }
+        defer { _ = source.dropCacheIfDurable(other.range) }
+        return SharedExtents.share(own.range, of: data, with: source.data, at: other.range.lowerBound)
+    }
+
+    /// Whether a successful sync has covered a chunk.
+    func isDurable(_ chunk: Int) -> Bool { durable.withLock { $0.map.bits[chunk / 8] >> UInt8(chunk % 8) & 1 == 1 } }
+
     /// Whether the map on disk says that every chunk is there, and the layer of an ordinary image is proven.
     var isGraduated: Bool { durable.withLock { $0.graduated } && !isVouched }
     var isComplete: Bool { resident.count == boundaries.count }

@@ -68,6 +68,7 @@ struct Prefetcher {
         try await admit(resident == chunks ? 0 : total - min(total, before))
         let outcome = await images.locks.holding(manifest.digest) { [pipeline, images] in
             await images.evictor.kept.tell()
+            if resident < chunks { await images.space.prepare(for: total - min(total, before)) }
             // A cancellation also ends the prefetch.
             if let wait { try? await Task.sleep(for: wait) }
             return await pipeline.prefetch(manifest.keys, progress: report)

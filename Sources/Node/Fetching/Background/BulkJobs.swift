@@ -13,15 +13,44 @@ struct BulkJobs {
     var hydrationAllowed: Set<UInt64>?
     private var jobs: [BulkJob] = []
     private var pacer: HydrationPacer
+    /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.
+    private var hydrationRate: UInt64?
+    private var disk: HydrationDiskShare = HydrationDiskShare()
+    private var lastHydrated: ChunkKey?
     private let metrics: AgentMetrics
 
     init(hydrationRate: UInt64?, metrics: AgentMetrics) {
         pacer = HydrationPacer(bytesPerSecond: hydrationRate, largestChunk: Limits.maxChunkSize)
+        self.hydrationRate = hydrationRate
         self.metrics = metrics
     }
 
     mutating func setHydrationRate(_ rate: UInt64?) {
-        pacer = HydrationPacer(bytesPerSecond: rate, largestChunk: Limits.maxChunkSize)
+        hydrationRate = rate
+        pacer.setRate(rate.map { min($0, disk.rate ?? .max) })
+    }
+
+    /// A hydrated chunk, if it is time to measure the disk by syncing it. Call `endSync` afterwards.
+    mutating func beginSync(now: Duration) -> ChunkKey? { disk.beginSync(now: now) ? lastHydrated : nil }
+
+    /// - Parameter now: nil if the gate has not answered.
+    mutating func endSync(now: Duration?) {
+        guard let now else { return disk.cancelSync() }
+        disk.endSync(now: now)
+        setHydrationRate(hydrationRate)
+    }
+
+    /// About the bytes that hydration and prefetches have yet to write. A blob of several jobs counts once.
+    func unwritten(_ book: BlobBook) -> UInt64 {
+        let running = jobs.filter {
+            $0.kind == .prefetch || $0.kind == .hydration && hydrationAllowed?.contains($0.id) != false
+        }
+        return Set(running.flatMap(\.portions).map(\.blob)).reduce(0) { sum, blob in
+            let entry = book[blob]
+            guard entry.handle != nil, entry.chunkCount > 0 else { return sum }
+            let absent: Int = entry.chunkCount - entry.residency.reduce(0) { $0 + $1.nonzeroBitCount }
+            return sum + entry.rawSize / UInt64(entry.chunkCount) * UInt64(max(0, absent))
+        }
     }
 
     mutating func start(_ request: FetchPipeline.BulkRequest, _ book: inout BlobBook, now: Duration) {
@@ -104,6 +133,7 @@ struct BulkJobs {
                 jobs[number].notBefore = now + .seconds(1)
                 return nil
             }
+            if disk.isBehind(now: now) { return nil }
             // A starting program needs the CPUs and the link, except while it waits for a distant source.
             if jobs[number].yieldsToStart(book, now: now), !link.isFar || scheduler.urgentDemand == 0 { return nil }
             // Images are hydrated one after the other, rather than a little of each.
@@ -166,6 +196,10 @@ struct BulkJobs {
         jobs[job].outcome.filled += 1
         jobs[job].outcome.rawBytes += size
         jobs[job].hydrationWindow.noteDelivered(Int(size), now: now)
+        if jobs[job].kind == .hydration, hydrationRate != nil {
+            disk.noteWritten(Int(size), now: now)
+            lastHydrated = key
+        }
         switch source {
         case .registry: jobs[job].outcome.fetchedBytes += layout.storedShare(of: key.chunk)
         case .peer: jobs[job].outcome.fetchedBytes += size

@@ -38,7 +38,8 @@ package final class FetchEngine {
     private var sources: SourceTable
     private var ranges: RangeRunner
     private var misses: MissTracker
-    private var bulk: BulkJobs
+    private(set) var bulk: BulkJobs
+    private var copies: ResidentCopies = ResidentCopies()
     private var repairs: Repairs = Repairs()
     private(set) var recordings: Recordings = Recordings()
     /// Chunks to be looked up in the catalogue, collected over one turn.
@@ -154,10 +155,12 @@ package final class FetchEngine {
             guard let id = book.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
             misses.follow(ChunkKey(id, chunk), of: book[id], within: asker)
         case .repair(let key, let chunks, let completion): repair(key, chunks, completion)
+        case .share(let chunk, let blob, let places, let completion): share(chunk, of: blob, with: places, completion)
         case .question(let answer): answer(self)
         case .stop:
             ranges.cancelAll()
             bulk.abandon()
+            copies.abandon()
             repairs.abandon()
         }
     }
@@ -174,7 +177,12 @@ package final class FetchEngine {
                 recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
                 readAhead(id, Int(at.chunk), isMiss: false)
             }
-        case .filled(let at, let slot, let status, let errno): noteFilled(at, slot, status, errno)
+        case .filled(let at, let slot, let status, let errno):
+            switch copies.take(at, slot: slot) {
+            case nil: noteFilled(at, slot, status, errno)
+            case .sync: bulk.endSync(now: now)
+            case .sharing(let completion): completion()
+            }
         case .residencyBits(let handle, _, let bits):
             // These chunks are left after the gate could not sync the blob's data.
             guard let id = book.id(ofHandle: handle) else { return }
@@ -364,6 +372,8 @@ package final class FetchEngine {
         perform(.gateLost)
         book.detachAll()
         bulk.restartAll(at: now)
+        bulk.endSync(now: nil)
+        copies.abandon()
     }
 
     // MARK: - Blobs
@@ -454,6 +464,24 @@ package final class FetchEngine {
             locate()
         }
         bulk.endFinished(book, now: now)
+        if let key: ChunkKey = bulk.beginSync(now: now) {
+            let at: GateProtocol.ChunkAddress? = address(ofResident: key)
+            if !copies.send(to: at, from: at, for: .sync, over: gate) { bulk.endSync(now: nil) }
+        }
+    }
+
+    private func address(ofResident key: ChunkKey) -> GateProtocol.ChunkAddress? {
+        book[key.blob].address(ofResident: key.chunk)
+    }
+
+    private func share(
+        _ chunk: Int, of blob: BlobKey, with places: [ChunkPlace], _ completion: @escaping @Sendable () -> Void
+    ) {
+        func find(_ chunk: Int, _ blob: BlobKey) -> GateProtocol.ChunkAddress? {
+            book.existing(blob).flatMap { address(ofResident: ChunkKey($0, chunk)) }
+        }
+        let (to, from) = (find(chunk, blob), places.compactMap { find($0.chunk, $0.blob) }.first)
+        if !copies.send(to: to, from: from, for: .sharing(completion: completion), over: gate) { completion() }
     }
 
     /// Fetches those of these chunks that are absent and not on their way.

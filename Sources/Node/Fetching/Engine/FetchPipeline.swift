@@ -55,6 +55,7 @@ package final class FetchPipeline: Sendable {
         /// Another node waits, within a trace, for a chunk that may be on its way.
         case follow(BlobKey, Int, TraceContext)
         case repair(BlobKey, [Int], @Sendable (_ repaired: Set<Int>) -> Void)
+        case share(Int, of: BlobKey, with: [ChunkPlace], completion: @Sendable () -> Void)
         /// Runs on the engine's thread, and resumes the task that asked.
         case question(@Sendable (FetchEngine) -> Void)
         case stop
@@ -167,6 +168,16 @@ package final class FetchPipeline: Sendable {
 
     /// Whether readers wait for chunks, other than those of a source that hangs.
     package func hasWaitingReaders() async -> Bool { await ask(otherwise: false) { $0.scheduler.urgentDemand > 0 } }
+
+    /// About the bytes that hydration and prefetches have yet to write.
+    package func unwritten() async -> UInt64 { await ask(otherwise: 0) { $0.bulk.unwritten($0.book) } }
+
+    /// Has the gate store a resident chunk together with the first of these copies that is resident, if it can.
+    package func share(_ chunk: Int, of blob: BlobKey, with places: [ChunkPlace]) async {
+        await withCheckedContinuation { continuation in
+            if !accepts(.share(chunk, of: blob, with: places) { continuation.resume() }) { continuation.resume() }
+        }
+    }
 
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }

@@ -12,7 +12,7 @@ package enum EvictionPolicy: Sendable {
     case free(UInt64)
 
     /// How long an image stays after its last use while there still is space.
-    private static let leastAge = 120.0
+    static let leastAge = 120.0
 
     /// How long an image that is still mounted stays after its last use: `chunkctl mount` may be about to bind it.
     private static let leastMountedAge = 10.0
@@ -34,7 +34,8 @@ package enum EvictionPolicy: Sendable {
         if case .free = self { usedBefore = now - Self.leastAge }
         // Users may unmount their mounts of an image with umount(8), and chunkgate's own mount then stays. Only an
         // attempt to unmount it tells whether it is in use, so a dry run leaves such images out.
-        return images.filter { !($0.mounted && dryRun) && records[$0.manifest]?.isPinned != true }
+        // containerd alone removes the images that it has.
+        return images.filter { !($0.mounted && (dryRun || $0.isPartial)) && records[$0.manifest]?.isPinned != true }
             .map { info -> (lastUsed: Double, info: GateProtocol.ImageInfo) in
                 let lastUsed = records[info.manifest]?.lastUsed ?? 0
                 // If the last use is in the future, the clock was ahead then. Such an image would stay until that time
@@ -50,10 +51,10 @@ package enum EvictionPolicy: Sendable {
     /// Bytes that the gate will report as freed: the image's bootstrap, and the resident bytes of blobs that only this
     /// image names.
     static func freed(by info: GateProtocol.ImageInfo, among images: [GateProtocol.ImageInfo]) -> UInt64 {
-        let others = images.filter { $0.manifest != info.manifest }
-        let alone = info.blobs.filter { blob in
-            !others.contains { $0.blobs.contains { $0.handle == blob.handle } }
+        var alone: [UInt32: UInt64] = info.blobs.reduce(into: [:]) { $0[$1.handle] = $1.residentBytes }
+        for other in images where other.manifest != info.manifest {
+            for blob in other.blobs { alone[blob.handle] = nil }
         }
-        return info.bootstrapSize + alone.reduce(0) { $0 + $1.residentBytes }
+        return alone.values.reduce(info.bootstrapSize, +)
     }
 }

@@ -10,11 +10,18 @@ import OCISpec
 import Settings
 import Telemetry
 
-/// Decides when images are evicted: to keep the quota, to keep part of the file system free for other programs, and
-/// after a write did not fit.
+/// Decides when caches are evicted: to keep the quota, to keep part of the file system free for other programs, before
+/// a download, and after a write did not fit.
 @ImageActor
 package final class SpaceManager {
-    /// Time until the next attempt after one that freed nothing.
+    /// Frees about these bytes of a cache, from entries that have been unused for that long. Returns the bytes freed.
+    package typealias Shrink = @Sendable (UInt64, Duration) async -> UInt64
+
+    /// Time for which pieces and the mirror's blobs stay after their last use, like images.
+    private static let leastAge = Duration.seconds(EvictionPolicy.leastAge)
+    /// Limit of the wait for another eviction, which may itself wait for the caller's image.
+    private static let turnPatience = Duration.seconds(10)
+    /// Time until the next attempt after one that freed too little.
     private static let pauseAfterNothing = Duration.seconds(30)
     /// Bytes that are freed at once on a full disk: enough for the arena and the next few writes.
     private static let roomStep: UInt64 = 128 << 20
@@ -24,7 +31,10 @@ package final class SpaceManager {
     private let hydrator: Hydrator
     /// Nil without peers.
     private let exchange: LayerExchange?
+    private let shrinkMirror: Shrink
     private let directory: String
+    nonisolated let downloads: RunningDownloads = RunningDownloads()
+    let duplicates: DuplicateChunks
     /// A change applies with the next maintenance.
     package var quota: AgentSettings.Quota
     /// The reason why the cache could not be held to its quota last time. Empty when it could.
@@ -35,27 +45,28 @@ package final class SpaceManager {
     private var isWriteRefused: Bool = false
     /// Mounted images that are not completed because the disk has no room for them, with the bytes that they lack.
     private(set) var tooLarge: [Digest: UInt64] = [:]
-    private var nextSpaceCheck = ContinuousClock.now
+    /// After an eviction that freed too little: until when another is pointless, and whether space was scarce then.
+    private var pause: (until: ContinuousClock.Instant, wasScarce: Bool)?
+    private var isEvicting: Bool = false
+    /// The size of the gate's cache at the last maintenance.
+    private var cachedBytes: UInt64 = 0
+    /// When the last pull ended, which may have left layers for its next try.
+    private var lastPull: ContinuousClock.Instant = .now
 
     nonisolated init(
         _ parts: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ exchange: LayerExchange?,
-        _ settings: AgentSettings
+        _ settings: AgentSettings, _ shrinkMirror: @escaping Shrink
     ) {
         (self.parts, self.evictor, self.hydrator, self.exchange) = (parts, evictor, hydrator, exchange)
+        self.shrinkMirror = shrinkMirror
         directory = settings.stateDirectory
+        duplicates = DuplicateChunks(parts, directory: directory)
         quota = settings.quota
-    }
-
-    /// Bytes to free, or nil when `percent` of the disk is free. One percent is added, so that images are not removed
-    /// at every check.
-    nonisolated static func missing(in space: FileSystemSpace, percent: Int) -> UInt64? {
-        let hundredth = space.total / 100
-        let wanted = hundredth * UInt64(percent)
-        return space.free < wanted ? wanted + hundredth - space.free : nil
     }
 
     /// Frees the bytes over the quota, if there are any. A problem is logged once.
     func keepQuota(resident: UInt64) async {
+        cachedBytes = resident
         guard quota.highWaterBytes > 0, resident > quota.highWaterBytes else { return quotaProblem = "" }
         let resident = resident - min(resident, await evictor.removeSpareLayers())
         do {
@@ -71,20 +82,106 @@ package final class SpaceManager {
         }
     }
 
-    /// Removes unused images while too little space is free. Images in use stay and can be read, which may take more
-    /// space until chunkgate refuses to write. When no image can be removed, `rationSpace` limits hydration.
+    /// Evicts unused caches while too little space is free, or will be after the running downloads. Images in use stay
+    /// and can be read, which may take more space until chunkgate refuses to write. Below `quota.minFree`, with nothing
+    /// to evict, `rationSpace` limits hydration.
     func keepFree() async {
-        guard ContinuousClock.now >= nextSpaceCheck, var space = await space() else { return }
+        guard !isEvicting else { return }
+        // The disk's figures do not show whether a write would be refused again.
+        if isWriteRefused, let pause, ContinuousClock.now < pause.until { return }
         isWriteRefused = false
-        if Self.missing(in: space, percent: quota.minFreePercent) != nil, await dropLeftovers() {
-            guard let now = await self.space() else { return }
-            space = now
+        guard let outlook: Outlook = await outlook(), outlook.excess > 0 else { return setSpaceShort(nil) }
+        // An alarm is raised only right after an attempt.
+        guard !isEvicting, !isPaused(outlook) || outlook.isShort && !isSpaceShort else { return }
+        isEvicting = true
+        defer { isEvicting = false }
+        var reason: String = "all cached images are in use, pinned, preheated, or were used in the last two minutes"
+        do { try await evict(outlook) } catch { reason = "\(error)" }
+        // Shared extents free less than was counted, and the next check then goes on.
+        setSpaceShort(await self.outlook()?.isShort == true && pause != nil ? reason : nil)
+    }
+
+    /// Evicts unused caches for the running downloads and `bytes` more, before they are written. It refuses nothing.
+    package func prepare(for bytes: UInt64 = 0) async {
+        guard await outlook(adding: bytes)?.excess ?? 0 > 0 else { return }
+        let deadline: ContinuousClock.Instant = .now + Self.turnPatience
+        while isEvicting {
+            guard ContinuousClock.now < deadline, (try? await Task.sleep(for: .milliseconds(20))) != nil else { return }
         }
-        guard let missing = Self.missing(in: space, percent: quota.minFreePercent) else { return setSpaceShort(nil) }
-        do {
-            if try await !evictor.collect(.free(missing), dryRun: false).isEmpty { return setSpaceShort(nil) }
-            setSpaceShort("all cached images are in use, pinned, preheated, or were used in the last two minutes")
-        } catch { setSpaceShort("\(error)") }
+        isEvicting = true
+        defer { isEvicting = false }
+        guard let outlook: Outlook = await outlook(adding: bytes), outlook.excess > 0 else { return }
+        // The kubelet would evict pods, which costs more than fetching a recently used image again.
+        let isUrgent: Bool = outlook.isScarce && !outlook.isShort && PullPriority.background == nil
+        guard isUrgent || !isPaused(outlook) else { return }
+        // `keepFree` reports a failure once it matters.
+        try? await evict(outlook, adding: bytes)
+        guard isUrgent, let left: Outlook = await self.outlook(adding: bytes), left.isScarce else { return }
+        let lacking: UInt64 = left.marks.minimum - left.expected
+        let freed: UInt64 = await shrinkMirror(lacking, .zero)
+        if freed < lacking { _ = try? await evictor.collect(.bytes(lacking - freed), dryRun: false) }
+    }
+
+    /// Makes room for tar layers, and returns their entry in `downloads`, which the caller ends.
+    /// - Parameter isShared: their compressed pieces are kept for peers.
+    func beginDownload(of layers: [OrdinaryImage.Layer], isShared: Bool) async -> UInt64 {
+        let sizes: [Digest: UInt64] = layers.reduce(into: [:]) { sizes, layer in
+            // The unpacked size is not known yet. Most layers give two to three times their compressed size.
+            let factor: UInt64 = (layer.compression == .none ? 1 : 3) + (isShared ? 1 : 0)
+            sizes[layer.archive] = factor * min(layer.descriptor.size, RunningDownloads.maxSize)
+        }
+        let download: UInt64 = downloads.begin(sizes)
+        await prepare()
+        return download
+    }
+
+    /// Makes room for the hydration of an image, which begins after a delay, and frees its duplicate chunks.
+    func noteOpened(_ image: Digest, _ blobs: [BlobParts]) {
+        duplicates.share(blobs)
+        guard hydrator.jobs[image] != nil else { return }
+        Task { await prepare() }
+    }
+
+    /// The free space now, and once the running downloads have ended.
+    private struct Outlook {
+        let marks: SpaceMarks
+        let free: UInt64
+        let expected: UInt64
+
+        var excess: UInt64 { marks.excess(free: expected) }
+        var isShort: Bool { free < marks.minimum }
+        var isScarce: Bool { expected < marks.minimum }
+    }
+
+    /// Nil if `quota.minFree` is 0, or the disk cannot be measured.
+    private func outlook(adding bytes: UInt64 = 0) async -> Outlook? {
+        guard quota.minFreePercent > 0, let space: FileSystemSpace = await space(),
+            let marks = SpaceMarks(total: space.total, minFreePercent: quota.minFreePercent, cachedBytes: cachedBytes)
+        else { return nil }
+        // No cache is given up for what the whole disk could not hold.
+        let planned: UInt64 = [bytes, downloads.unwritten, await parts.pipeline.unwritten()]
+            .filter { $0 < space.total }.reduce(0, +)
+        return Outlook(marks: marks, free: space.free, expected: space.free - min(space.free, planned))
+    }
+
+    /// Whether the last eviction found too little a moment ago. On a disk that others have filled, that is the normal
+    /// state, and not every pull should list all images.
+    private func isPaused(_ outlook: Outlook) -> Bool {
+        pause.map { ContinuousClock.now < $0.until && ($0.wasScarce || !outlook.isScarce) } ?? false
+    }
+
+    /// Evicts what is cheapest to lose first: what pulls have left, the mirror's blobs, and then images.
+    private func evict(_ first: Outlook, adding bytes: UInt64 = 0) async throws {
+        pause = (.now + Self.pauseAfterNothing, first.isScarce)
+        exchange?.dropUnused(for: first.isScarce ? .zero : Self.leastAge)
+        if first.isShort || lastPull + Self.leastAge < .now { _ = await evictor.removeSpareLayers() }
+        // Once begun, eviction goes on to the upper mark.
+        var left: UInt64 = await outlook(adding: bytes).map { $0.marks.stop - min($0.marks.stop, $0.expected) } ?? 0
+        if left > 0 { left -= min(left, await shrinkMirror(left, Self.leastAge)) }
+        if left > 0 {
+            left -= min(left, try await evictor.collect(.free(left), dryRun: false).reduce(0) { $0 + $1.freedBytes })
+        }
+        if left == 0 { pause = nil }
     }
 
     /// While space is short, lets only those mounted images be completed that fit. A plain pull would have written them
@@ -115,12 +212,14 @@ package final class SpaceManager {
     /// Makes room after a write did not fit. Returns whether something was removed.
     package func makeRoom() async -> Bool {
         // It may be too little.
-        let isDropped = await dropLeftovers()
+        var isDropped = await dropLeftovers()
+        if await shrinkMirror(Self.roomStep, .zero) > 0 { isDropped = true }
         do {
             if try await !evictor.collect(.bytes(Self.roomStep), dryRun: false).isEmpty || isDropped { return true }
             setSpaceShort("a write did not fit, and all cached images are in use or pinned")
         } catch { setSpaceShort("a write did not fit: \(error)") }
         isWriteRefused = true
+        pause = (.now + Self.pauseAfterNothing, wasScarce: true)
         await rationSpace()
         return isDropped
     }
@@ -146,6 +245,7 @@ package final class SpaceManager {
         func lacking() async -> UInt64 { await space().map { bytes - min(bytes, SpaceRation.room(in: $0)) } ?? 0 }
         guard await lacking() > 0 else { return }
         _ = await dropLeftovers()
+        _ = await shrinkMirror(await lacking(), .zero)
         let short: UInt64 = await lacking()
         let unused: [GarbageItem] = try await evictor.collect(.bytes(short), dryRun: true)
         var evictable: UInt64 = unused.reduce(0) { $0 + $1.freedBytes }
@@ -181,7 +281,6 @@ package final class SpaceManager {
     /// is logged once.
     private func setSpaceShort(_ reason: String?) {
         let isShort = reason != nil
-        if isShort { nextSpaceCheck = .now + Self.pauseAfterNothing }
         guard isShort != isSpaceShort else { return }
         isSpaceShort = isShort
         parts.metrics.diskShort.set(isShort ? 1 : 0)
@@ -202,6 +301,7 @@ package final class SpaceManager {
         of manifest: ImageManifest, _ body: () async throws -> Value
     ) async throws -> Value {
         guard !manifest.layers.isEmpty else { return try await body() }
+        defer { lastPull = .now }
         do { return try await evictor.locks.needing(manifest.layers.map(\.archive), body) } catch let error
             as AgentError where [ENOSPC, EDQUOT].contains(error.errno)
         {

@@ -77,8 +77,14 @@ struct ModelPuller {
             progress(min(done, archiveBytes), archiveBytes + fileBytes)
         }
         if !needed.isEmpty {
+            let downloads: RunningDownloads = images.space.downloads
+            let download: UInt64 = downloads.begin(needed.reduce(into: [:]) { $0[$1.layer] = files.unwritten([$1]) })
+            defer { downloads.end(download) }
+            let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
+            await images.space.prepare()
             try await images.space.inGate {
                 try await files.pull(needed, from: origin, peers: sharing == nil ? nil : parts.cluster?.files) {
+                    downloads.note(download, done: $0 - min($0, written), of: fileBytes - written)
                     progress(archiveBytes + $0, archiveBytes + fileBytes)
                 }
             }

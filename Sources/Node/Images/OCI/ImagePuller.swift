@@ -42,14 +42,19 @@ struct ImagePuller {
         let total = missing.reduce(0) { $0 + $1.descriptor.size }
         let done: Atomic<UInt64> = Atomic(0)
         progress(0, total)
+        let download: UInt64 = await space.beginDownload(of: missing, isShared: exchange != nil)
+        defer { space.downloads.end(download) }
         let (origins, shared) = (manifest.origins, await share(manifest, missing))
         defer { shared?.end() }
         try await space.inGate { [missing] in
             done.store(0, ordering: .relaxed)
-            try await puller.pull(missing, of: origins, with: shared) {
-                progress(min(total, done.add($0, ordering: .relaxed).newValue), total)
+            try await puller.pull(missing, of: origins, with: shared) { [downloads = space.downloads] in
+                let sum: UInt64 = min(total, done.add($0, ordering: .relaxed).newValue)
+                downloads.note(download, done: sum, of: total)
+                progress(sum, total)
             }
         }
+        space.duplicates.notePulled(missing.map(\.archive))
         let pulled = await loader.located(manifest)
         guard pulled.missingArchives.isEmpty else {
             throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")

@@ -85,6 +85,7 @@ package struct ImageOpener {
         table.states[manifest.digest]?.repository = manifest.reference
         parts.pipeline.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
+        space.noteOpened(manifest.digest, blobs)
         return (manifest, opened.info)
     }
 
@@ -148,6 +149,7 @@ package struct ImageOpener {
             hydrator.start(manifest.digest)
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addPlaces(blobs)
+            space.noteOpened(manifest.digest, blobs)
             kind.guideReadAhead()
             if let lookup {
                 let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }
