@@ -12,8 +12,11 @@ struct PullTableTests {
         PullTable.Layer(chain: digest("chain " + name), archive: digest(name))
     }
 
-    private let (first, second) = (digest("first"), digest("second"))
-    private let (base, one, two) = (layer("base"), layer("one"), layer("two"))
+    private let first = digest("first")
+    private let second = digest("second")
+    private let base = layer("base")
+    private let one = layer("one")
+    private let two = layer("two")
     private let end = Monotonic(nanoseconds: 100)
 
     private func pull(_ manifest: Digest, _ layers: [PullTable.Layer], in table: inout PullTable) {
