@@ -11,7 +11,9 @@ struct SingleLayerTests {
         for name in [".wh.gone", "opaque/.wh..wh..opq", ".wh.again", "again/new", ".wh..", ".wh..."] {
             archive.add(name)
         }
-        let tree = try #require(try StackedLayers(archives: [archive.whole]).trees.first)
+        let trees = try StackedLayers(archives: [archive.whole, archive.whole]).trees
+        #expect(try trees[1].layerEntry(at: [Array("gone".utf8)]) == nil, "the lowest layer has a whiteout")
+        let tree = trees[0]
         let top = try tree.entries(of: tree.root)
         #expect(top.map(\.name) == [Array("fs".utf8)])
         let entries = try tree.entries(of: top[0].node)

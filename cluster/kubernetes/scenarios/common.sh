@@ -185,7 +185,7 @@ remove_pods() { kubectl delete pod "$@" --timeout=120s >/dev/null; }
 snapshotter_of() {
     if kubectl exec "$1" -- cat /proc/self/mounts | grep -q '^overlay / .*upperdir=[^,]*/gate/snapshots/'; then echo chunkd; else echo overlayfs; fi
 }
-is_mounted_lazily() { kubectl exec "$1" -- cat /proc/self/mounts | grep -q '^overlay / .*lowerdir=[^,:]*/gate/images/'; }
+is_mounted_lazily() { kubectl exec "$1" -- cat /proc/self/mounts | grep -qE '^overlay / .*lowerdir=[^,:]*/gate/(images|lower)/'; }
 
 # has_files POD IMAGE [DIRECTORY]: every file of the image has the bytes of its source.
 has_files() {

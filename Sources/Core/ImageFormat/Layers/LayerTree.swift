@@ -59,6 +59,8 @@ package struct LayerTree {
     private var contents: [Content] = []
     private var directories: LayerDirectories
     private let isSingle: Bool
+    /// The lowest layer hides nothing, and overlayfs would list its whiteouts as files.
+    private let keepsWhiteouts: Bool
     private var current: Int32 = 0
     private var device: UInt16 = 0
     private var steps = 0
@@ -73,7 +75,7 @@ package struct LayerTree {
     package init(maxSize: Int = 1 << 30, above lower: (any LowerLayers)? = nil) {
         self.maxSize = maxSize
         directories = LayerDirectories(above: lower, root: Self.rootAttributes)
-        isSingle = lower != nil
+        (isSingle, keepsWhiteouts) = (lower != nil, lower?.count ?? 0 > 0)
         nodes.append(Node(name: [], parent: 0, inode: 0, isDirectory: true, layer: 0))
         contents.append(Content(attributes: Self.rootAttributes, body: nil))
     }
@@ -249,7 +251,7 @@ package struct LayerTree {
     /// Adds the whiteout of a single layer. It is a name that was removed, so that later entries find nothing there.
     private mutating func keep(whiteout name: [UInt8], in parent: Int32) throws(LayerError) {
         // No layer has such names.
-        guard isSingle, name.count <= Self.maxName, !name.allSatisfy({ $0 == 0x2E }) || name.count > 2,
+        guard keepsWhiteouts, name.count <= Self.maxName, !name.allSatisfy({ $0 == 0x2E }) || name.count > 2,
             newest(parent, name[...]) == nil
         else { return }
         contents.append(Content(attributes: .init(permissions: 0), body: .characterDevice(Self.whiteout)))
@@ -426,7 +428,7 @@ package struct LayerTree {
                     if numbers[Int(node.inode)] < 0 {
                         numbers[Int(node.inode)] = Int32(tree.inodes.count)
                         var content = contents[Int(node.inode)]
-                        if isSingle, node.isDirectory, node.opaqueLayer > 0 {
+                        if keepsWhiteouts, node.isDirectory, node.opaqueLayer > 0 {
                             content.attributes.xattrs.append(Self.opaque)
                         }
                         tree.inodes.append(.init(content.attributes, content.body ?? .directory(.init([]))))
