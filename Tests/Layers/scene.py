@@ -1,0 +1,90 @@
+"""The beginning and the end of the programs in this directory, and the images that they have in common."""
+
+import argparse
+import contextlib
+import itertools
+import os
+import random
+import signal
+import sys
+from pathlib import Path
+
+import rig
+from rig import cri
+from rig.container_host import index
+from rig.containers import Disk
+from rig.memory_registry import Layer, MemoryRegistry, busybox
+
+MEBIBYTE = 1 << 20
+
+
+class SmallDisk(Disk):
+    SIZE = 4 << 30
+
+
+def parser(description):
+    found = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    found.add_argument("--containerd", default="2.1", help="1.7, 2.1, or the directory of a release (default: %(default)s)")
+    return found
+
+
+class Scene:
+    def __init__(self, registry, disk):
+        self.registry, self.disk = registry, disk
+        self.random, self.numbers = random.Random(rig.SEED), itertools.count(1)
+        self.files = {}
+
+    def layer(self, name, size=10_000, has_busybox=False):
+        """A new layer with one file of random bytes."""
+        files = {name: self.random.randbytes(size)} | ({"busybox": busybox()} if has_busybox else {})
+        layer = Layer.of_files(files)
+        self.files[layer] = files
+        return layer
+
+    def base(self, size=10_000):
+        return self.layer("base", size, has_busybox=True)
+
+    def image(self, *layers, repository=None, is_indexed=False, **config):
+        """By default in a repository of its own."""
+        number = next(self.numbers)
+        image = self.registry.push(f"{repository or f'app-{number}'}:{number}", layers, **config)
+        return index(image) if is_indexed else image
+
+    def check_files(self, root, layers):
+        """For layers that `layer` has made."""
+        for name, content in {name: content for layer in layers for name, content in self.files[layer].items()}.items():
+            assert (root / name).read_bytes() == content, f"{root / name} has wrong bytes"
+
+    def check_start(self, host, image):
+        with host.containerd.container(image) as container:
+            self.check_files(container.root, image.layers)
+
+    def sent(self, *layers):
+        return sum(self.registry.sent[layer.digest] for layer in layers)
+
+    def used_bytes(self):
+        """As the kubelet sees them, so they include files that are deleted and still open."""
+        status = os.statvfs(self.disk)
+        return (status.f_blocks - status.f_bfree) * status.f_frsize
+
+
+def served(found):
+    """For each layer of a snapshot's mount, lowest first, whether chunkd serves it."""
+    return ["/gate/lower/" in path for path in reversed(cri.lower_directories(found))]
+
+
+@contextlib.contextmanager
+def staged(release):
+    if os.geteuid() != 0:
+        rig.skip("these tests need root")
+    sys.stdout.reconfigure(line_buffering=True)
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
+    os.umask(0o022)
+    with rig.workspace(), contextlib.ExitStack() as ending:
+        try:
+            ending.enter_context(cri.using_release(release))
+        except rig.Failed as error:
+            rig.skip(error)
+        print(f"CHUNKD_TEST_SEED={rig.SEED}, containerd {cri.version()}, engine {os.environ.get('CHUNKD_ENGINE', 'auto')}")
+        with SmallDisk(f"{rig.WORK}/disk") as disk, MemoryRegistry() as registry:
+            yield Scene(registry, Path(disk.directory))

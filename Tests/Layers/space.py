@@ -1,0 +1,71 @@
+"""chunkd and the kubelet agree about the disk, and the mount table does not grow with the images."""
+
+import contextlib
+
+import rig
+from rig.cri import TIMEOUT
+from rig.memory_registry import Layer
+from scene import MEBIBYTE
+
+SIZE = 16 * MEBIBYTE
+# docs/reference/timers.md
+IDLE_MOUNTS = 128
+
+
+def check_removal_frees_space(scene, host):
+    for state in (contextlib.nullcontext, host.agent_frozen, host.agent_stopped):
+        images = [scene.image(scene.base(SIZE), is_indexed=is_indexed) for is_indexed in (False, True)]
+        before = scene.used_bytes()
+        for image in images:
+            host.containerd.pull(image)
+            scene.check_start(host, image)
+            host.await_complete(image)
+        assert scene.used_bytes() - before > 2 * SIZE
+        with state():
+            for image in images:
+                host.containerd.remove(image)
+            left = scene.used_bytes() - before
+        assert left < SIZE / 4, f"{state.__name__}: {left} bytes are left"
+
+
+def check_pinned_image_stays(scene, host):
+    for state in (contextlib.nullcontext, host.agent_stopped):
+        image = scene.image(scene.base(), scene.layer("app"))
+        host.containerd.pull(image)
+        host.control("pin", image.reference)
+        with state():
+            host.containerd.remove(image)
+        host.control("gc")
+        sent = scene.sent(*image.layers)
+        host.containerd.pull(image)
+        scene.check_start(host, image)
+        assert scene.sent(*image.layers) == sent, "the pinned image was downloaded again"
+        host.control("unpin", image.reference)
+
+
+def check_reported_usage(scene, host):
+    """It is asked once, right after the pull, and must hold for the complete image."""
+    sizes = [int(scene.random.lognormvariate(8, 2)) % MEBIBYTE for _ in range(400)]
+    files = Layer.of_files({f"{number % 20}/{number}": scene.random.randbytes(size) for number, size in enumerate(sizes)})
+    image = scene.image(scene.base(), files, is_indexed=True)
+    with scene.registry.holding(*image.layers):
+        host.containerd.pull(image)
+        ours = host.containerd.usage(image)
+    scene.baseline.pull(image)
+    theirs = scene.baseline.usage(image)
+    assert all(0.9 < one / other < 1.1 for one, other in zip(ours, theirs, strict=True)), f"{ours}, and with overlayfs {theirs}"
+
+
+def check_mount_table(scene, host):
+    running = scene.image(scene.base(), scene.layer("app"))
+    host.containerd.pull(running)
+    container = host.containerd.run(running)
+    images = [scene.image(scene.base(), *(scene.layer(f"file-{number}", 100) for number in range(49))) for _ in range(3)]
+    for image in images:
+        host.containerd.pull(image)
+    rig.until(TIMEOUT, "idle layers are unmounted", lambda: len(host.mounts()) <= IDLE_MOUNTS + len(running.layers))
+    scene.check_files(container.root, running.layers)
+    scene.check_start(host, images[0])
+
+
+CHECKS = [check_reported_usage, check_mount_table, check_removal_frees_space, check_pinned_image_stays]
