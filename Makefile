@@ -52,8 +52,8 @@ PACKAGES ?= .build/packages
 BUILT ?= .build/release
 
 .PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
-	bench-cluster bench-containers bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants simulate fuzz lint \
-	chart units image push packages try-host try-kernel install uninstall clean
+	bench-cluster bench-containers bench-layers bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
+	simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -65,7 +65,7 @@ deps: ## install the distribution packages needed to build and test; lists them 
 deps-%:
 	@scripts/install-deps $*
 
-test-tools bench bench-latency bench-cluster bench-containers bench-kubernetes compare-images chaos power-cuts \
+test-tools bench bench-latency bench-cluster bench-containers bench-layers bench-kubernetes compare-images chaos power-cuts \
 	bench-models many-images mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
@@ -118,6 +118,10 @@ bench: release ## measure the published results that need no Kubernetes, and upd
 
 bench-containers: release ## measure container starts, reads and costs beside overlayfs (root)
 	@Benchmarks/run python node jvm reads costs
+	@Benchmarks/publish
+
+bench-layers: release ## measure shared layers and 1,000 images on a node, with each engine and beside overlayfs (root)
+	@Benchmarks/run page-cache update deep thousand
 	@Benchmarks/publish
 
 bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)

@@ -29,8 +29,8 @@ class Image:
 
 
 class Bench:
-    def __init__(self, cache: Path) -> None:
-        self.cache = cache
+    def __init__(self, cache: Path, images: int = 1000) -> None:
+        self.cache, self.images = cache, images
         # The current section's round, from 0, and what it has measured so far.
         self.round = 0
         self.samples: dict[str, list[Run]] = {}
@@ -56,13 +56,12 @@ class Bench:
                 self.index(self.pushed[key])
         return self.pushed[key]
 
-    def variant(self, name: str, tag: str) -> Image:
-        """An indexed image that shares layers with a real one: `rebuilt`, or with any other tag a service on top of it."""
+    def rebuilt(self, name: str) -> Image:
+        """An indexed image like a real one, whose libraries were installed again."""
         base = self.real_image(name)
-        key = base.repository, tag
+        key = base.repository, "rebuilt"
         if key not in self.pushed:
-            layout = images.layout(name, self.cache)
-            self.push(inputs.rebuilt(layout) if tag == "rebuilt" else inputs.service(layout, tag), *key)
+            self.push(inputs.rebuilt(images.layout(name, self.cache)), *key)
             self.index(self.pushed[key], "--reuse", base.reference(self.storage.host))
         return self.pushed[key]
 

@@ -1,6 +1,5 @@
 """The real model, and images derived from the real ones. Whatever needs the network or takes long is cached."""
 
-import io
 import json
 import os
 import shutil
@@ -20,8 +19,9 @@ LIBRARIES = 2
 DAY = 86_400
 
 
-def prepare(cache: Path) -> None:
-    model(cache)
+def prepare(cache: Path, with_model: bool) -> None:
+    if with_model:
+        model(cache)
     for name in rows.IMAGES:
         images.layout(name, cache)
     rebuilt(images.layout("python", cache))
@@ -73,17 +73,6 @@ class Variant:
         (self.path / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [manifest]}))
         shutil.copy(self.base / "oci-layout", self.path)
         return self.path
-
-
-def service(base: Path, name: str) -> Path:
-    """The image with one more layer, which has one small file."""
-    variant = Variant(base, Path(rig.WORK, name))
-    tar, entry = variant.path / "layer", tarfile.TarInfo("service")
-    entry.size = len(name)
-    with tarfile.open(tar, "w") as archive:
-        archive.addfile(entry, io.BytesIO(name.encode()))
-    variant.set_layer(len(variant.manifest["layers"]), tar)
-    return variant.write()
 
 
 def rebuilt(base: Path) -> Path:

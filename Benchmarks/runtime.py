@@ -71,10 +71,3 @@ class Runtime:
         if self.snapshotter == "chunkd":
             self.testbed.control(self.node, "prefetch", image.reference(self.testbed.registry.host))
             self.testbed.wait_until_complete(self.node)
-
-    def page_cache_bytes(self) -> int:
-        """The page cache that is charged to the last container, which must still run."""
-        pid = (self.bundle / "init.pid").read_text().strip()
-        groups = dict(line.split(":", 2)[1:] for line in Path(f"/proc/{pid}/cgroup").read_text().splitlines())
-        group, field = (f"/memory{groups['memory']}", "cache") if "memory" in groups else (groups[""], "file")
-        return int(dict(map(str.split, Path(f"/sys/fs/cgroup{group}/memory.stat").read_text().splitlines()))[field])
