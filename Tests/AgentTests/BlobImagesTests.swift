@@ -41,10 +41,11 @@ import Testing
 
     /// A restart describes each image twice: for its readers, and when it joins its peers.
     @Test mutating func theWorkForAnImageDependsOnRepositoriesAndNotOnOtherImages() throws {
-        sources.layerSources = [Self.digest("form 0"): try (22..<30).map { try repository($0) }]
+        let known = [Self.digest("form 0"): try (22..<30).map { try repository($0) }]
         var mostVisited = 0
         for image in Array(0..<1000) + Array(0..<1000) {
             sources.add(try description(image: image, in: [image % 30]), isMounted: image % 7 > 0, to: &blob)
+            if mostVisited == 0 { _ = sources.add(layerSources: known, to: &blob) }
             mostVisited = max(mostVisited, blob.images.groupCount)
         }
         #expect(mostVisited == 60, "one mounted and one unmounted image for each repository")
@@ -74,6 +75,18 @@ import Testing
         let (right, wrong) = (try description(image: 2, in: [1]), try description(image: 2, in: [1], size: 101))
         #expect(blob.images.image(contradicting: right) == nil)
         #expect(blob.images.image(contradicting: wrong)?.manifest == Self.digest("image 0"))
+    }
+
+    @Test func otherPlacesOfOneArchiveAreNoContradiction() throws {
+        let (one, other) = (try description(image: 0, in: [0]), try description(image: 1, in: [1]).withoutPlaces)
+        #expect(!one.layout.storesAlike(other.layout) && one.agrees(with: other))
+    }
+
+    @Test mutating func layerSourcesOutliveANewDescriptionOfTheOnlyImage() throws {
+        sources.add(try description(image: 0, in: [0]), isMounted: false, to: &blob)
+        _ = sources.add(layerSources: [Self.digest("form 0"): [try repository(1)]], to: &blob)
+        sources.add(try description(image: 0, in: [0]), isMounted: true, to: &blob)
+        #expect(blob.images.sources.map(\.origin.isProven) == [true, false])
     }
 
     @Test func groupsGiveTheSameSourcesAsAVisitToEveryImage() throws {

@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import Integrity
 import LinuxSystem
 import Logging
 import OCISpec
@@ -67,8 +68,8 @@ import Testing
 
     @Test mutating func storesComeFirstAndLayerSourcesLast() throws {
         let blob = try addBlob(1)
-        sources.layerSources = [try digest(1): [try Reference("two.example/other")]]
-        let isNew = (0..<2).map { _ in sources.addLayerSources(to: &book[blob]) }
+        let found = [try digest(1): [try Reference("two.example/other")]]
+        let isNew = (0..<2).map { _ in sources.add(layerSources: found, to: &book[blob]) }
         #expect(isNew == [true, false])
         let origins = sources.origins(of: book[blob]).map(\.origin)
         #expect(
@@ -76,6 +77,37 @@ import Testing
                 == ["store/a", "store/b", "registry/one.example", "registry/two.example"])
         #expect(origins.last?.isProven == false)
         #expect(sources.storeNames == ["store/a", "store/b"])
+    }
+
+    @Test mutating func thousandsOfImagesAndRepositoriesLeaveOnlyWhatTheBaseNeeds() throws {
+        let base = try addBlob(1)
+        let given = try #require(book[base].description)
+        let before: Int = book.footprint
+        for number in 0..<5000 {
+            let name: Digest = SHA256.hash(Array("\(number)".utf8))
+            let reference = try Reference("one.example/app\(number)")
+            let own = book.attach(
+                BlobAttachment(
+                    key: BlobKey(blob: name, index: name), handle: UInt32(100 + number), chunkCount: 4, rawSize: 1,
+                    residency: [0]))
+            for (id, stored) in [(base, given.stored), (own, Descriptor(mediaType: "", digest: name, size: 1))] {
+                let description = BlobDescription(
+                    layout: given.layout, origins: [ImageOrigin(reference: reference, provenAt: 1)], stored: stored,
+                    form: given.form, manifest: name)
+                book.changeImages(of: id) { sources.add(description, isMounted: true, to: &$0) }
+            }
+            _ = sources.add(layerSources: [given.stored.digest: [reference]], to: &book[base])
+            book.noteAccess(ChunkKey(own, 0), isMiss: true, now: .zero)
+            book.changeImages(of: base) { $0.images.remove(name) }
+            book.remove(own)
+            // A late answer for the blob must not bring it back.
+            book[own].setResident(0)
+            _ = sources.sweep(&book)
+            try #require(sources.repositories.count < RepositoryTable.leastSweep)
+        }
+        #expect(book.count == 1 && book.footprint <= before + 1)
+        let names = book[base].images.sources.map { sources.repositories[$0.origin.origin]?.name }
+        #expect(names == ["one.example/app"] + (4992..<5000).reversed().map { "one.example/app\($0)" })
     }
 
     @Test func withoutAClusterPeersAreNoSource() throws {
@@ -197,6 +229,33 @@ import Testing
         }
         let result = try #require(outcome.withLock { $0 })
         #expect(result.filled == 1 && result.failed == 1 && result.fetchedBytes == Self.chunkSize)
+    }
+
+    @Test mutating func aTurnLooksAtFewOfAThousandHydrationsAndAllGetTheirTurn() throws {
+        let blob = try addBlob(1, resident: 0b1111)
+        var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
+        for id: UInt64 in 1...1000 {
+            bulk.start(
+                .init(id: id, kind: .hydration, portions: [.init(book[blob].key)], delay: .seconds(60)), &book,
+                now: .zero)
+        }
+        bulk.rotate(now: .zero)
+        #expect(bulk.activeCount == 0 && bulk.nextStart == .seconds(60))
+        bulk.hasten(500, to: .seconds(1))
+        bulk.stop(501)
+        bulk.rotate(now: .seconds(1))
+        #expect(bulk.activeCount == 1)
+        var ended: Int = 0
+        for second in 60..<100 {
+            let now: Duration = .seconds(second)
+            bulk.rotate(now: now)
+            let active: Int = bulk.activeCount
+            #expect(active <= BulkJobs.maxHydrating)
+            for job in bulk.due(at: now) { _ = bulk.batch(of: job, book, scheduler, Recordings(), now: now) }
+            bulk.endFinished(book, now: now)
+            ended += active - bulk.activeCount
+        }
+        #expect(ended == 999 && bulk.nextStart == nil)
     }
 
     @Test mutating func hydrationWaitsForRecordingsAndForSpace() throws {

@@ -171,7 +171,73 @@ struct EvictionPolicyTests {
         add(2, blobs: [2, 3])
         #expect(table.alone([key(1), key(2)], but: digest(1)) == [key(1)])
         #expect(table.keys(of: [digest(1), digest(2)]) == [1, 2, 3].map(key))
-        #expect(table.images(with: [key(3)]) == [digest(2)])
+        #expect(table.images(using: [key(3)]) == [digest(2)])
+    }
+
+    @Test func aReadOfACommonBaseTouchesNoImageAndRemovalsLeaveNothing() {
+        for number: UInt32 in 1...1000 { add(number, mounted: true, blobs: [0, number]) }
+        #expect(table.images(using: [key(0), key(7)]) == [digest(7)])
+        #expect(table.alone([key(0), key(7)], but: digest(7)) == [key(7)])
+        #expect(table.states.images(withHandle: 7) == [digest(7)])
+        for number: UInt32 in 1...1000 {
+            table.states.note(ManifestListing(config: digest(number % 3), nil), of: digest(number))
+            table.states[digest(number)]?.isUnserved = number == 5
+        }
+        #expect(table.states.unlisted.isEmpty && table.states.unserved == [digest(5)])
+        for number: UInt32 in 1..<1000 { table.states[digest(number)] = nil }
+        #expect((0...2).map { table.states.has(.listed(.config(digest($0)))) } == [false, true, false])
+        #expect(table.states.has(.name(key(0).blob)) && !table.states.has(.index(key(7).index)))
+        table.states[digest(1000)] = nil
+        #expect(table.states.footprint == 0)
+    }
+
+    @Test func onlyMountedPrivateImagesOfOtherRepositoriesHideTheirReads() throws {
+        func isHidden() -> Bool {
+            table.states.hasPrivateReader(of: key(0), besides: digest(1), outside: "example.test/app")
+        }
+        add(1, mounted: true, blobs: [0])
+        #expect(!isHidden(), "the image itself, whose repository is not noted yet")
+        add(2, mounted: true, blobs: [0])
+        #expect(isHidden())
+        table.states[digest(2)]?.repository = try Reference("example.test/app")
+        #expect(!isHidden())
+        table.states[digest(2)]?.repository = try Reference("example.test/other")
+        #expect(isHidden())
+        table.states[digest(2)]?.isPublic = true
+        #expect(!isHidden())
+        add(2, mounted: false, blobs: [0])
+        #expect(!isHidden())
+    }
+
+    @Test func aPullProvesAccessOnlyUpToItsHighestLayer() async throws {
+        try await withParts { parts in
+            let archives: [Digest] = (1...3).map { key($0).blob }
+            let list: String = archives.map { "\"\($0)\"" }.joined(separator: ",")
+            let config: [UInt8] = Array(#"{"rootfs":{"type":"layers","diff_ids":[\#(list)]}}"#.utf8)
+            let layers: [Descriptor] = (1...3).map {
+                Descriptor(mediaType: "application/vnd.oci.image.layer.v1.tar+gzip", digest: digest($0), size: 10)
+            }
+            let named = Descriptor(
+                mediaType: MediaTypes.ociConfig, digest: SHA256.hash(config), size: UInt64(config.count))
+            let bytes: [UInt8] = try OCIJSON.encode(Manifest(config: named, layers: layers))
+            let manifest: Digest = SHA256.hash(bytes)
+            try parts.content.write(.config, named.digest, config)
+            try parts.content.write(.manifest, manifest, bytes)
+            @ImageActor func proven(bootstrapSize: UInt64, blobs: [UInt32]) async -> [Bool] {
+                let info = GateProtocol.ImageInfo(
+                    manifest: manifest, mounted: true, tainted: false, bootstrapSize: bootstrapSize, path: "",
+                    blobs: image(0, blobs: blobs).blobs)
+                table.states[manifest] = ImageTable.State(info: info)
+                await table.readListings(parts)
+                return zip(layers, archives).map {
+                    table.states.has(.listed(.access(LayerPair(stored: $0.digest, content: $1))))
+                }
+            }
+            #expect(await proven(bootstrapSize: 0, blobs: [1, 2]) == [true, true, false])
+            // The listing is read only once.
+            parts.content.remove(.manifest, manifest)
+            #expect(await proven(bootstrapSize: 10, blobs: [1, 2]) == [true, true, true])
+        }
     }
 
     @Test func onlyMountedImagesAreHydratedAndNewSettingsApplyAtOnce() throws {

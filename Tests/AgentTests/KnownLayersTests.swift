@@ -1,7 +1,10 @@
 import ChunkModel
 import ImageFormat
 import Integrity
+import LazyIndex
 import Logging
+import OCISpec
+import RegistryClient
 import TestSupport
 import Testing
 
@@ -10,6 +13,26 @@ import Testing
 @testable import Images
 
 @Suite("Checkpoints of known layers") struct KnownLayersTests {
+    /// A full pull and an indexer choose different ones.
+    @Test func peersAreOfferedTheCheckpointsThatThisNodeHas() throws {
+        let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")
+        defer { withExtendedLifetime(directory) {} }
+        let content = try ContentStore(directory: directory.path + "/content")
+        let part = #"{"mediaType":"a/b","digest":"\#(SHA256.hash([3]))","size":1}"#
+        let text: String = """
+            {"layers":[{"archive":"\(SHA256.hash([2]))","compressed":"\(SHA256.hash([1]))","voucher":"",
+            "parts":{"voucher":\(part),"headers":\(part),"places":\(part)}}]}
+            """
+        let stored = try OCIJSON.decode(IndexDocument.self, from: Array(text.utf8))
+        func offered() -> Digest? { stored.withPlaces(in: content).layers[0].parts.places?.digest }
+        #expect(offered() == nil)
+        let own = try #require(LayerPlaces.file(.init(), chunks: [0..<4096], files: [], size: 2048))
+        try content.write(.places, stored.layers[0].pair.id, own)
+        #expect(offered() == SHA256.hash(own))
+        try content.write(.places, stored.layers[0].pair.id, [0])
+        #expect(offered() == nil)
+    }
+
     /// Without its checkpoints, every read of a layer downloads it from the start.
     @Test func aLayerThatWasRemovedAndPulledAgainHasThemAfterARestart() async throws {
         let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")

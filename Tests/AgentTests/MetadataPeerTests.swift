@@ -126,6 +126,25 @@ import Testing
         }
     }
 
+    @Test func theMetadataOfAnImageThatNeverArrivesExpires() async throws {
+        try await with(1) { nodes in
+            let metadata: MetadataSharing = nodes[0].cluster.metadata
+            let digests: [Digest] = [[1], [2]].map { SHA256.hash($0 as [UInt8]) }
+            for digest in digests {
+                metadata.shareMetadata(of: digest, bytes: [1], repository: image.name) { _ in nil }
+                metadata.settle(.config, of: digest, isHere: true)
+                metadata.settle(.trace, of: digest, isHere: true, validFor: .seconds(100))
+            }
+            metadata.keep(digests[0])
+            let now: Duration = nodes[0].cluster.view.now
+            metadata.expire(at: now + .seconds(101))
+            #expect(digests.allSatisfy { metadata.has(.config, of: $0) && !metadata.has(.trace, of: $0) })
+            metadata.expire(at: now + .seconds(601))
+            #expect(digests.map { metadata.has(.config, of: $0) } == [true, false])
+            #expect(metadata.state.withLock { [$0.shared.count, $0.byID.count, $0.expiries.count] } == [1, 1, 0])
+        }
+    }
+
     @Test func onlyANodeWithTheManifestCanRequestMetadataAndOnlyWhileTheImageIsHere() async throws {
         try await with(1) { nodes in
             let (holder, loader): (ClusterNode, Loaders) = (nodes[0].cluster, try self.loader(nodes[0]))
@@ -140,7 +159,7 @@ import Testing
             #expect(await isServed(name, to: asker))
             #expect(await !isServed(name, to: other), "a name is for one asker")
             #expect(await !isServed(WireID(shared.digest(of: 0)), to: asker), "the manifest's digest is no secret")
-            holder.images.part(manifest.digest, [], alone: [])
+            holder.images.part(manifest.digest, alone: [])
             #expect(await !isServed(name, to: asker))
             withExtendedLifetime(loader) {}
         }

@@ -1,3 +1,4 @@
+import ChunkModel
 import ControlAPI
 import LinuxSystem
 import PeerNetwork
@@ -13,6 +14,70 @@ import Testing
 
 /// A new process with images that are mounted already: a real registry, a gate in memory.
 @Suite(.timeLimit(.minutes(3))) struct RestartTests {
+    /// The repository is not among the layer's last sources, and its image is unlikely to be taken over first.
+    @Test func aWaitingReaderIsServedThroughTheOneImageWhoseRepositoryIsLeft() async throws {
+        let workshop = try Workshop()
+        var random = SeededGenerator(seed: 8)
+        let raw: [UInt8] = random.bytes(1 << 19)
+        var images: [TestImage] = []
+        for number: UInt8 in 0..<20 {
+            images.append(
+                try await TestImage.push(
+                    raw, to: "\(workshop.host)/app\(number):1", compressed: false, bootstrap: number,
+                    host: workshop.host))
+        }
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
+            for image in images { _ = try await agent.service.mount(MountRequest(reference: image.reference)) }
+        }
+        let repositories: String = workshop.registry.dataDirectory + "/docker/registry/v2/repositories"
+        for number in 1..<20 { try Command.run("rm", "-r", "\(repositories)/app\(number)") }
+        let (gate, image) = (workshop.gate, images[0])
+        let reader = Task { await off { gate.read(image.blob, image.range(1..<2), within: .seconds(60)) } }
+        #expect(await off { Wait.until(.seconds(10)) { gate.hasReaders } })
+        try await workshop.run(workshop.onlyWhatIsRead) { _ in
+            #expect(await reader.value == .bytes(image.bytes(image.range(1..<2))))
+        }
+    }
+
+    @Test func aWaitingReaderNeedsNoOtherImageAndRemovalsLeaveNothing() async throws {
+        let workshop = try Workshop()
+        var random = SeededGenerator(seed: 9)
+        var images: [TestImage] = []
+        for number in 0..<18 {
+            images.append(
+                try await TestImage.push(
+                    random.bytes(4096), to: "\(workshop.host)/app:\(number)", compressed: false, host: workshop.host))
+        }
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
+            for image in images { _ = try await agent.service.mount(MountRequest(reference: image.reference)) }
+        }
+        // In the order of digests, it would be the last.
+        let (gate, last) = (workshop.gate, try #require(images.max { $0.manifest < $1.manifest }))
+        let others: [Digest] = images.map(\.manifest).filter { $0 != last.manifest }
+        gate.holdLists()
+        try await workshop.run(workshop.onlyWhatIsRead) { agent in
+            let (locks, table) = (agent.images.locks, agent.images.table)
+            let (served, signal) = AsyncStream.makeStream(of: Never.self)
+            @ImageActor func block(_ rest: ArraySlice<Digest>) async {
+                guard let first: Digest = rest.first else {
+                    #expect(await off { gate.releaseLists() })
+                    for await _ in served {}
+                    return
+                }
+                await locks.exclusively(first) { await block(rest.dropFirst()) }
+            }
+            let blocking = Task { @ImageActor in await block(others[...]) }
+            #expect(await off { gate.read(last.blob, 0..<4096) } == .bytes(last.bytes(0..<4096)))
+            signal.finish()
+            await blocking.value
+            for image in images {
+                _ = try await agent.images.evictor.removeOnRequest(image.manifest, name: image.reference)
+            }
+            #expect(await table.states.footprint == 0)
+            #expect(try Directory.names(workshop.state + "/agent/content").isEmpty)
+        }
+    }
+
     @Test func readersWhoHaveWaitedComeBeforePeersButNotForLong() async throws {
         let workshop = try Workshop()
         let authority = try await TestAuthority.make()

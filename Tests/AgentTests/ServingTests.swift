@@ -167,6 +167,47 @@ import Testing
         #expect(swarm.ids.map(\.id.hex) == [id.hex] + ids.map(\.hex).sorted())
     }
 
+    @Test func aNewImageOfACommonBaseIsAnnouncedAndChosenWithoutAVisitToTheOthers() {
+        let manifests = (0..<1000).map { ManifestKey(manifest: Array("manifest \($0)".utf8)) }
+        let ids = manifests.map { WireID.blob(key.blob, index: key.index, key: $0) }
+        var swarm = Swarm(id: id, key: nil, layout: layout)
+        for number in 0..<999 { swarm.add(ids[number], key: manifests[number]) }
+        var index = ContentIndex()
+        _ = index.setMember(above, zone: "", now: .zero)
+        swarm.chooseID(for: state.own, in: index, now: .zero)
+        (swarm.announced, swarm.unannounced) = (swarm.residentCount, [])
+        swarm.add(ids[999], key: manifests[999])
+        #expect(!swarm.isNews && swarm.unannounced == [ids[999]])
+        _ = index.apply(above, ids[0], version: 1, ContentRecord(.complete), now: .zero)
+        _ = index.apply(above, ids[999], version: 2, ContentRecord(.registered), now: .zero)
+        swarm.chooseID(for: state.own, in: index, now: .milliseconds(10))
+        #expect(swarm.id == ids[999])
+        swarm.chooseID(for: state.own, in: index, now: .seconds(1))
+        for other in ids.dropFirst() { swarm.remove(other) }
+        #expect(swarm.id == ids[0] && swarm.ids.count == 2 && swarm.unannounced.isEmpty)
+    }
+
+    @Test func anIDGoesWithItsLastImageAndPartsAreFoundByTheirDigests() throws {
+        func digest(_ text: String) -> Digest { SHA256.hash(Array(text.utf8)) }
+        func shared(_ number: Int, keys: [BlobKey]) -> SharedImage? {
+            SharedImage(
+                digest("image \(number)"), from: "r.test/a", keys: keys, digests: [digest("part \(number)")], key: nil,
+                fileKeys: [:])
+        }
+        var images = SharedImages()
+        let top = BlobKey(blob: digest("top"), index: digest("top"))
+        for number in 0..<1000 {
+            _ = images.set(shared(number, keys: [key] + (number == 7 ? [top] : [])), for: digest("image \(number)"))
+        }
+        let seventh = try #require(shared(7, keys: [key, top]))
+        let request = try #require(seventh.request(digest("part 7"), asker: above, holder: state.own, wait: .zero))
+        #expect(images.candidates(for: request) == [digest("image 7")])
+        let dropped: [WireID] = images.set(shared(7, keys: [key]), for: digest("image 7"))
+        #expect(dropped == [seventh.blobs[1]])
+        let gone: [[WireID]] = (0..<1000).map { images.set(nil, for: digest("image \($0)")) }
+        #expect(gone.dropLast().allSatisfy { $0.isEmpty } && gone.last == [seventh.first] && images.footprint == 0)
+    }
+
     @Test func aPrivateChunkIsForItsAskerAlone() throws {
         var state = state
         let manifest = ManifestKey(manifest: Array("manifest".utf8))

@@ -50,6 +50,39 @@ final class Scratch: Sendable {
             blobs: try blobs.map { CatalogueBlob(key: try key($0), rawSize: 8192, chunkCount: 2) })
     }
 
+    @Test func noStatementOfAPullOrRemovalScansATable() async throws {
+        let scratch = try Scratch()
+        let catalogue = try Catalogue(path: scratch.database)
+        let statements = Monitor<Set<String>>([])
+        try await catalogue.record(try image(1, blobs: [1, 2], references: ["a"]))
+        try await catalogue.write { database in
+            database.trace { event in
+                if case .statement(let statement) = event {
+                    statements.withLock { _ = $0.insert(statement.expandedSQL) }
+                }
+            }
+        }
+        try await catalogue.record(try image(2, blobs: [1, 3, 4], references: ["b"]))
+        try await catalogue.addSource("registry.test/app", of: [try digest(1), try digest(3)])
+        try await catalogue.addPlaces(of: try key(4), try index([4, 5]))
+        try await catalogue.record(try image(2, blobs: [1, 3], references: []))
+        #expect(try await catalogue.places(of: [try digest(100_004)]) == [[]], "a blob goes with its last image")
+        try await catalogue.remove(try digest(2))
+        let run: [String] = statements.withLock { Array($0) } + ["SELECT manifest FROM image WHERE pinned"]
+        #expect(run.contains { $0.hasPrefix("DELETE FROM place") })
+        let scans: [String] = try await catalogue.read { database in
+            try run.filter { sql in ["SELECT", "INSERT", "UPDATE", "DELETE"].contains { sql.hasPrefix($0) } }.flatMap {
+                sql in
+                try Row.fetchAll(database, sql: "EXPLAIN QUERY PLAN " + sql).map { $0["detail"] as String }
+                    .filter { $0.hasPrefix("SCAN") && !$0.contains("image_on_pinned") }.map { "\(sql): \($0)" }
+            }
+        }
+        #expect(scans == [])
+        #expect(try await catalogue.manifests() == [try digest(1): true])
+        #expect(
+            try await catalogue.sources(of: [try digest(1), try digest(2)]) == [try digest(1): ["registry.test/app"]])
+    }
+
     @Test func anImageComesBackAsItWasRecorded() async throws {
         let scratch = try Scratch()
         let catalogue = try Catalogue(path: scratch.database)

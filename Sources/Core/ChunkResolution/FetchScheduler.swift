@@ -251,6 +251,9 @@ package struct FetchScheduler {
         self.origins.set(origins, of: blob)
     }
 
+    /// Forgets the experience with repositories that no blob names any more.
+    package mutating func forget(origins unused: [Origin]) { origins.forget(unused) }
+
     package func isRegistered(_ blob: BlobID) -> Bool { layouts[blob] != nil }
 
     /// The number of readers' chunks that are not settled.

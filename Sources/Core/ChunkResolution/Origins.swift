@@ -70,6 +70,8 @@ struct OriginBook {
 
     mutating func forget(_ blob: BlobID) { origins[blob] = nil }
 
+    mutating func forget(_ unused: [Origin]) { for origin in unused { records[origin] = nil } }
+
     func count(of blob: BlobID) -> Int { origins[blob]?.count ?? 0 }
 
     /// The repositories of a blob in the order in which they are asked; empty when none was named.

@@ -50,6 +50,7 @@ struct NoticeRouter: Sendable {
             switch notice {
             case .diskFull:
                 Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.space.makeRoom())) }
+            case .unattached(let handle): Task { await images.sync.takeImage(withHandle: handle) }
             case .undescribed(let blob): Task { await images.sync.findDescription(of: blob) }
             }
         }

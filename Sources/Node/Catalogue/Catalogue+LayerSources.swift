@@ -8,19 +8,27 @@ extension Catalogue {
     package static let maxSourcesPerLayer: Int = 8
     package static let maxLayerSources: Int = 16_384
 
+    /// The total is enforced once in so many new rows, since that counts them all.
+    private static let trimInterval: Int64 = 256
+
     /// Notes that a registry has given a manifest with these layers for `HOST[:PORT]/REPOSITORY`.
     package func addSource(_ repository: String, of layers: [Digest]) async throws(CatalogueError) {
         try await write { database in
+            let insert: Statement = try database.cachedStatement(
+                sql: "INSERT OR REPLACE INTO layerSource (digest, repository) VALUES (?, ?)")
+            let trim: Statement = try database.cachedStatement(
+                sql: """
+                    DELETE FROM layerSource WHERE digest = ?1 AND rowid NOT IN
+                        (SELECT rowid FROM layerSource WHERE digest = ?1
+                            ORDER BY rowid DESC LIMIT \(Self.maxSourcesPerLayer))
+                    """)
+            var isTotalDue: Bool = false
             for layer in layers {
-                try database.execute(
-                    sql: """
-                        INSERT OR REPLACE INTO layerSource (digest, repository) VALUES (:digest, :repository);
-                        DELETE FROM layerSource WHERE digest = :digest AND rowid NOT IN
-                            (SELECT rowid FROM layerSource WHERE digest = :digest
-                                ORDER BY rowid DESC LIMIT \(Self.maxSourcesPerLayer))
-                        """,
-                    arguments: ["digest": layer.hex, "repository": repository])
+                try insert.execute(arguments: [layer.hex, repository])
+                if database.lastInsertedRowID.isMultiple(of: Self.trimInterval) { isTotalDue = true }
+                try trim.execute(arguments: [layer.hex])
             }
+            guard isTotalDue else { return }
             try database.execute(
                 sql: """
                     DELETE FROM layerSource WHERE rowid <=
@@ -29,13 +37,15 @@ extension Catalogue {
         }
     }
 
-    /// The repositories of each layer, the most recent first.
-    package func layerSources() async throws(CatalogueError) -> [Digest: [String]] {
+    /// The repositories of those of these layers that have any, the most recent first.
+    package func sources(of layers: Set<Digest>) async throws(CatalogueError) -> [Digest: [String]] {
         try await read { database in
+            let statement: Statement = try database.cachedStatement(
+                sql: "SELECT repository FROM layerSource WHERE digest = ? ORDER BY rowid DESC")
             var sources: [Digest: [String]] = [:]
-            for row in try Row.fetchAll(database, sql: "SELECT digest, repository FROM layerSource ORDER BY rowid DESC")
-            {
-                if let digest = Digest(hex: row[0] as String) { sources[digest, default: []].append(row[1]) }
+            for layer in layers {
+                let found: [String] = try String.fetchAll(statement, arguments: [layer.hex])
+                if !found.isEmpty { sources[layer] = found }
             }
             return sources
         }

@@ -46,6 +46,38 @@ package final class Catalogue: Sendable {
         }
     }
 
+    /// All images, and whether each has a blob. Unlike `images`, it takes one query.
+    package func manifests() async throws(CatalogueError) -> [Digest: Bool] {
+        try await read { database in
+            let rows = try Row.fetchCursor(
+                database,
+                sql: "SELECT manifest, EXISTS (SELECT * FROM imageBlob WHERE manifest = image.manifest) FROM image")
+            var found: [Digest: Bool] = [:]
+            while let row = try rows.next() {
+                if let digest = Digest(hex: row[0] as String) { found[digest] = row[1] as Bool }
+            }
+            return found
+        }
+    }
+
+    /// The repositories of all images.
+    package func repositories() async throws(CatalogueError) -> Set<String> {
+        try await read { database in
+            try String.fetchSet(
+                database, sql: "SELECT repository FROM origin UNION SELECT repository FROM image WHERE repository <> ''"
+            )
+        }
+    }
+
+    /// The references that begin with `prefix`, by the digests of their images.
+    package func references(beginning prefix: String) async throws(CatalogueError) -> [String] {
+        try await read { database in
+            try String.fetchAll(
+                database, sql: "SELECT name FROM reference WHERE name BETWEEN ? AND ? ORDER BY +manifest, name",
+                arguments: [prefix, prefix + "\u{10FFFF}"])
+        }
+    }
+
     package func image(_ manifest: Digest) async throws(CatalogueError) -> CatalogueImage? {
         try await read { database in
             let row = try Row.fetchOne(
@@ -83,20 +115,33 @@ package final class Catalogue: Sendable {
                     sql: "INSERT OR REPLACE INTO reference (name, manifest) VALUES (?, ?)",
                     arguments: [name, image.manifest.hex])
             }
-            for (position, blob) in image.blobs.enumerated() {
-                try database.execute(
-                    sql: """
-                        INSERT OR IGNORE INTO blob (digest, indexDigest, rawSize, chunkCount, hasPlaces)
-                        VALUES (?, ?, ?, ?, 0)
-                        """,
-                    arguments: [blob.key.blob.hex, blob.key.index.hex, Int64(blob.rawSize), blob.chunkCount])
-                try database.execute(
-                    sql: "INSERT OR REPLACE INTO imageBlob (manifest, position, blob) VALUES (?, ?, ?)",
-                    arguments: [image.manifest.hex, position, try Self.id(of: blob.key, database)])
-            }
-            try database.execute(
-                sql: "DELETE FROM imageBlob WHERE manifest = ? AND position >= ?",
-                arguments: [image.manifest.hex, image.blobs.count])
+            try Self.record(image.blobs, of: image.manifest.hex, database)
+        }
+    }
+
+    /// Replaces the blobs of an image, and forgets those that no image names any more.
+    private static func record(_ blobs: [CatalogueBlob], of manifest: String, _ database: Database) throws {
+        func run(_ sql: String, _ arguments: StatementArguments) throws {
+            try database.cachedStatement(sql: sql).execute(arguments: arguments)
+        }
+        let old: [Int64] = try Int64.fetchAll(
+            try database.cachedStatement(sql: "SELECT blob FROM imageBlob WHERE manifest = ? ORDER BY position"),
+            arguments: [manifest])
+        let new: [Int64] = try blobs.map { blob in
+            if let known: Int64 = try id(of: blob.key, database) { return known }
+            try run(
+                "INSERT INTO blob (digest, indexDigest, rawSize, chunkCount, hasPlaces) VALUES (?, ?, ?, ?, 0)",
+                [blob.key.blob.hex, blob.key.index.hex, Int64(blob.rawSize), blob.chunkCount])
+            return database.lastInsertedRowID
+        }
+        guard new != old else { return }
+        try run("DELETE FROM imageBlob WHERE manifest = ?", [manifest])
+        for (position, id) in new.enumerated() {
+            try run("INSERT INTO imageBlob (manifest, position, blob) VALUES (?, ?, ?)", [manifest, position, id])
+        }
+        for id in Set(old).subtracting(new) {
+            try run("DELETE FROM blob WHERE id = ?1 AND NOT EXISTS (SELECT * FROM imageBlob WHERE blob = ?1)", [id])
+            if database.changesCount > 0 { try run("DELETE FROM place WHERE blob = ?", [id]) }
         }
     }
 
@@ -176,10 +221,8 @@ package final class Catalogue: Sendable {
     package func remove(_ manifest: Digest) async throws(CatalogueError) {
         try await write { database in
             try database.execute(sql: "DELETE FROM origin WHERE manifest = ?", arguments: [manifest.hex])
+            try Self.record([CatalogueBlob](), of: manifest.hex, database)
             try database.execute(sql: "DELETE FROM image WHERE manifest = ?", arguments: [manifest.hex])
-            let unused = "SELECT id FROM blob WHERE id NOT IN (SELECT blob FROM imageBlob)"
-            try database.execute(sql: "DELETE FROM place WHERE blob IN (\(unused))")
-            try database.execute(sql: "DELETE FROM blob WHERE id IN (\(unused))")
         }
     }
 
@@ -199,6 +242,8 @@ package final class Catalogue: Sendable {
         while start < index.count {
             let chunks = start..<min(start + Self.batch, index.count)
             try await write { database in
+                // The places of a blob that was removed meanwhile would stay for ever.
+                guard try Self.id(of: key, database) == state.id else { return }
                 let statement = try database.cachedStatement(
                     sql: "INSERT OR IGNORE INTO place (content, blob, chunk) VALUES (?, ?, ?)")
                 for chunk in chunks {
@@ -240,7 +285,7 @@ package final class Catalogue: Sendable {
 
     private static func id(of key: BlobKey, _ database: Database) throws -> Int64? {
         try Int64.fetchOne(
-            database, sql: "SELECT id FROM blob WHERE digest = ? AND indexDigest = ?",
+            try database.cachedStatement(sql: "SELECT id FROM blob WHERE digest = ? AND indexDigest = ?"),
             arguments: [key.blob.hex, key.index.hex])
     }
 

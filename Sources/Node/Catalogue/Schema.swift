@@ -56,7 +56,7 @@ enum Schema {
                 """)
     }
 
-    /// Adds the tables of releases after version 1. There is no migration, since the previous release must still be
+    /// Adds the tables and indexes that came after version 1. There is no migration, since the previous release must still be
     /// able to open the file. Its changes are taken over here.
     /// - Parameter isAlone: the disk is full. Missing tables are kept in memory then.
     static func extend(_ database: Database, isAlone: Bool) throws {
@@ -79,6 +79,13 @@ enum Schema {
                 table.column("repository", .text).notNull()
                 table.primaryKey(["digest", "repository"])
             }
+        }
+        if !isAlone {
+            try database.execute(
+                sql: """
+                    CREATE INDEX IF NOT EXISTS place_on_blob ON place (blob);
+                    CREATE INDEX IF NOT EXISTS image_on_pinned ON image (manifest) WHERE pinned
+                    """)
         }
         if isNew || !isAlone { try takeOverRepositories(database) }
     }

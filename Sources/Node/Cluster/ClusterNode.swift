@@ -65,6 +65,8 @@ package final class ClusterNode: Sendable {
     static let identityInterval = Duration.seconds(5)
     /// Interval for checking that the host still has the advertised address.
     static let addressInterval: Duration = .seconds(2)
+    /// Interval for withdrawing metadata whose time is over.
+    static let expiryInterval: Duration = .seconds(2)
     /// Interval for dropping old records from the index.
     static let sweepInterval = Duration.seconds(60)
 
@@ -261,6 +263,7 @@ package final class ClusterNode: Sendable {
             group.addTask { await self.again(every: Self.identityInterval) { await self.checkIdentity() } }
             group.addTask { await self.again(every: Self.addressInterval) { self.checkRecord() } }
             group.addTask { await self.again(every: TrackerSchedule.announceInterval) { self.announce() } }
+            group.addTask { await self.again(every: Self.expiryInterval) { self.metadata.expire(at: self.view.now) } }
             group.addTask { await self.again(every: Self.identityInterval) { self.view.updateMetrics() } }
             group.addTask {
                 await self.again(every: Self.sweepInterval) {

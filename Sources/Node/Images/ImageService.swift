@@ -67,6 +67,8 @@ package struct ImageService: Sendable {
     package let recorder: ImageRecorder
     package let resolver: ImageResolver
     package let queries: ImageQueries
+    /// Nil without peers.
+    private let exchange: LayerExchange?
     private let hydrator: Hydrator
     private let replayer: TraceReplayer
     package let evictor: Evictor
@@ -84,7 +86,7 @@ package struct ImageService: Sendable {
         puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?,
         shrinkMirror: @escaping SpaceManager.Shrink
     ) {
-        self.parts = parts
+        (self.parts, self.exchange) = (parts, exchange)
         let loader: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
         let indexes: LazyIndexLoader = LazyIndexLoader(node: parts, sources: sources, loader: loader, layers: layers)
         let peers: ImagePeers = ImagePeers(parts: parts, policy: sharing)
@@ -98,7 +100,7 @@ package struct ImageService: Sendable {
         replayer = TraceReplayer(parts, traces, learner, isEnabled: settings.trace.replay)
         evictor = Evictor(
             parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
-            replayer: replayer, kept: KeptImages(parts, table, locks, preheat))
+            replayer: replayer, layers: layers, kept: KeptImages(parts, table, locks, preheat))
         space = SpaceManager(parts, evictor, hydrator, exchange, settings, shrinkMirror)
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
@@ -136,8 +138,9 @@ package struct ImageService: Sendable {
     /// served.
     @ImageActor
     package func maintain() async {
+        exchange?.dropExpired()
         guard sync.isSynced else { return }
-        await recorder.noteUses(of: table.images(with: await parts.pipeline.snapshot().used))
+        await recorder.noteUses(of: table.images(using: await parts.pipeline.snapshot().used))
         if let counters = try? await parts.gate.counters() {
             parts.metrics.mirror(counters)
             await space.keepQuota(resident: counters[.residentBytes] ?? 0)
@@ -145,8 +148,7 @@ package struct ImageService: Sendable {
             await space.rationSpace()
         }
         await evictor.kept.tell()
-        await recorder.tellLayerSources()
-        await sweeper.sweepIfDue(parts, table, locks)
+        await sweeper.sweepIfDue(evictor)
         await stranded.report()
         await sync.retryUnserved()
     }

@@ -16,6 +16,8 @@ import Synchronization
 package final class LayerExchange: PieceSupplier {
     /// Limit of bytes on the disk, for all images.
     private static let maxBytes: UInt64 = 16 << 30
+    /// Limit of images that are kept after their pull. Each has an open file.
+    static let maxKept: Int = 64
     /// Time for which the pieces of an image are kept after their last use.
     private static let keptFor = Duration.seconds(600)
 
@@ -66,7 +68,7 @@ package final class LayerExchange: PieceSupplier {
             if let file = await makeFile() {
                 let new = SharedPull(image, pieces, in: file, of: origin, parts)
                 pull = use(image.id, for: missing, orElse: new)
-                if pull === new { expire(new) }
+                dropExpired()
             }
             pulls.withLock { $0.reserved -= pieces.totalSize }
         }
@@ -109,21 +111,11 @@ package final class LayerExchange: PieceSupplier {
         return !dropped.isEmpty
     }
 
-    /// Forgets an image some time after its last use.
-    private func expire(_ pull: SharedPull) {
-        Task { [weak self, weak pull] in
-            while let left = pull.flatMap({ self?.timeLeft($0) }) {
-                // This task is never cancelled.
-                try? await Task.sleep(for: left)
-                _ = self?.drop { $0 + Self.keptFor <= .now }
-            }
-        }
-    }
-
-    /// Time until an image may be forgotten; nil when it was.
-    private func timeLeft(_ pull: SharedPull) -> Duration? {
-        guard pulls.withLock({ $0.all[pull.image.id] === pull }) else { return nil }
-        return (pull.unusedSince ?? .now) + Self.keptFor - .now
+    /// Forgets the images that were last used long ago, or before too many others.
+    func dropExpired() {
+        let uses: [ContinuousClock.Instant] = pulls.withLock { $0.all.values.compactMap(\.unusedSince) }.sorted()
+        let lastSurplus: ContinuousClock.Instant? = uses.dropLast(Self.maxKept).last
+        _ = drop { since in since + Self.keptFor <= .now || lastSurplus.map { since <= $0 } == true }
     }
 
     /// Reserves part of the limit for a file. False when there is no room.

@@ -27,12 +27,15 @@ package final class ManifestNotes: Sendable {
         /// By repository too, since the kind may rest on an unverified byte from there.
         var ordinary: Set<String> = []
         var manifests: [Digest: Note] = [:]
+        /// The keys of `manifests`, the oldest first.
+        var order: [Digest] = []
         var bytes = 0
     }
 
-    /// Limits of the images that are only known to be ordinary, and of the bytes of manifests, which have some KiB each.
-    /// When one is reached, all are forgotten and requested again.
-    static let maxOrdinary = 4096
+    /// Limit of the images that are only known to be ordinary. When it is reached, all are forgotten.
+    static let maxOrdinary = 512
+    /// Limits of the manifests, which are needed only until chunksnap asks. The oldest are forgotten.
+    static let maxManifests: Int = 256
     static let maxBytes = 8 << 20
 
     private let state = Mutex(State())
@@ -78,7 +81,10 @@ package final class ManifestNotes: Sendable {
         let isOrdinary = manifest.layers.first?.mediaType != MediaTypes.bootstrap
         state.withLock { state in
             guard state.manifests[digest] == nil, found.bytes.count <= Self.maxBytes else { return }
-            if state.bytes + found.bytes.count > Self.maxBytes { (state.manifests, state.bytes) = ([:], 0) }
+            while state.order.count >= Self.maxManifests || state.bytes + found.bytes.count > Self.maxBytes {
+                state.bytes -= state.manifests.removeValue(forKey: state.order.removeFirst())?.manifest?.count ?? 0
+            }
+            state.order.append(digest)
             state.manifests[digest] = Note(isOrdinary: isOrdinary, manifest: found.bytes)
             state.bytes += found.bytes.count
         }

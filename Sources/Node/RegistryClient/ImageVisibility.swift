@@ -13,44 +13,28 @@ package final class ImageVisibility: Sendable {
         case untested
     }
 
-    private struct Record: Codable, Equatable {
-        var verdict: Verdict
-        /// Unix time in seconds.
-        var notedAt: Double
-    }
-
-    /// Limit of records. The oldest is dropped, and the registry is asked again if it is needed.
-    static let maxRecords: Int = 2048
-
-    private let file: StateFile<[String: Record]>
+    private let file: VisibilityFile
 
     /// `directory` is the agent's state directory. No file is opened yet.
-    package init(directory: String) {
-        file = StateFile(path: directory + "/visibility.json", isPersistent: true, empty: [:])
-    }
+    package init(directory: String) { file = VisibilityFile(directory: directory) }
 
     var problem: String? { file.problem }
+
+    /// Leaves all records where earlier releases find them.
+    func close() async { await file.compact() }
 
     /// Records are per manifest: a repository that was public may have become private before its next image.
     private static func key(_ image: Reference) -> String? { image.digest.map { "\(image.name)@\($0)" } }
 
     func verdict(on image: Reference) async -> Verdict? {
         guard let key = Self.key(image) else { return nil }
-        return await file.read()[key]?.verdict
+        return await file.verdict(on: key)
     }
 
     /// Records a verdict on an image that is named by its digest. `untested` never replaces another verdict.
     package func note(_ verdict: Verdict, on image: Reference) async {
         guard let key = Self.key(image) else { return }
-        await file.update { records in
-            if let old = records[key], old.verdict == verdict || verdict == .untested { return }
-            if records[key] == nil, records.count >= Self.maxRecords,
-                let oldest = records.min(by: { $0.value.notedAt < $1.value.notedAt })
-            {
-                records[oldest.key] = nil
-            }
-            records[key] = Record(verdict: verdict, notedAt: WallClock.seconds)
-        }
+        await file.note(verdict, on: key)
     }
 }
 

@@ -87,7 +87,10 @@ package final class RegistryClient: Sendable {
     package var visibility: ImageVisibility? { configuration.visibility }
 
     /// Ends the transfer thread. Running operations fail.
-    package func shutDown() async { await transfers.shutDown() }
+    package func shutDown() async {
+        await transfers.shutDown()
+        await configuration.visibility?.close()
+    }
 
     private struct TokenAnswer: Decodable {
         let token: String?

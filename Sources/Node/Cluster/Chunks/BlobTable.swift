@@ -23,7 +23,8 @@ struct BlobTable {
 
     /// Ends the sharing of a blob under one id.
     mutating func withdraw(_ id: WireID) {
-        if let blob = byID.removeValue(forKey: id) { swarms[blob] = swarms[blob]?.without(id) }
+        guard let blob: BlobKey = byID.removeValue(forKey: id) else { return }
+        if swarms[blob]?.ids.count == 1 { swarms[blob] = nil } else { swarms[blob]?.remove(id) }
     }
 
     enum Look {

@@ -4,6 +4,7 @@ import ChunkModel
 import ChunkResolution
 import ControlAPI
 import Fetching
+import Glibc
 import Gossip
 import HTTPTransfer
 import Logging
@@ -208,16 +209,17 @@ package final class PeerChunkSource: PeerFetcher {
     package func noteFailed(_ blob: BlobKey, _ chunk: Int) { blobs.end(chunk, of: blob, isResident: false) }
 
     package func attached(_ blob: BlobKey, handle: UInt32, on connection: GateConnection, residency: [UInt8]) {
-        let isShared = blobs.table.withLock { table in
+        let isOpened: Bool? = blobs.table.withLock { table in
             table.swarms[blob]?.set(residency)
-            return table.swarms[blob] != nil
+            defer { table.swarms[blob]?.opened = (connection.number, handle) }
+            return table.swarms[blob].map { $0.opened?.connection == connection.number && $0.opened?.handle == handle }
         }
         // This is called again when the blob is shared. After a restart blobs are attached for readers first, and
         // shared later.
-        guard isShared else { return }
+        guard let isOpened else { return }
         // Any other blob has been here before, and may never be read again.
         if residency.allSatisfy({ $0 == 0 }) { introducer.introduce(blob) }
-        lastOpening.withLock { last in last = open(blob, handle, on: connection, after: last) }
+        if !isOpened { lastOpening.withLock { last in last = open(blob, handle, on: connection, after: last) } }
     }
 
     /// Returns when the blobs that were attached so far can be served.
@@ -232,7 +234,10 @@ package final class PeerChunkSource: PeerFetcher {
                 let file = try await gate.blobFile(handle, on: connection)
                 blobs.table.withLock { $0.swarms[blob]?.file = file }
             } catch {
-                // Peers are told "busy"; the next connection to the gate tries again.
+                // Peers are told "busy" until the blob is attached again.
+                blobs.table.withLock { $0.swarms[blob]?.opened = nil }
+                // The blob was removed meanwhile, or the end of the connection has its own message.
+                if error.errno == ENOENT || error.code == .gateAway { return }
                 view.logger.warning("a blob cannot be served to peers", metadata: ["error": "\(error)"])
             }
         }

@@ -34,7 +34,7 @@ final class SharedBlobs: Sendable {
     func begin(_ chunks: [Int], of blob: BlobKey) -> WireID? {
         table.withLock { [now = view.now] table in
             if table.swarms[blob]?.ids.count ?? 0 > 1 {
-                table.swarms[blob]?.chooseID(for: view.own, in: view.state.withLock { $0.index })
+                table.swarms[blob]?.chooseID(for: view.own, in: view.state.withLock { $0.index }, now: now)
             }
             for chunk in chunks { table.swarms[blob]?.inFlight[chunk] = now }
             return table.swarms[blob]?.id
@@ -62,16 +62,25 @@ final class SharedBlobs: Sendable {
     /// Updates the records that have changed enough. Returns the ids of the blobs that are being fetched.
     func publishChanges() -> Set<WireID> {
         table.withLock { [now = view.now] table in
-            let news = table.swarms.filter { $0.value.isNews }.keys.sorted { ($0.blob, $0.index) < ($1.blob, $1.index) }
-            for key in news { publish(key, &table) }
-            return Set(table.swarms.values.filter { $0.isFetching(now) }.flatMap { $0.ids.map(\.id) })
+            var (news, fetching): ([BlobKey], Set<WireID>) = ([], [])
+            for (key, swarm) in table.swarms {
+                if swarm.isNews || !swarm.unannounced.isEmpty { news.append(key) }
+                if swarm.isFetching(now) { fetching.formUnion(swarm.ids.lazy.map(\.id)) }
+            }
+            for key in news.sorted(by: { ($0.blob, $0.index) < ($1.blob, $1.index) }) {
+                publish(key, &table, isAll: false)
+            }
+            return fetching
         }
     }
 
-    private func publish(_ key: BlobKey, _ table: inout BlobTable) {
+    /// Unless `isAll`, a record that has not changed enough is published only under the new ids.
+    private func publish(_ key: BlobKey, _ table: inout BlobTable, isAll: Bool = true) {
         guard let swarm = table.swarms[key] else { return }
-        table.swarms[key]?.announced = swarm.residentCount
+        let isForAll: Bool = isAll || swarm.isNews
+        if isForAll { table.swarms[key]?.announced = swarm.residentCount }
+        table.swarms[key]?.unannounced = []
         let record = swarm.record
-        for (id, _) in swarm.ids { view.noteOwn(id, record) }
+        for id in isForAll ? swarm.ids.map(\.id) : swarm.unannounced { view.noteOwn(id, record) }
     }
 }

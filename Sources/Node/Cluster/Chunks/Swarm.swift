@@ -15,9 +15,16 @@ struct Swarm {
     var id: WireID { ids[chosen].id }
     var key: ManifestKey? { ids[chosen].key }
     private var chosen = 0
+    /// The ids that were added last, and the time from which `chooseID` looks at all again.
+    private var recent: [WireID] = []
+    private var nextSurvey: Duration = .zero
+    /// The ids that were added since the last announcement.
+    var unannounced: [WireID] = []
     let layout: BlobLayout
     /// The backing file, for reading only; nil until the gate has given it.
     var file: File?
+    /// The connection to the gate, and the handle, for which `file` was requested.
+    var opened: (connection: UInt64, handle: UInt32)?
     /// Bit n%8 of byte n/8: chunk n is resident.
     var residency: [UInt8]
     private(set) var residentCount = 0
@@ -30,37 +37,51 @@ struct Swarm {
     /// How long a chunk counts as being on its way after it was last asked for.
     static let inFlightFor = Duration.seconds(10)
 
+    private static let maxRecent: Int = 16
+
     init(id: WireID, key: ManifestKey?, layout: BlobLayout) {
         ids = [(id, key)]
         self.layout = layout
         residency = [UInt8](repeating: 0, count: (layout.index.count + 7) / 8)
     }
 
-    mutating func add(_ id: WireID, key: ManifestKey?) {
-        let place = (key == nil ? 0 : 1, id.bigEndianWords)
-        let at = ids.firstSortedIndex {
+    /// The place in `ids` that an id has, or would have.
+    private func position(of id: WireID, isPublic: Bool) -> Int {
+        let place = (isPublic ? 0 : 1, id.bigEndianWords)
+        return ids.firstSortedIndex {
             let kind = $0.key == nil ? 0 : 1
             return kind == place.0 ? $0.id.bigEndianWords >= place.1 : kind > place.0
         }
-        guard at == ids.count || ids[at].id != id else { return }
-        ids.insert((id, key), at: at)
-        announced = -1
     }
 
-    /// The swarm without an id; nil when that was its last.
-    func without(_ id: WireID) -> Swarm? {
-        var rest = self
-        rest.ids.removeAll { $0.id == id }
-        rest.chosen = 0
-        return rest.ids.isEmpty ? nil : rest
+    private func index(of id: WireID) -> Int? {
+        [true, false].lazy.map { position(of: id, isPublic: $0) }.first { $0 < ids.count && ids[$0].id == id }
+    }
+
+    mutating func add(_ id: WireID, key: ManifestKey?) {
+        guard index(of: id) == nil else { return }
+        ids.insert((id, key), at: position(of: id, isPublic: key == nil))
+        recent = recent.suffix(Self.maxRecent - 1) + [id]
+        unannounced.append(id)
+    }
+
+    /// Removes an id, which must not be the last.
+    mutating func remove(_ id: WireID) {
+        guard let at: Int = index(of: id) else { return }
+        ids.remove(at: at)
+        chosen = at == chosen ? 0 : at < chosen ? chosen - 1 : chosen
+        unannounced.removeAll { $0 == id }
     }
 
     /// Chooses the id under which another node has most of the blob. Among equals all nodes take the same, so that they
-    /// divide the work.
-    mutating func chooseID(for own: NodeName, in index: ContentIndex) {
+    /// divide the work. A base layer may have a thousand ids, so the older ones are looked at only once per second.
+    mutating func chooseID(for own: NodeName, in index: ContentIndex, now: Duration = .zero) {
         guard ids.count > 1 else { return }
-        let best = ids.map { index.largestFraction(of: $0.id, besides: own) ?? -1 }
-        chosen = best.max().flatMap(best.firstIndex) ?? 0
+        let isSurvey: Bool = ids.count <= Self.maxRecent || now >= nextSurvey
+        if isSurvey { nextSurvey = now + .seconds(1) }
+        let places: [Int] = isSurvey ? Array(ids.indices) : ([0, chosen] + recent.compactMap(self.index(of:))).sorted()
+        let best: [Double] = places.map { index.largestFraction(of: ids[$0].id, besides: own) ?? -1 }
+        chosen = places[best.max().flatMap(best.firstIndex) ?? 0]
     }
 
     var count: Int { layout.index.count }
@@ -73,8 +94,8 @@ struct Swarm {
     /// The name by which `asker` requests the chunk from `holder`; nil when there is no such chunk.
     /// - Parameter blob: the id in the request, if it is not our own.
     func name(of chunk: Int, in blob: WireID? = nil, asker: NodeName, holder: NodeName) -> WireID? {
-        guard chunk >= 0, chunk < count, let known = ids.first(where: { $0.id == blob ?? id }) else { return nil }
-        return WireID.name(of: layout.index[chunk].digest, key: known.key, asker: asker, holder: holder)
+        guard chunk >= 0, chunk < count, let at: Int = index(of: blob ?? id) else { return nil }
+        return WireID.name(of: layout.index[chunk].digest, key: ids[at].key, asker: asker, holder: holder)
     }
 
     /// Takes the gate's record of resident chunks.

@@ -14,8 +14,8 @@ import Telemetry
 /// and seek tables. Peers are asked before the registry, so that only one of a thousand nodes that mount an image at once
 /// fetches them there. Thread-safe.
 package final class ImageSharing: Sendable {
-    /// Images that are shared, or are about to be, by manifest.
-    private let images: Mutex<[Digest: SharedImage]> = Mutex([:])
+    /// Images that are shared, or are about to be.
+    private let images: Mutex<SharedImages> = Mutex(SharedImages())
     private let view: ClusterView
     private let client: PeerClient
     private let trackers: Trackers
@@ -34,7 +34,7 @@ package final class ImageSharing: Sendable {
 
     /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
     /// interested nodes, or the time is over. For an image that was here before, trackers are told later, little by
-    /// little.
+    /// little. Other blobs replace those with which the image has joined before.
     package func join(
         _ image: Digest, from repository: String, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
         fileKeys: [Digest: ManifestKey] = [:], isMounting: Bool = true
@@ -42,10 +42,10 @@ package final class ImageSharing: Sendable {
         guard
             let shared = SharedImage(
                 image, from: repository, keys: keys, digests: digests, key: key, fileKeys: fileKeys)
-        else { return }
+        else { return images.withLock { blobs.withdraw($0.set(nil, for: image), and: []) } }
         let isNew: Bool = images.withLock { images in
-            guard images[image] == nil else { return false }
-            images[image] = shared
+            guard images.all[image]?.keys != keys else { return false }
+            blobs.withdraw(images.set(shared, for: image), and: [])
             metadata.keep(image)
             blobs.register(shared.blobs)
             return true
@@ -58,14 +58,14 @@ package final class ImageSharing: Sendable {
 
     /// The time to wait before a joined image is downloaded as a whole: see `TrackerSchedule.headStart`.
     package func headStart(for image: Digest) -> Duration {
-        let ids: [WireID] = images.withLock { $0[image]?.blobs ?? [] }
+        let ids: [WireID] = images.withLock { $0.all[image]?.blobs ?? [] }
         return view.state.withLock { TrackerSchedule.headStart(for: ids, own: view.own, $0.index) }
     }
 
     /// Shares the blobs of a joined image with peers, now that their layouts are known.
     package func share(_ blobs: [(key: BlobKey, layout: BlobLayout)], of image: Digest) {
         images.withLock { images in
-            guard let shared = images[image] else { return }
+            guard let shared = images.all[image] else { return }
             for (blob, (id, key)) in zip(blobs, zip(shared.blobs, shared.blobKeys)) {
                 self.blobs.table.withLock { $0.share(blob.key, as: id, key: key, layout: blob.layout) }
                 if let content = blob.layout.index.file { files.noteStored(SharedFile(content, key: key), as: id) }
@@ -73,33 +73,31 @@ package final class ImageSharing: Sendable {
         }
     }
 
-    /// Forgets an image with these blobs, which is no longer here. `alone` are the blobs that no other image has.
-    package func part(_ image: Digest, _ keys: [BlobKey], alone: [BlobKey]) {
+    /// Forgets an image that is no longer here. `alone` are its blobs that no other image has.
+    package func part(_ image: Digest, alone: [BlobKey]) {
         images.withLock { images in
-            let shared: SharedImage? = images.removeValue(forKey: image)
+            let shared: SharedImage? = images.all[image]
+            // An id goes with the last image that has it: the images that stay may be private.
+            blobs.withdraw(images.set(nil, for: image), and: alone)
             metadata.withdraw(image)
             for case let part? in shared?.digests ?? [] { waiting.wake(.part(part)) }
-            // An id goes with the last image that has it: the images that stay may be private.
-            let staying = Set(images.values.flatMap(\.blobs))
-            let gone = zip(keys, shared?.blobs ?? []).filter { alone.contains($0) || !staying.contains($1) }.map(\.1)
-            blobs.withdraw(gone, and: alone)
         }
     }
 
     /// Whether an image is shared with every node of the cluster.
-    package func isPublic(_ image: Digest) -> Bool { images.withLock { $0[image].map { $0.key == nil } ?? false } }
+    package func isPublic(_ image: Digest) -> Bool { images.withLock { $0.all[image].map { $0.key == nil } ?? false } }
 
     /// The shared images, by manifest.
-    var identities: [Digest: ImageIdentity] { images.withLock { $0.mapValues(\.identity) } }
+    var identities: [Digest: ImageIdentity] { images.withLock { $0.all.mapValues(\.identity) } }
 
-    func manifest(withBlob id: WireID) -> Digest? { images.withLock { $0.filter { $1.blobs.contains(id) }.keys.min() } }
+    func manifest(withBlob id: WireID) -> Digest? { images.withLock { $0.manifests(withBlob: id).first } }
 
     // MARK: - From peers
 
     /// Fetches a part of an image from a peer and verifies it. Returns a memory file that is not sealed. Nil when no
     /// peer gave the part, or the image is not shared.
     package func fetchPart(_ digest: Digest, size: UInt64, of image: Digest, _ round: PeerSearch.Round) async -> File? {
-        guard size > 0, let shared = images.withLock({ $0[image] }) else { return nil }
+        guard size > 0, let shared = images.withLock({ $0.all[image] }) else { return nil }
         var search: PeerSearch = PeerSearch(.part, round, in: shared.first)
         while let (asked, peer) = await view.next(in: &search),
             let request = shared.request(digest, asker: view.own, holder: peer.name, wait: asked.wait)
@@ -129,7 +127,7 @@ package final class ImageSharing: Sendable {
 
     /// Makes a part of an image available to peers.
     package func offer(_ digest: Digest, of image: Digest, open: @escaping @Sendable () async throws -> File) {
-        images.withLock { $0[image]?.parts[digest] = open }
+        images.withLock { $0.offer(digest, of: image, open: open) }
         waiting.wake(.part(digest))
     }
 
@@ -164,14 +162,17 @@ package final class ImageSharing: Sendable {
     }
 
     private func find(_ request: PartRequest, _ peer: NodeName) -> FoundPart {
-        var found = FoundPart.unknown
-        // Public images may have the same first blob.
-        for image in images.withLock({ $0.values.filter { $0.first == request.blob } }) {
-            let number = request.number(among: image.digests, key: image.key, asker: peer, holder: view.own)
-            guard let number, let part = image.digests[number] else { continue }
-            if let open = image.parts[part] { return .here(open) }
-            found = .coming(part)
+        images.withLock { images in
+            var found = FoundPart.unknown
+            for manifest in images.candidates(for: request) {
+                guard let image: SharedImage = images.all[manifest], image.first == request.blob,
+                    let number = request.number(among: image.digests, key: image.key, asker: peer, holder: view.own),
+                    let part = image.digests[number]
+                else { continue }
+                if let open = image.parts[part] { return .here(open) }
+                found = .coming(part)
+            }
+            return found
         }
-        return found
     }
 }

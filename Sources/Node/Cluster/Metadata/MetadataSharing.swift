@@ -26,6 +26,13 @@ package final class MetadataSharing: Sendable {
         var shared: [Digest: SharedMetadata] = [:]
         /// The images that are on this node. Their metadata does not expire.
         var kept: Set<Digest> = []
+        var byID: [WireID: Digest] = [:]
+        /// The images of which something expires, and the earliest time.
+        var expiries: [Digest: Duration] = [:]
+
+        mutating func expire(_ manifest: Digest, at time: Duration) {
+            if shared[manifest] != nil { expiries[manifest] = min(time, expiries[manifest] ?? time) }
+        }
     }
 
     let state: Mutex<State> = Mutex(State())
@@ -51,8 +58,11 @@ package final class MetadataSharing: Sendable {
     ) {
         guard policy.policy(of: repository) != .none else { return }
         let new: SharedMetadata = SharedMetadata(manifest, key: ManifestKey(manifest: bytes), supplier: supplier)
-        state.withLock { [now] in $0.shared[manifest, default: new].keptUntil = now + Self.metadataLifetime }
-        expireMetadata(of: manifest, after: Self.metadataLifetime)
+        state.withLock { [end = now + Self.metadataLifetime] state in
+            state.shared[manifest, default: new].keptUntil = end
+            state.byID[new.id] = manifest
+            state.expire(manifest, at: end)
+        }
     }
 
     /// Notes that this node begins to get documents, so that peers wait for them.
@@ -71,7 +81,7 @@ package final class MetadataSharing: Sendable {
             shared.present[document] = isHere ? lifetime.map { now + $0 } ?? Self.forever : nil
         }
         waiting.wake(.part(WireID.document(UInt32(document.rawValue), of: manifest)))
-        if isHere, let lifetime { expireMetadata(of: manifest, after: lifetime) }
+        if isHere, let lifetime { state.withLock { [now] in $0.expire(manifest, at: now + lifetime) } }
     }
 
     /// Whether this node announces the document.
@@ -88,15 +98,19 @@ package final class MetadataSharing: Sendable {
         }
     }
 
-    private func expireMetadata(of manifest: Digest, after pause: Duration) {
-        Task { [weak self] in
-            // This task is never cancelled.
-            try? await Task.sleep(for: pause + .seconds(1))
-            guard let self else { return }
-            let time: Duration = now
-            changeMetadata(of: manifest) { $0.present = $0.present.filter { time < $0.value } }
-            state.withLock { state in
-                guard let shared = state.shared[manifest], shared.keptUntil <= time else { return }
+    /// Withdraws the documents, and the images that never arrived, whose time is over.
+    func expire(at time: Duration) {
+        state.withLock { state in
+            for manifest in state.expiries.compactMap({ $0.value <= time ? $0.key : nil }) {
+                state.expiries[manifest] = nil
+                guard var shared: SharedMetadata = state.shared[manifest] else { continue }
+                shared.present = shared.present.filter { time < $0.value }
+                state.shared[manifest] = shared
+                view.noteOwn(shared.id, shared.record)
+                for end in shared.present.values + [shared.keptUntil] where time < end && end < Self.forever {
+                    state.expire(manifest, at: end)
+                }
+                guard shared.keptUntil <= time else { continue }
                 // The next pull asks the trackers anew.
                 view.state.withLock { $0.index.forgetHeard(shared.id) }
                 if !state.kept.contains(manifest) { withdraw(manifest, &state) }
@@ -112,6 +126,7 @@ package final class MetadataSharing: Sendable {
     private func withdraw(_ manifest: Digest, _ state: inout State) {
         state.kept.remove(manifest)
         guard let shared = state.shared.removeValue(forKey: manifest) else { return }
+        (state.byID[shared.id], state.expiries[manifest]) = (nil, nil)
         view.noteOwn(shared.id, ContentRecord(.gone))
         for document in MetadataDocument.allCases { waiting.wake(.part(shared.digest(of: document.rawValue))) }
     }
@@ -192,7 +207,7 @@ package final class MetadataSharing: Sendable {
 
     /// Answers a request for a document. Nil when no metadata with that id is shared here.
     func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer? {
-        guard let shared = state.withLock({ $0.shared.values.first { $0.id == request.blob } }) else { return nil }
+        guard let shared = state.withLock({ $0.byID[request.blob] }).flatMap(shared) else { return nil }
         guard let number = request.at, shared.name(of: number, asker: peer, holder: view.own) == request.part else {
             return .absent(nil)
         }

@@ -6,9 +6,12 @@ import PeerNetwork
 
 /// One image as peers know it: its names on the wire, and the files that a mount needs before the first chunk. A value.
 struct SharedImage {
+    typealias Opener = @Sendable () async throws -> File
+
     /// The key for the names; nil for a public image.
     let key: ManifestKey?
     let identity: ImageIdentity
+    let keys: [BlobKey]
     /// Its blobs' ids, in order. Never empty: an image without blobs has nothing to share.
     let blobs: [WireID]
     /// The key of each blob: the image's, or a model file's own.
@@ -17,7 +20,7 @@ struct SharedImage {
     /// blob. Nil where a raw blob has no seek table. An ordinary image has none.
     let digests: [Digest?]
     /// Opens the parts that are here.
-    var parts: [Digest: @Sendable () async throws -> File] = [:]
+    var parts: [Digest: Opener] = [:]
 
     /// Nil for an image without blobs.
     init?(
@@ -27,7 +30,7 @@ struct SharedImage {
         identity = ImageIdentity(id: .wholeImage(image, key: key), publicRepository: key == nil ? repository : nil)
         blobKeys = keys.map { fileKeys[$0.blob] ?? key }
         blobs = zip(keys, blobKeys).map { WireID.blob($0.blob, index: $0.index, key: $1) }
-        self.digests = digests
+        (self.keys, self.digests) = (keys, digests)
         self.key = key
         if blobs.isEmpty { return nil }
     }

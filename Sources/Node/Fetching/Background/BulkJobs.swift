@@ -9,9 +9,14 @@ struct BulkJobs {
     /// Pause after which a hydration that could not get everything tries again.
     static let hydrationPause = Duration.seconds(30)
 
+    /// Limit of hydration jobs that are looked at in a turn. They take the link one after the other anyway.
+    static let maxHydrating: Int = 64
+
     /// While the disk is nearly full, the hydration jobs that may go on; nil when all may.
     var hydrationAllowed: Set<UInt64>?
     private var jobs: [BulkJob] = []
+    /// Hydration jobs that wait for their time or for a place. They cost a miss nothing.
+    private var resting: RestingJobs = RestingJobs()
     private var pacer: HydrationPacer
     /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.
     private var hydrationRate: UInt64?
@@ -42,7 +47,7 @@ struct BulkJobs {
 
     /// About the bytes that hydration and prefetches have yet to write. A blob of several jobs counts once.
     func unwritten(_ book: BlobBook) -> UInt64 {
-        let running = jobs.filter {
+        let running = (jobs + resting.all).filter {
             $0.kind == .prefetch || $0.kind == .hydration && hydrationAllowed?.contains($0.id) != false
         }
         return Set(running.flatMap(\.portions).map(\.blob)).reduce(0) { sum, blob in
@@ -68,11 +73,16 @@ struct BulkJobs {
     }
 
     mutating func hasten(_ id: UInt64, to time: Duration) {
+        if var job: BulkJob = resting.remove(id) {
+            job.notBefore = min(job.notBefore, time)
+            return resting.add(job)
+        }
         guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
         jobs[number].notBefore = min(jobs[number].notBefore, time)
     }
 
     mutating func stop(_ id: UInt64) {
+        if resting.remove(id) != nil { return }
         guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
         let job = jobs.remove(at: number)
         job.completion?(job.outcome)
@@ -80,17 +90,45 @@ struct BulkJobs {
 
     func abandon() { for job in jobs { job.completion?(job.outcome) } }
 
-    mutating func restartAll(at time: Duration) { for number in jobs.indices { jobs[number].restart(at: time) } }
+    mutating func restartAll(at time: Duration) {
+        jobs += resting.removeAll { _ in true }
+        for number in jobs.indices { jobs[number].restart(at: time) }
+    }
+
+    /// The number of jobs that a turn looks at.
+    var activeCount: Int { jobs.count }
+
+    /// Lets idle hydration jobs rest, and wakes those whose time has come.
+    mutating func rotate(now: Duration) {
+        var (hydrating, number): (Int, Int) = (0, 0)
+        while number < jobs.count {
+            if jobs[number].kind == .hydration {
+                if jobs[number].outstanding.isEmpty, jobs[number].notBefore > now || hydrating >= Self.maxHydrating {
+                    resting.add(jobs.remove(at: number))
+                    continue
+                }
+                hydrating += 1
+            }
+            number += 1
+        }
+        while hydrating < Self.maxHydrating, let job: BulkJob = resting.removeFirst(dueAt: now) {
+            jobs.append(job)
+            hydrating += 1
+        }
+    }
 
     /// Restarts the hydration of a blob that has lost chunks.
     mutating func noteLoss(in blob: BlobID, now: Duration) {
+        jobs += resting.removeAll { $0.covers(blob) }
         for number in jobs.indices where jobs[number].kind == .hydration && jobs[number].covers(blob) {
             jobs[number].restart(at: now + Self.hydrationPause)
         }
     }
 
     /// The earliest time at which a job may request chunks; nil when none has any left.
-    var nextStart: Duration? { jobs.lazy.filter { !$0.isAtEnd }.map(\.notBefore).min() }
+    var nextStart: Duration? {
+        [jobs.lazy.filter { !$0.isAtEnd }.map(\.notBefore).min(), resting.nextStart].compactMap { $0 }.min()
+    }
 
     /// The positions of the jobs that may request chunks, the most urgent first. Valid until a job starts or ends.
     func due(at now: Duration) -> [Int] {

@@ -1,6 +1,7 @@
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import Integrity
 import OCISpec
 
 /// A blob as the gate has it on this connection.
@@ -37,6 +38,8 @@ struct BlobBook {
         /// The repositories that the scheduler knows, and the description of the blob in each.
         var knownOrigins: [BlobOrigin] = []
         var knownDescriptions: [Origin: BlobDescription] = [:]
+        /// Whether they are out of date. That is allowed while the blob is complete.
+        var hasStaleOrigins: Bool = false
         var detector: ReadAheadDetector?
         private var around: ReadAround?
         /// The chunks of each file that has several; nil when they are not known.
@@ -53,8 +56,6 @@ struct BlobBook {
         /// Chunks that an access trace names, as bits like those of `residency`. They start no read-ahead: the trace
         /// names the next chunks itself, and knows where files end.
         var traced: [UInt8] = []
-        /// Whether the blob was read since the last snapshot.
-        var isUsed = false
         /// The last time at which a chunk was read for the first time.
         var lastAccess: Duration?
         /// The chunks of a learned trace, and the misses of other chunks since it arrived.
@@ -66,6 +67,7 @@ struct BlobBook {
         init(id: BlobID, key: BlobKey) { (self.id, self.key) = (id, key) }
 
         func isResident(_ chunk: Int) -> Bool { Self.isSet(chunk, residency) }
+        var isComplete: Bool { handle != nil && residency.reduce(0) { $0 + $1.nonzeroBitCount } >= chunkCount }
         func isTraced(_ chunk: Int) -> Bool { Self.isSet(chunk, traced) }
 
         private static func isSet(_ chunk: Int, _ bits: [UInt8]) -> Bool {
@@ -84,7 +86,7 @@ struct BlobBook {
         }
 
         mutating func noteAccess(_ chunk: Int, isMiss: Bool, now: Duration) {
-            (isUsed, lastAccess) = (true, now)
+            lastAccess = now
             guard isMiss, !learned.chunks.isEmpty, !learned.chunks.contains(chunk) else { return }
             learned.surprises += 1
             // The detector starts again, since chunks that it counts as requested were left out.
@@ -131,9 +133,16 @@ struct BlobBook {
         }
     }
 
-    private var entries: [Entry] = []
-    private var byKey: [BlobKey: Int] = [:]
-    private var byHandle: [UInt32: Int] = [:]
+    /// No number is used twice, since answers and jobs may still name a blob that is gone.
+    private var entries: [BlobID: Entry] = [:]
+    private var nextNumber: UInt32 = 0
+    private var byKey: [BlobKey: BlobID] = [:]
+    private var byHandle: [UInt32: BlobID] = [:]
+    /// By the digest of a stored blob.
+    private var byStored: SetTable<Digest, BlobID> = SetTable()
+    /// The blobs that were read since the last snapshot.
+    private var used: Set<BlobID> = []
+    private static let noKey: BlobKey = BlobKey(blob: SHA256.hash([UInt8]()), index: SHA256.hash([UInt8]()))
 
     /// Misses of handles that are not attached yet. An image's first read may arrive before the reply that names its
     /// handles.
@@ -142,47 +151,73 @@ struct BlobBook {
     static let maxOrphans = 65_536
 
     var count: Int { entries.count }
+    /// The number of items in all tables.
+    var footprint: Int { entries.count + byKey.count + byHandle.count + byStored.count + used.count }
 
     /// Ids in use, ascending.
-    var ids: [BlobID] { entries.map(\.id) }
+    var ids: [BlobID] { entries.keys.sorted() }
+    /// The handles that readers wait for, and that are not attached.
+    var awaitedHandles: [UInt32] { Array(orphans.keys) }
 
+    /// A blob that is gone has no handle and no description, and changes to it are dropped.
     subscript(_ id: BlobID) -> Entry {
-        get { entries[Int(id.number)] }
+        get { entries[id] ?? Entry(id: id, key: Self.noKey) }
         // In place: a setter would copy the entry's arrays for every chunk.
-        _modify { yield &entries[Int(id.number)] }
+        _modify {
+            if let at = entries.index(forKey: id) {
+                yield &entries.values[at]
+            } else {
+                var gone: Entry = Entry(id: id, key: Self.noKey)
+                yield &gone
+            }
+        }
+    }
+
+    mutating func noteAccess(_ key: ChunkKey, isMiss: Bool, now: Duration) {
+        used.insert(key.blob)
+        self[key.blob].noteAccess(key.chunk, isMiss: isMiss, now: now)
     }
 
     /// The blobs that were read since the last call.
-    mutating func takeUsed() -> [BlobKey] {
-        defer { for number in entries.indices { entries[number].isUsed = false } }
-        return entries.filter(\.isUsed).map(\.key)
-    }
+    mutating func takeUsed() -> [BlobKey] { exchange(&used, with: []).compactMap { entries[$0]?.key } }
 
     /// The number of the blob with this key. A new blob is added.
     mutating func id(of key: BlobKey) -> BlobID {
-        if let number = byKey[key] { return entries[number].id }
-        let id = BlobID(UInt32(entries.count))
-        entries.append(Entry(id: id, key: key))
-        byKey[key] = entries.count - 1
+        if let id: BlobID = byKey[key] { return id }
+        let id: BlobID = BlobID(nextNumber)
+        nextNumber &+= 1
+        (entries[id], byKey[key]) = (Entry(id: id, key: key), id)
         return id
     }
 
-    func existing(_ key: BlobKey) -> BlobID? { byKey[key].map { entries[$0].id } }
-    func id(ofHandle handle: UInt32) -> BlobID? { byHandle[handle].map { entries[$0].id } }
+    func existing(_ key: BlobKey) -> BlobID? { byKey[key] }
+    func id(ofHandle handle: UInt32) -> BlobID? { byHandle[handle] }
+    func ids(storedAs digest: Digest) -> Set<BlobID> { byStored[digest] }
+
+    /// Changes the images of a blob. Returns the digests of the forms that are new to it.
+    @discardableResult
+    mutating func changeImages(of id: BlobID, _ body: (inout Entry) -> Void) -> [Digest] {
+        let before: [Digest] = self[id].images.storedDigests
+        body(&self[id])
+        for stored in before where !self[id].images.hasForm(stored) { byStored.set(id, at: stored, isMember: false) }
+        return self[id].images.storedDigests.filter { byStored.set(id, at: $0, isMember: true) }
+    }
 
     mutating func attach(_ attachment: BlobAttachment) -> BlobID {
         let id = id(of: attachment.key)
-        let number = Int(id.number)
         // Chunks that were filled after the gate was asked for the bits count as resident too.
         var residency = attachment.residency
-        if entries[number].handle == attachment.handle, entries[number].residency.count == residency.count {
-            for byte in residency.indices { residency[byte] |= entries[number].residency[byte] }
+        if self[id].handle == attachment.handle, case let old = self[id].residency, old.count == residency.count {
+            for byte in residency.indices { residency[byte] |= old[byte] }
         }
-        entries[number].handle = attachment.handle
-        entries[number].chunkCount = attachment.chunkCount
-        entries[number].rawSize = attachment.rawSize
-        entries[number].residency = residency
-        byHandle[attachment.handle] = number
+        if let old: UInt32 = self[id].handle, byHandle[old] == id { byHandle[old] = nil }
+        // A key that only served to refuse the readers of this handle.
+        if let other: BlobID = byHandle[attachment.handle], self[other].isRefused { remove(other) }
+        self[id].handle = attachment.handle
+        self[id].chunkCount = attachment.chunkCount
+        self[id].rawSize = attachment.rawSize
+        self[id].residency = residency
+        byHandle[attachment.handle] = id
         return id
     }
 
@@ -193,6 +228,8 @@ struct BlobBook {
         orphanCount += 1
         return true
     }
+
+    func hasOrphans(of handle: UInt32) -> Bool { orphans[handle] != nil }
 
     mutating func takeOrphans(of handle: UInt32) -> [Int] {
         let chunks: [Int] = orphans.removeValue(forKey: handle) ?? []
@@ -205,21 +242,18 @@ struct BlobBook {
         byHandle = [:]
         orphans = [:]
         orphanCount = 0
-        for number in entries.indices {
-            entries[number].forgetHandle()
-            entries[number].waiting = []
+        for id in ids {
+            self[id].forgetHandle()
+            self[id].waiting = []
         }
     }
 
-    /// Forgets a blob that the gate has removed.
-    mutating func detach(_ id: BlobID) {
-        let number = Int(id.number)
-        if let handle = entries[number].handle { byHandle[handle] = nil }
-        entries[number].forgetHandle()
-        entries[number].images = BlobImages()
-        entries[number].knownOrigins = []
-        entries[number].knownDescriptions = [:]
-        entries[number].isRefused = false
-        entries[number].files = nil
+    /// Forgets a blob that the gate does not have.
+    mutating func remove(_ id: BlobID) {
+        changeImages(of: id) { $0.images = BlobImages() }
+        guard let entry: Entry = entries.removeValue(forKey: id) else { return }
+        byKey[entry.key] = nil
+        if let handle: UInt32 = entry.handle, byHandle[handle] == id { byHandle[handle] = nil }
+        used.remove(id)
     }
 }

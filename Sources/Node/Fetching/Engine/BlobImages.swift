@@ -1,3 +1,4 @@
+import Catalogue
 import ChunkModel
 import ChunkResolution
 import OCISpec
@@ -17,7 +18,7 @@ struct BlobImages {
         var isMounted: Bool
         var repositories: [Repository]
         /// The description of the blob from the image's manifest.
-        let given: BlobDescription
+        var given: BlobDescription
         /// False while the places of a layer are suspected of leading to wrong bytes.
         var usesPlaces = true
         var description: BlobDescription { usesPlaces ? given : given.withoutPlaces }
@@ -43,7 +44,7 @@ struct BlobImages {
         var images: [Int] = []
         /// The repositories that were named for it.
         var origins: Set<Origin> = []
-        /// Repositories that have it for any image.
+        /// Repositories that have it for any image, the most recent first.
         var fallbacks: [Origin] = []
     }
 
@@ -62,6 +63,8 @@ struct BlobImages {
     var groupCount: Int { groups.count }
     var storedDigests: [Digest] { forms.keys.sorted() }
 
+    func hasForm(_ stored: Digest) -> Bool { forms[stored] != nil }
+
     /// The digest of the stored blob that is requested under this number; nil if the number is not in use for this blob.
     func storedDigest(at origin: Origin) -> Digest? { forms.first { $0.value.origins.contains(origin) }?.key }
 
@@ -74,22 +77,39 @@ struct BlobImages {
     // MARK: - Changes
 
     /// Adds an image as the newest. It replaces an earlier one with the same manifest.
-    mutating func add(_ image: Image) {
-        remove(image.manifest)
+    mutating func add(_ new: Image) {
+        var image: Image = new
+        let stored: Digest = image.given.stored.digest
+        if let other: Image = forms[stored]?.images.last.flatMap({ images[$0] }) {
+            image.given = image.given.sharingLayout(with: other.given)
+        }
         nextSerial += 1
+        // The form comes first, so that it outlives the image that is replaced.
+        forms[stored, default: Form()].images.append(nextSerial)
+        forms[stored]?.origins.formUnion(image.repositories.map(\.origin))
+        remove(image.manifest)
         (images[nextSerial], serials[image.manifest]) = (image, nextSerial)
         groups[image.group, default: []].append(nextSerial)
-        forms[image.given.stored.digest, default: Form()].images.append(nextSerial)
-        forms[image.given.stored.digest]?.origins.formUnion(image.repositories.map(\.origin))
         description = image.description
     }
 
-    /// Adds a repository that has a stored blob for any image. Returns whether it is new.
+    /// Adds a repository that has a stored blob for any image. It displaces the oldest. Returns whether it is new.
     mutating func addFallback(_ origin: Origin, for stored: Digest) -> Bool {
-        guard forms[stored]?.fallbacks.contains(origin) == false else { return false }
-        forms[stored]?.fallbacks.append(origin)
+        guard let known: [Origin] = forms[stored]?.fallbacks else { return false }
+        forms[stored]?.fallbacks = [origin] + known.filter { $0 != origin }.prefix(Catalogue.maxSourcesPerLayer - 1)
         forms[stored]?.origins.insert(origin)
-        return true
+        return !known.contains(origin)
+    }
+
+    /// Forgets the repositories that only removed images have named, and returns the others. It visits all images.
+    mutating func pruneOrigins() -> Set<Origin> {
+        var all: Set<Origin> = []
+        for (stored, form) in forms {
+            let named: [Origin] = form.images.flatMap { images[$0]?.repositories ?? [] }.map(\.origin) + form.fallbacks
+            forms[stored]?.origins = Set(named)
+            all.formUnion(named)
+        }
+        return all
     }
 
     mutating func remove(_ manifest: Digest) {

@@ -2,6 +2,7 @@ import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import OCISpec
 import Telemetry
 
 /// Finds the sources of chunks other than their repositories: copies in local blobs, and peers.
@@ -20,11 +21,24 @@ struct ChunkLocator: Sendable {
         return chunks.enumerated().map { ($1.key, $0 < found.count ? found[$0] : []) }
     }
 
+    /// Asks the catalogue for further repositories of these stored blobs.
+    func layerSources(of stored: Set<Digest>) async -> [Digest: [Reference]] {
+        do throws(CatalogueError) {
+            return try await catalogue.sources(of: stored).mapValues { $0.compactMap { try? Reference($0) } }
+        } catch {
+            metrics.catalogueErrors[error.reason].increment()
+            return [:]
+        }
+    }
+
     /// The resident copies among the places of each chunk, and the peers to ask for it.
-    func sources(for answers: [(key: ChunkKey, places: [ChunkPlace])], _ book: BlobBook, _ scheduler: FetchScheduler)
-        -> [LocatedChunk]
-    {
-        let plans = plans(for: answers.map(\.key), book, scheduler)
+    /// - Parameter expectsSources: more repositories may become known, so no refusal is final.
+    func sources(
+        for answers: [(key: ChunkKey, places: [ChunkPlace])], _ book: BlobBook, _ scheduler: FetchScheduler,
+        expectsSources: Bool = false
+    ) -> [LocatedChunk] {
+        var plans = plans(for: answers.map(\.key), book, scheduler)
+        for number in plans.indices where expectsSources { plans[number].expectsPeer = true }
         return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.places, book)) }
     }
 

@@ -47,6 +47,12 @@ package final class FetchEngine {
     /// Blobs with new images that the scheduler has not been told of. A restart describes a base layer once for each
     /// of its images, and a turn tells the scheduler only once.
     private var described: Set<BlobID> = []
+    /// Stored blobs whose further repositories are to be looked up in the catalogue, collected over one turn.
+    private var newForms: Set<Digest> = []
+    /// The number of these lookups that are under way, and the last. Each waits for the one before.
+    private var formLookups: (count: Int, last: Task<Void, Never>?) = (0, nil)
+    /// The number of times in which no refusal is final: see `FetchPipeline.Input.describing`.
+    private var describing: Int = 0
     private var isMakingRoom = false
 
     package init(
@@ -86,6 +92,7 @@ package final class FetchEngine {
             if let timed = scheduler.nextDeadline, timed <= now { perform(.tick) }
             tellDescribed()
             locate()
+            scheduler.forget(origins: sources.sweep(&book))
             if let outage = settings.limits.outage, misses.needsExtension(outage, scheduler, now: now) {
                 gate?.send(outage.request)
             }
@@ -123,22 +130,25 @@ package final class FetchEngine {
         case .attach(let number, let attachments): if number == gate?.number { attach(attachments) }
         case .describe(let key, let description, let isMounted): describe(key, description, isMounted: isMounted)
         case .files(let key, let files):
-            let id = book.id(of: key)
+            guard let id = book.existing(key) else { return }
             book[id].files = files
             book[id].detector?.files = files
         case .unmounted(let manifest, let keys): change(keys) { $0.noteUnmounted(manifest) }
-        case .removed(let manifest, let keys): change(keys) { $0.remove(manifest) }
-        case .layerSources(let known):
-            sources.layerSources = known
-            for id in book.ids where sources.addLayerSources(to: &book[id]) { tellOrigins(of: id) }
+        case .removed(let manifest, let keys):
+            change(keys) { $0.remove(manifest) }
+            // The gate has never opened these.
+            for id in keys.compactMap(book.existing) where book[id].description == nil && book[id].handle == nil {
+                forget(id)
+            }
+        case .layerSources(let found): add(layerSources: found)
+        case .storedSources(let found):
+            formLookups.count -= 1
+            add(layerSources: found)
+        case .describing(let isBegun): describing += isBegun ? 1 : -1
         case .shared(let keys):
             for id in keys.compactMap(book.existing) where offerToPeers(id) { perform(.newSources(id)) }
         case .refuse(let keys): for key in keys { refuse(key) }
-        case .detach(let keys):
-            for id in keys.compactMap(book.existing) {
-                perform(.forget(id))
-                book.detach(id)
-            }
+        case .detach(let keys): for id in keys.compactMap(book.existing) { forget(id) }
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
@@ -173,7 +183,7 @@ package final class FetchEngine {
         case .touched(let list):
             for at in list {
                 guard let id = book.id(ofHandle: at.blob) else { continue }
-                book[id].noteAccess(Int(at.chunk), isMiss: false, now: now)
+                book.noteAccess(ChunkKey(id, Int(at.chunk)), isMiss: false, now: now)
                 recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
                 readAhead(id, Int(at.chunk), isMiss: false)
             }
@@ -195,13 +205,14 @@ package final class FetchEngine {
 
     private func noteMiss(_ handle: UInt32, _ chunk: Int) {
         guard let id = book.id(ofHandle: handle) else {
+            if !book.hasOrphans(of: handle) { pipeline.publisher.yield(.unattached(handle: handle)) }
             if book.keepOrphan(chunk, handle: handle) { return }
             gate?.send(
                 .fail(at: .init(blob: handle, chunk: UInt32(chunk)), errno: GateProtocol.Refusal.inputOutput.rawValue))
             return
         }
         let key = ChunkKey(id, chunk)
-        book[id].noteAccess(chunk, isMiss: true, now: now)
+        book.noteAccess(key, isMiss: true, now: now)
         recordings.noteAccess(key)
         if book[id].isRefused { return fail(key, .unknownBlob) }
         guard book[id].description != nil else {
@@ -214,7 +225,8 @@ package final class FetchEngine {
     }
 
     private func noteLocated(_ answers: [(key: ChunkKey, places: [ChunkPlace])]) {
-        perform(.located(locator.sources(for: answers, book, scheduler)))
+        tellDescribed()
+        perform(.located(locator.sources(for: answers, book, scheduler, expectsSources: describing > 0)))
         for (key, _) in answers {
             for chunk in book[key.blob].earlyMisses.take() ?? [] { readAhead(key.blob, chunk, isMiss: true) }
         }
@@ -270,14 +282,20 @@ package final class FetchEngine {
             tellDescribed()
             let keys = toLocate
             toLocate = []
-            guard book.count > 1 else {
+            for id in Set(keys.map(\.blob)).sorted() where book[id].hasStaleOrigins { tellOrigins(of: id) }
+            guard book.count > 1 || formLookups.count > 0 else {
                 handle(.located(keys.map { ($0, []) }))
                 continue
             }
             let asked = keys.compactMap { key in
                 book[key.blob].description.map { (key, $0.layout.index[key.chunk].digest) }
             }
-            Task { [locator, pipeline] in pipeline.post(.located(await locator.places(of: asked))) }
+            Task { [locator, pipeline, formLookup = formLookups.last] in
+                let places: [(ChunkKey, [ChunkPlace])] = await locator.places(of: asked)
+                // Otherwise a repository that is gone could fail the chunk before the others are known.
+                await formLookup?.value
+                pipeline.post(.located(places))
+            }
         }
     }
 
@@ -408,9 +426,9 @@ package final class FetchEngine {
                     "otherRepository": "\(other.description.reference.name)",
                 ])
         }
-        sources.add(description, isMounted: isMounted, to: &book[id])
+        newForms.formUnion(book.changeImages(of: id) { sources.add(description, isMounted: isMounted, to: &$0) })
         if scheduler.isRegistered(id), !book[id].knownDescriptions.isEmpty {
-            described.insert(id)
+            noteChangedOrigins(of: id)
         } else {
             tellOrigins(of: id)
         }
@@ -430,18 +448,44 @@ package final class FetchEngine {
 
     private func change(_ keys: [BlobKey], _ body: (inout BlobImages) -> Void) {
         for id in keys.compactMap(book.existing) {
-            body(&book[id].images)
-            tellOrigins(of: id)
+            book.changeImages(of: id) { body(&$0.images) }
+            if book[id].isComplete { book[id].hasStaleOrigins = true } else { tellOrigins(of: id) }
         }
     }
 
+    private func add(layerSources found: [Digest: [Reference]]) {
+        for id in Set(found.keys.flatMap { book.ids(storedAs: $0) }).sorted() {
+            if sources.add(layerSources: found, to: &book[id]) { noteChangedOrigins(of: id) }
+        }
+    }
+
+    private func forget(_ id: BlobID) {
+        perform(.forget(id))
+        book.remove(id)
+    }
+
+    /// A complete blob needs its repositories only after damage, so a base layer's are not sorted for each of its images.
+    private func noteChangedOrigins(of id: BlobID) {
+        if book[id].isComplete { book[id].hasStaleOrigins = true } else { described.insert(id) }
+    }
+
     private func tellDescribed() {
+        if !newForms.isEmpty {
+            let forms: Set<Digest> = exchange(&newForms, with: [])
+            formLookups.count += 1
+            formLookups.last = Task { [locator, pipeline, previous = formLookups.last] in
+                let found: [Digest: [Reference]] = await locator.layerSources(of: forms)
+                await previous?.value
+                pipeline.post(.storedSources(found))
+            }
+        }
         guard !described.isEmpty else { return }
         for id in exchange(&described, with: []).sorted() { tellOrigins(of: id) }
     }
 
     /// Tells the scheduler of all repositories that name the blob. Readers may be waiting for a new one.
     private func tellOrigins(of id: BlobID) {
+        book[id].hasStaleOrigins = false
         let found = sources.origins(of: book[id])
         book[id].knownDescriptions = found.reduce(into: [:]) { $0[$1.origin.origin] = $1.description }
         guard let layout = book[id].description?.layout else { return }
@@ -458,6 +502,7 @@ package final class FetchEngine {
     /// Lets every job ask for more chunks, and ends jobs that are done.
     private func runBulk() {
         guard gate != nil else { return }
+        bulk.rotate(now: now)
         for job in bulk.due(at: now) {
             guard let (keys, rank) = bulk.batch(of: job, book, scheduler, recordings, now: now) else { continue }
             perform(.want(keys, rank, repair: false))

@@ -38,8 +38,14 @@ package final class FetchPipeline: Sendable {
         case holdHydration(except: Set<UInt64>?)
         /// Lets a waiting job begin within this time.
         case hasten(UInt64, Duration)
-        /// Repositories that are known to have a stored blob, by its digest, whichever image they have it for.
+        /// Repositories that were found to have a stored blob, by its digest, whichever image they have it for. The
+        /// engine reads earlier ones from the catalogue.
         case layerSources([Digest: [Reference]])
+        /// The catalogue's answer to the engine's own lookup of these.
+        case storedSources([Digest: [Reference]])
+        /// Begins or ends a time in which more images of known blobs are described. A repository's refusal does not
+        /// fail a reader meanwhile. These times may overlap.
+        case describing(Bool)
         /// New limits for downloads.
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
@@ -67,6 +73,8 @@ package final class FetchPipeline: Sendable {
         case diskFull
         /// Readers wait for a blob that has no description. Answer with `describe` or `refuse`.
         case undescribed(BlobKey)
+        /// Readers wait for a handle that is not attached. Answer with `attach`.
+        case unattached(handle: UInt32)
     }
 
     /// A request for a `BulkJob`.
@@ -101,6 +109,8 @@ package final class FetchPipeline: Sendable {
         package var bytes: UInt64 = 0
         /// Whether there was more than a trace may hold.
         package var isFull = false
+        /// Whether all chunks of the blobs are resident.
+        package var isComplete: Bool = false
 
         package init() {}
     }
@@ -178,6 +188,9 @@ package final class FetchPipeline: Sendable {
             if !accepts(.share(chunk, of: blob, with: places) { continuation.resume() }) { continuation.resume() }
         }
     }
+
+    /// The handles that readers wait for, and that are not attached.
+    package func awaitedHandles() async -> [UInt32] { await ask(otherwise: []) { $0.book.awaitedHandles } }
 
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }

@@ -26,6 +26,7 @@ struct Recordings {
         var out = FetchPipeline.Recorded()
         out.chunks = recording.recorder.count
         out.isFull = recording.recorder.isFull
+        out.isComplete = recording.blobs.allSatisfy { book[$0].isComplete }
         for run in recording.recorder.runs {
             guard let number = recording.blobs.firstIndex(of: run.blob) else { continue }
             out.runs.append(AccessTrace.Run(blob: number, chunks: run.chunks))

@@ -60,9 +60,18 @@ package struct BlobDescription: Sendable {
         return BlobDescription(layout: whole, origins: origins, stored: stored, form: form, manifest: manifest)
     }
 
-    /// Whether both can be true. A layer may be stored in several compressions, each with its own digest.
+    /// Whether both can be true. A layer may be stored in several compressions, each with its own digest. The places
+    /// of an archive are not part of a manifest: a node may have different ones at different times.
     func agrees(with other: BlobDescription) -> Bool {
-        stored.digest != other.stored.digest
-            || stored.size == other.stored.size && form == other.form && layout.storesAlike(other.layout)
+        guard stored.digest == other.stored.digest else { return true }
+        guard stored.size == other.stored.size, form == other.form else { return false }
+        if case .archive = form { return true }
+        return layout.storesAlike(other.layout)
+    }
+
+    /// This description, sharing the memory of an equal layout of the same blob.
+    func sharingLayout(with other: BlobDescription) -> BlobDescription {
+        guard layout.storesAlike(other.layout) else { return self }
+        return BlobDescription(layout: other.layout, origins: origins, stored: stored, form: form, manifest: manifest)
     }
 }

@@ -2,13 +2,20 @@ import ChunkModel
 import ChunkResolution
 import OCISpec
 
-/// The numbers of registries and their repositories, which the scheduler uses. It grows with the repositories that were
-/// named since the start. The engine's thread is the only user.
+/// The numbers of registries and their repositories, which the scheduler uses. No number is used twice. The engine's
+/// thread is the only user.
 struct RepositoryTable {
     private var registries: [String: Int] = [:]
     private var numbers: [String: [Origin]] = [:]
-    /// The references by number. `Origin.own` has none.
-    private var references: [Reference?] = [nil]
+    /// The references by number. `Origin.own` and stores have none.
+    private var references: [Int: Reference] = [:]
+    private var lastNumber: Int = 0
+    /// The size at which unused numbers are looked for. It doubles, so that the search costs a constant per number.
+    private var sweepAt: Int = Self.leastSweep
+    static let leastSweep: Int = 256
+
+    var count: Int { references.count }
+    var isSweepDue: Bool { count >= sweepAt }
 
     /// The number of a reference's repository. A new repository gets the next one.
     ///
@@ -20,18 +27,28 @@ struct RepositoryTable {
         if let found = own ?? known.first(where: { images.storedDigest(at: $0) == nil }) { return found }
         let registry = registries[reference.registry, default: registries.count]
         registries[reference.registry] = registry
-        let origin = Origin(registry: registry, repository: references.count)
-        references.append(reference)
+        lastNumber += 1
+        let origin = Origin(registry: registry, repository: lastNumber)
+        references[lastNumber] = reference
         numbers[reference.name] = known + [origin]
         return origin
     }
 
     /// A number for a store, which is like a registry with one repository.
     mutating func addStore(_ name: String) -> Origin {
-        let origin = Origin(registry: registries.count, repository: references.count)
+        lastNumber += 1
+        let origin = Origin(registry: registries.count, repository: lastNumber)
         registries[name] = origin.registry
-        references.append(nil)
         return origin
+    }
+
+    /// Forgets all other repositories, and returns them.
+    mutating func keep(only used: Set<Origin>) -> [Origin] {
+        let unused: [Origin] = numbers.values.joined().filter { !used.contains($0) }
+        for origin in unused { references[origin.repository] = nil }
+        numbers = numbers.mapValues { $0.filter(used.contains) }.filter { !$0.value.isEmpty }
+        sweepAt = max(Self.leastSweep, 2 * count)
+        return unused
     }
 
     /// A reference to the repository; nil for `Origin.own` and stores.

@@ -9,9 +9,7 @@ package struct SourceTable: Sendable {
     let peers: (any PeerFetcher)?
     private let registries: any ChunkSource
     private var stores: [Origin: (name: String, source: any ChunkSource)] = [:]
-    private var repositories: RepositoryTable = RepositoryTable()
-    /// Further repositories that have a stored blob, by its digest.
-    var layerSources: [Digest: [Reference]] = [:]
+    private(set) var repositories: RepositoryTable = RepositoryTable()
 
     /// - Parameter stores: sources that are asked before registries, in this order.
     package init(
@@ -58,20 +56,29 @@ package struct SourceTable: Sendable {
                 isProven: $0.isProven)
         }
         blob.images.add(.init(isMounted: isMounted, repositories: named, given: description))
-        addLayerSources(to: &blob)
     }
 
-    /// Adds the repositories that are known to have the same stored blob. They count as unconfirmed, so they are asked
-    /// only when the image's own repositories fail. Returns whether one was new.
-    @discardableResult
-    mutating func addLayerSources(to blob: inout BlobBook.Entry) -> Bool {
+    /// Adds repositories that are known to have stored blobs, given by their digests, the most recent first. They count
+    /// as unconfirmed, so they are asked only when the image's own repositories fail. Returns whether one was new.
+    mutating func add(layerSources: [Digest: [Reference]], to blob: inout BlobBook.Entry) -> Bool {
         var isNew: Bool = false
         for stored in blob.images.storedDigests {
-            for reference in layerSources[stored] ?? [] {
+            for reference in (layerSources[stored] ?? []).reversed() {
                 let origin = repositories.origin(of: reference, storing: stored, among: blob.images)
                 if blob.images.addFallback(origin, for: stored) { isNew = true }
             }
         }
         return isNew
+    }
+
+    /// Forgets the repositories that no blob names, once there may be many, and returns them.
+    mutating func sweep(_ book: inout BlobBook) -> [Origin] {
+        guard repositories.isSweepDue else { return [] }
+        var used: Set<Origin> = []
+        for id in book.ids {
+            used.formUnion(book[id].images.pruneOrigins())
+            used.formUnion(book[id].knownOrigins.map(\.origin))
+        }
+        return repositories.keep(only: used)
     }
 }

@@ -22,6 +22,7 @@ package struct Evictor {
     let recorder: ImageRecorder
     let hydrator: Hydrator
     let replayer: TraceReplayer
+    let layers: KnownLayers
     package let kept: KeptImages
 
     /// Removes images, least recently used first. With `dryRun`, only lists those that it would remove.
@@ -56,7 +57,9 @@ package struct Evictor {
         var removed: [GarbageItem] = []
         var busy: [Digest] = []
         let candidates: [GateProtocol.ImageInfo] = collection.candidates(
-            among: images, records: byDigest, held: preheat.images.union(locks.held.keys), dryRun: dryRun,
+            // Only containerd removes the images that are here for its snapshots alone.
+            among: images.filter { !$0.isPartial }, records: byDigest, held: preheat.images.union(locks.held.keys),
+            dryRun: dryRun,
             now: WallClock.seconds)
         for info in candidates {
             if goal == 0 { break }
@@ -66,8 +69,11 @@ package struct Evictor {
             }
             // An error concerns only this image, so the next one is tried.
             if info.mounted { guard (try? await close(info.manifest)) == true else { continue } }
-            var freed = EvictionPolicy.freed(by: info, among: left)
-            if !dryRun {
+            let freed: UInt64
+            if dryRun {
+                freed = EvictionPolicy.freed(by: info, among: left)
+                left.removeAll { $0.manifest == info.manifest }
+            } else {
                 do { freed = try await remove(info.manifest) } catch let error as AgentError {
                     // The image was mounted meanwhile, or is damaged. The next one is tried.
                     parts.logger.warning(
@@ -76,7 +82,6 @@ package struct Evictor {
                     continue
                 }
             }
-            left.removeAll { $0.manifest == info.manifest }
             if let wanted = goal { goal = wanted > freed ? wanted - freed : 0 }
             removed.append(
                 GarbageItem(
@@ -122,49 +127,68 @@ package struct Evictor {
     }
 
     private func forget(_ digest: Digest, _ detail: String, _ metadata: Logger.Metadata) async {
-        let keys: [BlobKey] = table.states[digest]?.keys ?? []
-        // Another image may have come meanwhile.
-        let alone: [BlobKey] = withdraw(keys, of: digest)
-        table.states[digest] = nil
         parts.metrics.events.note(.imageRemoved, "\(digest)", detail)
         parts.logger.info("image removed", metadata: metadata.merging(["manifest": "\(digest)"]) { $1 })
-        await removeRecords(of: digest, alone: alone)
+        await forget(digest)
     }
 
-    /// Removes the records and files of an image that is gone. `alone` are the blobs that no other image has.
-    func removeRecords(of digest: Digest, alone: [BlobKey]) async {
+    /// Forgets an image that the gate does not have: its work, its sharing, its records and its files. The caller holds
+    /// its lock.
+    func forget(_ digest: Digest) async {
+        var keys: [BlobKey] = table.states[digest]?.keys ?? []
+        // It was not taken over on this connection.
+        if keys.isEmpty { keys = await recorder.attempt { try await $0.image(digest)?.blobs.map(\.key) ?? [] } ?? [] }
+        // Another image may have come meanwhile.
+        let alone: [BlobKey] = withdraw(keys, of: digest)
+        parts.cluster?.images.part(digest, alone: alone)
+        table.states[digest] = nil
         await recorder.attempt { try await $0.remove(digest) }
-        // It is being pulled again.
-        guard locks.held[digest] == nil else { return }
-        let (content, others) = (parts.content, Array(table.states.keys))
-        // Layers with equal data have one chunk index.
-        let indexes = Set(alone.map(\.index)).subtracting(table.states.values.flatMap(\.keys).map(\.index))
-        let layers: Set<Digest> = Set(alone.map(\.blob)).subtracting(locks.neededLayers.joined())
-            .subtracting(table.states.values.flatMap(\.names))
-        await parts.disk.run {
-            for layer in layers { content.remove(.access, layer) }
-            content.removeTables(of: digest, others: others)
-            content.removeDocuments(of: digest, others: others)
+        await removeFiles(of: digest, keys)
+    }
+
+    private func removeFiles(of digest: Digest, _ keys: [BlobKey]) async {
+        let content: ContentStore = parts.content
+        let listing: ManifestListing? = await parts.disk.run {
             content.remove(.image, digest)
+            return content.listing(of: digest)
+        }
+        await table.readListings(parts)
+        // It is being pulled again, or the other images are not known. If it stays away, `MetadataSweeper` comes.
+        guard locks.held[digest] == nil, table.isComplete else { return }
+        let needed: Set<Digest> = Set(locks.neededLayers.joined())
+        let indexes: [Digest] = keys.filter { !table.states.has(.name($0.blob)) && !table.states.has(.index($0.index)) }
+            .map(\.index)
+        let names: [Digest] = keys.map(\.blob).filter { !needed.contains($0) && !table.states.has(.name($0)) }
+        let files: [ManifestListing.Item] = (listing?.files ?? []).filter { item in
+            if case .places(let pair) = item, needed.contains(pair.content) { return false }
+            return !table.states.has(.listed(item))
+        }
+        for name in names { layers.forget(name) }
+        for pair in listing?.pairs ?? [] where !needed.contains(pair.content) {
+            if !table.states.has(.listed(.places(pair))) { layers.forget(unlisted: pair) }
+        }
+        await parts.disk.run {
+            for name in names { content.remove(.access, name) }
+            content.removeFiles(of: digest, unshared: files)
             for index in indexes { content.remove(.index, index) }
         }
     }
 
-    /// Prepares for another list of an image's blobs, if it differs. The caller then opens the image with the new one.
+    /// Drops the blobs that an image no longer has, if the gate has reported another list. The caller adopts that list.
     func forgetBlobs(of digest: Digest, but staying: [BlobKey]) {
         guard let keys: [BlobKey] = table.states[digest]?.keys, keys != staying else { return }
-        _ = withdraw(keys.filter { !staying.contains($0) }, of: digest)
+        let dropped: [BlobKey] = keys.filter { !staying.contains($0) }
+        for key in withdraw(dropped, of: digest) { layers.forget(key.blob) }
         table.states[digest]?.keys = keys.filter(staying.contains)
     }
 
-    /// Ends an image's work and its sharing, and drops these of its blobs. Returns those that no other image has.
+    /// Ends an image's work, and drops these of its blobs. Returns those that no other image has.
     private func withdraw(_ dropped: [BlobKey], of digest: Digest) -> [BlobKey] {
         let alone: [BlobKey] = table.alone(dropped, but: digest)
         hydrator.stop(digest)
         replayer.stop(digest)
         parts.pipeline.post(.detach(alone))
         parts.pipeline.post(.removed(digest, dropped))
-        parts.cluster?.images.part(digest, table.states[digest]?.keys ?? [], alone: alone)
         return alone
     }
 

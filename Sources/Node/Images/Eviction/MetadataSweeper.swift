@@ -1,5 +1,7 @@
+import Catalogue
 import ChunkModel
 import Concurrency
+import Fetching
 import LinuxSystem
 
 /// Removes the metadata that failed mounts have stored. They leave no image, so eviction never reaches it.
@@ -10,12 +12,25 @@ final class MetadataSweeper {
 
     private var lastSweep: ContinuousClock.Instant = .now
 
-    func sweepIfDue(_ parts: ImageDependencies, _ table: ImageTable, _ locks: ImageLocks) async {
+    func sweepIfDue(_ evictor: Evictor) async {
+        let (parts, table, locks): (ImageDependencies, ImageTable, ImageLocks) = (
+            evictor.parts, evictor.table, evictor.locks
+        )
         // A model's download can outlast the interval.
         guard lastSweep.duration(to: .now) >= .seconds(Self.interval), locks.neededLayers.isEmpty else { return }
         lastSweep = .now
-        let images: Set<Digest> = Set(table.states.keys).union(locks.held.keys)
         let time: Double = WallClock.seconds - Self.interval
+        // An image is recorded before the gate opens it.
+        for digest in (await evictor.recorder.attempt { try await $0.manifests() } ?? [:]).keys {
+            guard table.states[digest] == nil, !locks.isBusy(digest) else { continue }
+            await locks.exclusively(digest) { if await Self.isAbsent(digest, parts) { await evictor.forget(digest) } }
+        }
+        guard table.isComplete else { return }
+        let images: Set<Digest> = Set(table.states.keys).union(locks.held.keys)
         await parts.disk.run { [content = parts.content] in content.removeAbandoned(before: time, images: images) }
+    }
+
+    private static func isAbsent(_ digest: Digest, _ parts: ImageDependencies) async -> Bool {
+        do { return try await parts.gate.find(digest) == nil } catch { return false }
     }
 }

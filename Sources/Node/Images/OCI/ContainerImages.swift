@@ -89,12 +89,19 @@ package final class ContainerImages {
 
     /// Removes the documents of an image that containerd unpacks.
     private func forgetDocuments(of manifest: Digest) async {
-        // Another request may be fetching the image.
-        guard opener.table.states[manifest] == nil, !opener.locks.isBusy(manifest), opener.locks.held[manifest] == nil
-        else { return }
-        await parts.disk.run { [content = parts.content, others = Array(opener.table.states.keys)] in
-            content.removeDocuments(of: manifest, others: others)
+        await opener.table.readListings(parts)
+        let listing: ManifestListing? = await parts.disk.run { [content = parts.content] in
+            content.listing(of: manifest)
         }
+        // Another request may be fetching the image.
+        guard opener.table.isComplete, opener.table.states[manifest] == nil, !opener.locks.isBusy(manifest),
+            opener.locks.held[manifest] == nil
+        else { return }
+        // Places stay with the layers that have arrived, for the next attempt.
+        let configs: [ManifestListing.Item] = (listing?.files ?? []).filter { item in
+            if case .config = item { !opener.table.states.has(.listed(item)) } else { false }
+        }
+        await parts.disk.run { [content = parts.content] in content.removeFiles(of: manifest, unshared: configs) }
     }
 }
 

@@ -2,7 +2,9 @@ import AgentTelemetry
 import ChunkModel
 import Cluster
 import Concurrency
+import ControlAPI
 import Fetching
+import Glibc
 import LazyIndex
 import LinuxSystem
 import Logging
@@ -134,8 +136,13 @@ package final class IndexOffers: Sendable {
             if state == .wait, outcome == .finished { outcome = .waiting }
             guard state == .prove else { continue }
             progress[number].attempts += 1
-            progress[number].proof = try await secret(of: progress[number].layer, in: reference, pieces)
-                .proof(for: image)
+            do {
+                progress[number].proof = try await secret(of: progress[number].layer, in: reference, pieces)
+                    .proof(for: image)
+            } catch let error as AgentError where error.errno == ENOENT {
+                // The layer was removed with its image.
+                progress[number].attempts = Self.maxAttempts
+            }
             outcome = .advanced
         }
         return outcome

@@ -24,6 +24,11 @@ struct IndexSource: Sendable {
     var hasFreeVouchers: Bool { index.artifact == nil || index.isPacked }
 }
 
+/// A peer has not given a part of its index. That is normal: it may have removed the image, or be restarting.
+struct PeerLacksPart: Error, CustomStringConvertible {
+    let description: String
+}
+
 /// The sources of lazy indexes, in the order in which they are asked: docs/internals/formats/lazy.md, "On a node".
 package struct IndexSources: Sendable {
     /// What went wrong while sources were asked.
@@ -219,7 +224,9 @@ package struct IndexSources: Sendable {
         if let number = IndexDocument.number(of: kind, at: position) {
             bytes = await cluster.metadata.metadataPart(number, size: Int(part.size), of: image, from: peer)
         }
-        guard let bytes else { throw AgentError(.notFound, "\(peer) does not serve the \(kind) of layer \(archive)") }
+        guard let bytes else {
+            throw PeerLacksPart(description: "\(peer) does not serve the \(kind) of layer \(archive)")
+        }
         guard SHA256.hash(bytes) == part.digest else {
             cluster.metadata.noteWrongMetadata(of: image, from: peer)
             throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(archive)")

@@ -37,8 +37,9 @@ package final class KnownLayers: Sendable {
         var generation: Int = 0
         /// Layers that are in memory, the oldest first, with their pieces of file data.
         var sizes: [(archive: Digest, count: Int)] = []
-        /// The places of layers that were read last.
-        var places: [LayerPair: Places] = [:]
+        var sections: Int = 0
+        /// The places of layers that were used last, the oldest first.
+        var places: [(layer: LayerPair, places: Places)] = []
         /// Pairs whose content this process has got from a repository, or on an indexer's word.
         var obtained: Set<LayerPair> = []
     }
@@ -66,8 +67,18 @@ package final class KnownLayers: Sendable {
     func forget(_ archive: Digest) {
         state.withLock { state in
             state.generation += 1
-            state.layers[archive] = nil
-            state.sizes.removeAll { $0.archive == archive }
+            guard state.layers.removeValue(forKey: archive) != nil,
+                let at: Int = state.sizes.lastIndex(where: { $0.archive == archive })
+            else { return }
+            state.sections -= state.sizes.remove(at: at).count
+        }
+    }
+
+    /// Forgets a pair that no image on the node lists any more.
+    func forget(unlisted pair: LayerPair) {
+        state.withLock { state in
+            state.obtained.remove(pair)
+            state.places.removeAll { $0.layer == pair }
         }
     }
 
@@ -79,8 +90,11 @@ package final class KnownLayers: Sendable {
         state.withLock { state in
             guard state.generation == generation, state.layers.updateValue(data, forKey: archive) == nil else { return }
             state.sizes.append((archive, max(Self.minSections, data.count)))
-            while state.sizes.count > 1, state.sizes.reduce(0, { $0 + $1.count }) > Self.maxSections {
-                state.layers[state.sizes.removeFirst().archive] = nil
+            state.sections += max(Self.minSections, data.count)
+            while state.sizes.count > 1, state.sections > Self.maxSections {
+                let oldest: (archive: Digest, count: Int) = state.sizes.removeFirst()
+                state.layers[oldest.archive] = nil
+                state.sections -= oldest.count
             }
         }
         return data
@@ -97,12 +111,19 @@ package final class KnownLayers: Sendable {
 
     /// The places where a compressed layer can be entered; nil when they are not known.
     func places(of layer: LayerPair) async -> Places? {
-        if let known = state.withLock({ $0.places[layer] }) { return known }
-        let places = await readPlaces(of: layer)
+        let known: Places? = state.withLock { state in
+            guard let at: Int = state.places.lastIndex(where: { $0.layer == layer }) else { return nil }
+            let entry: (layer: LayerPair, places: Places) = state.places.remove(at: at)
+            state.places.append(entry)
+            return entry.places
+        }
+        if let known { return known }
+        guard let places: Places = await readPlaces(of: layer) else { return nil }
         state.withLock { state in
+            state.places.removeAll { $0.layer == layer }
             // Each has an open file.
-            if state.places.count >= Self.maxPlaces { state.places = [:] }
-            state.places[layer] = places
+            if state.places.count >= Self.maxPlaces { state.places.removeFirst() }
+            state.places.append((layer, places))
         }
         return places
     }
@@ -123,7 +144,7 @@ package final class KnownLayers: Sendable {
 
     /// Forgets places that have led to wrong bytes.
     func forgetPlaces(of layer: LayerPair) async {
-        state.withLock { $0.places[layer] = nil }
+        state.withLock { $0.places.removeAll { $0.layer == layer } }
         await disk.run { [content] in content.removePlaces(of: layer) }
     }
 
@@ -131,7 +152,7 @@ package final class KnownLayers: Sendable {
     func add(places: [UInt8], of layer: LayerPair) async throws {
         if await hasStoredPlaces(of: layer) { return }
         try await disk.run { [content] in try content.write(.places, layer.id, places) }
-        state.withLock { $0.places[layer] = nil }
+        state.withLock { $0.places.removeAll { $0.layer == layer } }
     }
 
     /// Keeps the places that were noted while a layer was fetched.

@@ -82,6 +82,10 @@ struct LazyIndexLoader: Sendable {
         let results: [Offered] = await missing.concurrentMap(width: width) { await offer($0.0, $0.1, read) }
         var isTrusted: Bool?
         for ((layer, parts), result) in zip(missing, results) {
+            if case .failed(let error as PeerLacksPart) = result {
+                node.logger.info("the next source of a lazy index is asked", metadata: ["reason": "\(error)"])
+                continue
+            }
             progress.results[layer.archive] = result
             switch result {
             case .taken(let voucher):

@@ -2,6 +2,7 @@ import ChunkModel
 import Cluster
 import Concurrency
 import Fetching
+import ImageFormat
 import Integrity
 import LazyIndex
 import LinuxSystem
@@ -16,8 +17,10 @@ struct IndexDocument: Codable, Sendable {
         let archive: Digest
         /// The digest of the compressed layer, which its places belong to.
         let compressed: Digest
-        let parts: LazyIndex.Layer
+        var parts: LazyIndex.Layer
         let voucher: String
+
+        var pair: LayerPair { LayerPair(stored: compressed, content: archive) }
 
         init(_ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, voucher: [UInt8]) {
             (archive, compressed, self.parts) = (layer.archive, layer.descriptor.digest, parts)
@@ -33,6 +36,22 @@ struct IndexDocument: Codable, Sendable {
 
     var index: LazyIndex {
         LazyIndex(layers: Dictionary(layers.map { ($0.archive, $0.parts) }) { first, _ in first })
+    }
+
+    /// The document with the places that a store has for its layers. It blocks.
+    func withPlaces(in content: ContentStore) -> IndexDocument {
+        var copy: IndexDocument = self
+        for (number, layer) in layers.enumerated() {
+            guard let named: Descriptor = layer.parts.places else { continue }
+            let bytes: [UInt8]? = try? content.places(of: layer.pair)?.contents(limit: LazyIndex.Kind.places.limit)
+            copy.layers[number].parts.places = bytes.flatMap { bytes in
+                guard let size = LayerPlaces.tableSize(Array(bytes.prefix(LayerPlaces.headSize))),
+                    LayerPlaces(decoding: Array(bytes.prefix(size))) != nil
+                else { return nil }
+                return Descriptor(mediaType: named.mediaType, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
+            }
+        }
+        return copy
     }
 
     /// The number on the wire of a part of the layer at `position`.
@@ -237,7 +256,10 @@ final class MetadataExchange: Sendable {
         switch MetadataDocument(rawValue: number) {
         case .config:
             return await disk.run { [content] in content.verified(.config, config, limit: OCILimits.maxConfigSize) }
-        case .index: return await storedIndex(of: image).flatMap { try? OCIJSON.encode($0) }
+        case .index:
+            // The index goes with its image.
+            guard await disk.run({ [content] in (try? content.file(.lazy, image)) != nil }) else { return nil }
+            return await servedIndex(of: image).flatMap { try? OCIJSON.encode($0) }
         case .trace:
             guard let known = traces.withLock({ $0[image] }), .now < known.end else { return nil }
             var document: TraceDocument = known.document
@@ -248,25 +270,30 @@ final class MetadataExchange: Sendable {
         }
     }
 
+    /// The stored index with the places that this node has. They may be from a full pull or another index, or be gone.
+    private func servedIndex(of image: Digest) async -> IndexDocument? {
+        if let known: IndexDocument = served.withLock({ $0?.image == image ? $0?.index : nil }) { return known }
+        guard let stored: IndexDocument = await storedIndex(of: image) else { return nil }
+        let index: IndexDocument = await disk.run { [content] in stored.withPlaces(in: content) }
+        served.withLock { $0 = (image, index) }
+        return index
+    }
+
     private func part(_ number: Int, of image: Digest) async -> [UInt8]? {
-        var index: IndexDocument? = served.withLock { $0?.image == image ? $0?.index : nil }
-        if index == nil, let stored = await storedIndex(of: image) {
-            served.withLock { $0 = (image, stored) }
-            index = stored
+        guard let (layer, kind) = await servedIndex(of: image)?.part(number), let part = layer.parts[kind] else {
+            return nil
         }
-        guard let (layer, kind) = index?.part(number), let part = layer.parts[kind] else { return nil }
         let file: File? =
             switch kind {
             case .headers: try? await gate.layerHeaders(layer.archive)
             case .chunks: try? await gate.layerIndex(layer.archive)
-            case .places:
-                await disk.run { [content] in
-                    content.places(of: LayerPair(stored: layer.compressed, content: layer.archive))
-                }
+            case .places: await disk.run { [content] in content.places(of: layer.pair) }
             case .voucher: nil
             }
-        return await disk.run {
+        let bytes: [UInt8]? = await disk.run {
             (try? file?.contents(limit: kind.limit)).flatMap { SHA256.hash($0) == part.digest ? $0 : nil }
         }
+        if bytes == nil { served.withLock { $0 = nil } }
+        return bytes
     }
 }

@@ -83,9 +83,26 @@ package struct ContentStore: Sendable {
         stored(digest).flatMap { ImageManifest.isOrdinary($0.document) ? $0.document : nil }
     }
 
-    func ordinaryImage(_ digest: Digest) -> OrdinaryImage? {
-        guard let manifest = ordinaryManifest(digest), let (bytes, config) = documents(of: digest) else { return nil }
-        return try? OrdinaryImage(manifest: manifest, bytes: bytes, config: config)
+    /// Nil when the manifest is missing or damaged.
+    func listing(of manifest: Digest) -> ManifestListing? {
+        guard let (document, bytes) = stored(manifest) else { return nil }
+        guard ImageManifest.isOrdinary(document) else {
+            return (try? ChunkdImage(manifest: document, bytes: bytes)).map(ManifestListing.init)
+        }
+        let config: [UInt8]? =
+            ImageManifest.needsConfig(bytes)
+            ? verified(.config, document.config.digest, limit: OCILimits.maxConfigSize) : []
+        return ManifestListing(
+            config: document.config.digest,
+            config.flatMap { try? OrdinaryImage(manifest: document, bytes: bytes, config: $0) })
+    }
+
+    /// Stores the documents of an image again if they are missing: its removal may have overlapped with its next pull.
+    func restoreDocuments(of manifest: ImageManifest) throws(SystemError) {
+        if access(path(.manifest, manifest.digest), F_OK) != 0 { try write(.manifest, manifest.digest, manifest.bytes) }
+        guard case .ordinary(_, let config, _) = manifest.content, !config.isEmpty else { return }
+        let digest: Digest = manifest.document.config.digest
+        if access(path(.config, digest), F_OK) != 0 { try write(.config, digest, config) }
     }
 
     /// The file with a layer's places. Releases before 0.3.0 named it by the compressed layer alone.
@@ -96,33 +113,17 @@ package struct ContentStore: Sendable {
         remove(.places, layer.stored)
     }
 
-    /// Removes the seek tables and places that only one image has. `others` are the manifests of the images that stay.
-    /// They may have the same blobs in other forms.
-    package func removeTables(of manifest: Digest, others: [Digest]) {
-        func tables(_ manifest: Digest) -> [Digest] { image(manifest)?.blobs.compactMap(\.seekTable) ?? [] }
-        func pairs(_ manifest: Digest) -> [LayerPair] { ordinaryImage(manifest)?.layers.map(\.pair) ?? [] }
-        var (lonelyTables, lonelyPairs): (Set<Digest>, Set<LayerPair>) = (Set(tables(manifest)), Set(pairs(manifest)))
-        for other in others where !lonelyTables.isEmpty { lonelyTables.subtract(tables(other)) }
-        for other in others where !lonelyPairs.isEmpty {
-            // Few configs have to be read: most images have none of the remaining layers.
-            let listed: [Digest] = ordinaryManifest(other)?.layers.map(\.digest) ?? []
-            if lonelyPairs.contains(where: { listed.contains($0.stored) }) { lonelyPairs.subtract(pairs(other)) }
+    /// Removes the files of one image. `unshared` are the items of its listing that no other image has.
+    func removeFiles(of manifest: Digest, unshared: [ManifestListing.Item]) {
+        for item in unshared {
+            switch item {
+            case .config(let digest): remove(.config, digest)
+            case .seekTable(let digest): remove(.seek, digest)
+            case .places(let pair): removePlaces(of: pair)
+            case .access, .chain: break
+            }
         }
-        for table in lonelyTables { remove(.seek, table) }
-        for pair in lonelyPairs { removePlaces(of: pair) }
-    }
-
-    /// Removes what is only known of one image's documents. `others` are the manifests of the images that stay.
-    package func removeDocuments(of manifest: Digest, others: [Digest]) {
-        if let config = ordinaryManifest(manifest)?.config.digest,
-            !others.contains(where: { ordinaryManifest($0)?.config.digest == config })
-        {
-            remove(.config, config)
-        }
-        remove(.lazy, manifest)
-        remove(.parents, manifest)
-        remove(.trace, manifest)
-        remove(.manifest, manifest)
+        for kind in [Kind.lazy, .parents, .trace, .manifest] { remove(kind, manifest) }
     }
 
     /// Removes the files of manifests that were last fetched before `time`, in Unix seconds, and never became an image.
@@ -138,9 +139,9 @@ package struct ContentStore: Sendable {
         let others: [Digest] = all.filter { !abandoned.contains($0) }
         func indexes(_ manifest: Digest) -> [Digest] { image(manifest)?.blobs.map(\.index.digest) ?? [] }
         for index in Set(abandoned.flatMap(indexes)).subtracting(others.flatMap(indexes)) { remove(.index, index) }
+        let kept: Set<ManifestListing.Item> = Set(others.flatMap { listing(of: $0)?.files ?? [] })
         for manifest in abandoned {
-            removeTables(of: manifest, others: others)
-            removeDocuments(of: manifest, others: others)
+            removeFiles(of: manifest, unshared: listing(of: manifest)?.files.filter { !kept.contains($0) } ?? [])
         }
     }
 

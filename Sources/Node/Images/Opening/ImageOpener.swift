@@ -56,8 +56,8 @@ package struct ImageOpener {
     package func reopen(_ stored: ImageManifest) async throws -> (ImageManifest, GateProtocol.ImageInfo) {
         let found: (ImageManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
             guard let opened = try await parts.gate.find(stored.digest) else {
-                if table.states[stored.digest]?.info.isPartial != true { return nil }
-                throw AgentError(.notFound, "containerd has removed image \(stored.digest)")
+                if table.states[stored.digest]?.info.isPartial == false { return nil }
+                throw AgentError(.notFound, "image \(stored.digest) was removed")
             }
             return opened.info.isPartial ? try await follow(opened, stored) : nil
         }
@@ -82,11 +82,20 @@ package struct ImageOpener {
         let blobs: [BlobParts] = try await prepare(manifest, mount: true, isNew: false)
         try await adopt(opened, manifest.keys, isDescribed: true)
         describe(blobs, isMounted: true)
-        table.states[manifest.digest]?.repository = manifest.reference
+        noteOrigin(of: manifest)
         parts.pipeline.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
+        recorder.addPlaces(blobs)
         space.noteOpened(manifest.digest, blobs)
         return (manifest, opened.info)
+    }
+
+    func noteOrigin(of manifest: ImageManifest) {
+        guard var state: ImageTable.State = table.states[manifest.digest] else { return }
+        (state.repository, state.isPublic) = (
+            manifest.reference, parts.cluster?.images.isPublic(manifest.digest) == true
+        )
+        table.states[manifest.digest] = state
     }
 
     /// Whether a layer was removed meanwhile, with another image.
@@ -115,7 +124,6 @@ package struct ImageOpener {
         // An image that is here as a whole stays so.
         let manifest: ImageManifest = known?.isPartial == false ? pulled.scoped(to: known) : pulled
         if known?.isPartial != false { try await kinds.of(manifest).checkAccess() }
-        if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount ? replayer.lookForTrace(manifest, known: known) : nil
         do {
@@ -126,10 +134,11 @@ package struct ImageOpener {
                 if manifest.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob) {
                     // Another request needs further layers of the image.
                     lookup?.cancel()
-                    parts.cluster?.images.part(manifest.digest, manifest.keys, alone: [])
                     await recorder.record(name, of: manifest, blobs)
                     return try await follow(opened, await resolver.loader.located(manifest)).1
                 }
+                // Only now, since containers may be reading layers that the request does not name.
+                if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
                 do throws(AgentError) {
                     try await adopt(opened, manifest.keys, isDescribed: true)
                     break
@@ -145,7 +154,7 @@ package struct ImageOpener {
             await recorder.record(name, of: manifest, blobs)
             let kind: any ImageKind = kinds.of(manifest)
             kind.offerToPeers()
-            table.states[manifest.digest]?.repository = manifest.reference
+            noteOrigin(of: manifest)
             hydrator.start(manifest.digest)
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addPlaces(blobs)
@@ -158,8 +167,17 @@ package struct ImageOpener {
             return opened.info
         } catch {
             lookup?.cancel()
+            if known?.isPartial == true { await restore(after: manifest) }
             throw error
         }
+    }
+
+    /// Goes back to the layers that containers have of an image, after a request for others has failed.
+    private func restore(after failed: ImageManifest) async {
+        guard let keys: [BlobKey] = table.states[failed.digest]?.keys, keys != failed.keys else { return }
+        parts.pipeline.post(.removed(failed.digest, failed.keys.filter { !keys.contains($0) }))
+        guard let opened = try? await parts.gate.find(failed.digest), opened.info.isPartial else { return }
+        _ = try? await follow(opened, await resolver.loader.located(failed))
     }
 
     private func openKnownOrNew(
@@ -168,8 +186,8 @@ package struct ImageOpener {
         guard table.states[manifest.digest] == nil else { return try await openKnown(manifest, mount: mount) }
         do { return try await openNew(manifest, mount: mount) } catch {
             // Peers must not wait for chunks that this node will not have.
-            parts.cluster?.images.part(
-                manifest.digest, manifest.keys, alone: table.alone(manifest.keys, but: manifest.digest))
+            parts.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
+            parts.pipeline.post(.removed(manifest.digest, manifest.keys))
             throw error
         }
     }
@@ -224,6 +242,7 @@ package struct ImageOpener {
         parts.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         // Peers may ask this node to fetch chunks, even of images that have no reader here.
         describe(blobs, isMounted: table.isMounted(manifest.digest))
+        noteOrigin(of: manifest)
         kind.offerToPeers()
         parts.pipeline.post(.shared(manifest.keys))
         await replayer.learner.announce(manifest)

@@ -16,12 +16,6 @@ import RegistryClient
 /// its repository has served it.
 @ImageActor
 final class LayerAccess {
-    /// What an image on the node shows to be true.
-    private struct Listing: Sendable {
-        var pairs: Set<LayerPair> = []
-        var chains: Set<Digest> = []
-    }
-
     // @unchecked: one task uses it, for one piece after the other.
     private final class ArchiveHash: @unchecked Sendable {
         var hasher = SHA256()
@@ -34,8 +28,6 @@ final class LayerAccess {
     private let parts: ImageDependencies
     private let table: ImageTable
     private let puller: LayerPuller
-    /// By manifest, for images in `table`. Each is read when it is first needed.
-    private var listings: [Digest: Listing] = [:]
 
     nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ puller: LayerPuller) {
         (self.parts, self.table, self.puller) = (parts, table, puller)
@@ -66,29 +58,11 @@ final class LayerAccess {
     /// Whether this node has obtained the pair, or has an image with it or with that chain of layers.
     func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil) async -> Bool {
         if puller.layers.isObtained(pair) { return true }
-        listings = listings.filter { table.states[$0.key] != nil }
-        for image in Array(table.states.keys) {
-            let listing: Listing = await listing(of: image)
-            if listing.pairs.contains(pair) || chain.map(listing.chains.contains) == true { return true }
-        }
-        return false
+        await table.readListings(parts)
+        return table.states.has(.listed(.access(pair))) || chain.map { table.states.has(.listed(.chain($0))) } == true
     }
 
     nonisolated func note(_ pair: LayerPair) { puller.layers.noteObtained(pair) }
-
-    private func listing(of image: Digest) async -> Listing {
-        if let known = listings[image] { return known }
-        let listing: Listing? = await parts.disk.run { [content = parts.content] in
-            if let native = content.image(image) { return Listing(pairs: Set(native.blobs.map(\.pair))) }
-            return content.ordinaryImage(image).map { found in
-                Listing(
-                    pairs: Set(found.layers.map(\.pair)),
-                    chains: found.files == nil ? Set(ChainID.all(of: found.layers.map(\.archive))) : [])
-            }
-        }
-        listings[image] = listing
-        return listing ?? Listing()
-    }
 
     /// Downloads all of a layer and compares it with its diff ID. A sample would not do: most of a private layer may be
     /// public. Nothing is stored.

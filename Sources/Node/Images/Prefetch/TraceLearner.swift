@@ -21,6 +21,9 @@ final class TraceLearner {
     /// Interval at which new reads are stored, and so become available to peers.
     private static let storeInterval: Duration = .milliseconds(250)
 
+    /// Time for which reads are still reported once all chunks are here, at most.
+    private static let completeTime: Duration = .seconds(10)
+
     private let parts: ImageDependencies
     private let table: ImageTable
     /// Nil without peers.
@@ -92,11 +95,11 @@ final class TraceLearner {
     /// The numbers of the blobs that a mounted image of another repository has too, unless that image is public. The
     /// gate reports reads by blob, so that image's reads would reach the peers of this one.
     private func blobsOfOthers(in manifest: ImageManifest) -> Set<Int> {
-        let others: [BlobKey] = table.states.filter { digest, state in
-            digest != manifest.digest && state.info.mounted && state.repository?.name != manifest.reference.name
-                && parts.cluster?.images.isPublic(digest) != true
-        }.flatMap(\.value.keys)
-        return Set(manifest.keys.enumerated().filter { others.contains($0.element) }.map(\.offset))
+        let (keys, repository): ([BlobKey], String) = (manifest.keys, manifest.reference.name)
+        return Set(
+            keys.indices.filter {
+                table.states.hasPrivateReader(of: keys[$0], besides: manifest.digest, outside: repository)
+            })
     }
 
     private func learn(
@@ -124,9 +127,10 @@ final class TraceLearner {
                     stored = trace
                 }
             }
+            if recorded.isComplete { end = min(end, .now + Self.completeTime) }
             if isLast || chunksRead >= LearnedTrace.maxChunks { break }
             // If it is cancelled, the next turn is the last.
-            try? await Task.sleep(for: Self.storeInterval)
+            try? await Task.sleep(for: Self.storeInterval * (recorded.isComplete && chunksRead == 0 ? 4 : 1))
         }
         guard !own.isEmpty, let stored else { return }
         let image: String = "\(manifest.reference)"

@@ -90,7 +90,7 @@ package struct ImageQueries {
 
     /// The path of a file that has data in a chunk; nil when none has, or when that cannot be found out.
     package func file(in chunk: Int, of key: BlobKey) async -> String? {
-        guard let (image, state) = table.states.first(where: { $0.value.keys.contains(key) }),
+        guard let image: Digest = table.states.images(with: key).first, let state = table.states[image],
             let device = state.info.isPartial ? 1 : state.keys.firstIndex(of: key).map({ $0 + 1 }),
             let index = try? await chunkIndex(of: key), chunk < index.count,
             let bootstrap = try? await parts.gate.bootstrapFile(state.info.isPartial ? key.blob : image)

@@ -62,7 +62,8 @@ package struct ImageResolver {
         guard reference.isHub, reference.tag.map({ HubRevision.isGitID($0) }) ?? (reference.digest != nil) else {
             return nil
         }
-        let confirmed: [Reference] = await recorder.images().flatMap(\.references).compactMap { try? Reference($0) }
+        let names: [String]? = await recorder.attempt { try await $0.references(beginning: reference.name) }
+        let confirmed: [Reference] = (names ?? []).compactMap { try? Reference($0) }
         return confirmed.first { pinned in
             guard pinned.digest != nil, pinned.name == reference.name, pinned.selection == reference.selection else {
                 return false
@@ -120,6 +121,7 @@ package struct ImageResolver {
     /// The manifest digest of an image on this node, by reference or digest, without asking a registry. Throws
     /// `notFound` when the image is not here.
     package func storedDigest(_ text: String) async throws -> Digest {
+        if let whole: Digest = Digest(text), table.states[whole] != nil { return whole }
         let digest: Digest?
         if let prefix = DigestPrefix(text) {
             let manifests: [Digest] = table.states.keys.filter(prefix.matches)

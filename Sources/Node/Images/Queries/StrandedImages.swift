@@ -33,8 +33,12 @@ package final class StrandedImages {
     package func all() async -> [StrandedImage] {
         let lost: [BlobKey: Loss] = await parts.pipeline.lost()
         var found: [StrandedImage] = []
-        for (digest, state) in table.states.sorted(by: { $0.key < $1.key }) where state.info.mounted {
-            guard let reason: String = reason(digest, state, lost) else { continue }
+        let suspects: Set<Digest> = table.states.unserved.union(space.tooLarge.keys)
+            .union(lost.keys.flatMap(table.states.images(with:)))
+        for digest in suspects.sorted() {
+            guard let state: ImageTable.State = table.states[digest], state.info.mounted,
+                let reason: String = reason(digest, state, lost)
+            else { continue }
             let known: String? = try? await parts.catalogue.image(digest)?.references.first
             let name: String = known ?? state.repository.map { "\($0.name)@\(digest)" } ?? "\(digest)"
             found.append(StrandedImage(manifest: digest, name: name, reason: reason))

@@ -18,8 +18,10 @@ struct ScrubPlace: Codable, Equatable, Sendable {
     /// checked with the first of them.
     func target(in images: [GateProtocol.ImageInfo]) -> Target? {
         var seen: Set<UInt32> = []
-        for info in images.sorted(by: { $0.manifest.hex < $1.manifest.hex }) {
+        let start: Digest? = Digest(hex: image)
+        for info in images.sorted(by: { $0.manifest < $1.manifest }) {
             for (number, blob) in info.blobs.enumerated() where seen.insert(blob.handle).inserted {
+                if let start, info.manifest < start { continue }
                 let own = ScrubPlace(image: info.manifest.hex, blob: number, chunk: 0)
                 if (own.image, own.blob) < (image, self.blob) { continue }
                 let first = (own.image, own.blob) == (image, self.blob) ? chunk : 0

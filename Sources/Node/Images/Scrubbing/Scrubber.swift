@@ -47,6 +47,8 @@ package actor Scrubber {
     private var saved = ContinuousClock.now
     /// Images of the gate, and the connection that named them. Nil when the gate must be asked again.
     private var known: (connection: UInt64, images: [GateProtocol.ImageInfo])?
+    /// The time before which the list is not requested again for a new image. A long list costs more.
+    private var knownUntil: ContinuousClock.Instant = .now
 
     package init(_ settings: AgentSettings.Scrub, file: String, _ parts: ImageDependencies, images: GateSync) {
         (self.settings, self.file, self.parts, self.images) = (settings, file, parts, images)
@@ -82,10 +84,13 @@ package actor Scrubber {
         }
         do throws(AgentError) {
             guard try await parts.gate.counters()[.blockedReaders] ?? 0 == 0 else { return Self.readersPause }
-            if known?.connection != connection { known = (connection, try await parts.gate.list()) }
+            if known?.connection != connection {
+                let images: [GateProtocol.ImageInfo] = try await parts.gate.list()
+                (known, knownUntil) = ((connection, images), .now + .milliseconds(50) * max(0, images.count - 16))
+            }
             guard let target = progress.place?.target(in: known?.images ?? []) else { return await endPass() }
             // With each new image the list is requested again, so that images added since are hashed too.
-            if target.place.chunk == 0, target.place.image != progress.place?.image { known = nil }
+            if target.place.chunk == 0, target.place.image != progress.place?.image, .now >= knownUntil { known = nil }
             let pause = try await check(target)
             if ContinuousClock.now - saved >= Self.savingInterval { await save() }
             return pause

@@ -16,6 +16,8 @@ package final class GateSync {
     private static let joinWidth = 32
     /// Limit of the delay before peers are joined while readers wait.
     nonisolated static let readersFirst = Duration.seconds(2)
+    /// The same before the images that no reader waits for are taken over.
+    private static let awaitedFirst: Duration = .milliseconds(500)
     private static let syncPatience = Duration.seconds(10)
 
     private let parts: ImageDependencies
@@ -30,6 +32,8 @@ package final class GateSync {
     /// The connection that `table` belongs to; 0 without one.
     private var connection: UInt64 = 0
     private(set) var isSynced: Bool = false
+    /// The number of images that are being taken over for waiting readers.
+    private var takingAwaited: Int = 0
     /// The time when the gate was last connected, or when this value was made.
     private var gateSeen: ContinuousClock.Instant = .now
 
@@ -56,16 +60,19 @@ package final class GateSync {
             for info in images where table.states[info.manifest] == nil {
                 table.states[info.manifest] = ImageTable.State(info: info)
             }
-            let (records, gone) = await reconcile(images)
-            await recorder.tellLayerSources()
+            table.isComplete = true
+            // Until all images are taken over, the one that serves a reader may not be the one whose repository works.
+            parts.pipeline.post(.describing(true))
+            // These may have to fetch, so nothing waits for them without a limit.
+            for handle in await parts.pipeline.awaitedHandles() { Task { await self.takeImage(withHandle: handle) } }
+            let gone: [Digest] = await reconcile(images)
             Task { await self.evictor.kept.tell() }
             isSynced = true
             parts.logger.info(
                 "synchronized with chunkgate",
                 metadata: ["images": "\(images.count)", "mounted": "\(images.count { $0.mounted })"])
             Task {
-                await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, records)
-                await self.removeRecords(of: gone)
+                await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, gone: gone, connection)
             }
         } catch {
             parts.logger.error("cannot synchronize with chunkgate", metadata: ["error": "\(error)"])
@@ -74,49 +81,61 @@ package final class GateSync {
     }
 
     /// Makes the catalogue agree with the gate: where they differ, the gate's residency map is right. Returns the
-    /// images that the catalogue had, and those that the gate no longer has.
-    private func reconcile(_ images: [GateProtocol.ImageInfo]) async -> (
-        records: [Digest: CatalogueImage], gone: [CatalogueImage]
-    ) {
-        var records: [Digest: CatalogueImage] = [:]
-        var gone: [CatalogueImage] = []
-        await recorder.attempt { catalogue in
-            let known = try await catalogue.images()
-            for image in known { records[image.manifest] = image }
-            let inGate = Set(images.map(\.manifest))
-            gone = known.filter { !inGate.contains($0.manifest) && isUnused($0.manifest) }
-            parts.pipeline.post(.detach(table.alone(gone.flatMap(\.blobs).map(\.key))))
-            // A catalogue that was rebuilt has no blobs.
-            for info in images where records[info.manifest].map({ $0.blobs.isEmpty && !info.blobs.isEmpty }) ?? true {
-                await recorder.relearn(info, records.removeValue(forKey: info.manifest), resolver.loader)
-            }
+    /// images that the gate no longer has.
+    private func reconcile(_ images: [GateProtocol.ImageInfo]) async -> [Digest] {
+        guard let known: [Digest: Bool] = await recorder.attempt({ try await $0.manifests() }) else { return [] }
+        // A catalogue that was rebuilt has no blobs.
+        for info in images where known[info.manifest].map({ !$0 && !info.blobs.isEmpty }) ?? true {
+            let kept: CatalogueImage? = await recorder.attempt { try await $0.image(info.manifest) } ?? nil
+            await recorder.relearn(info, kept, resolver.loader)
         }
-        return (records, gone)
+        return known.keys.filter { table.states[$0] == nil }
     }
 
-    /// Forgets images that were removed while this process was away.
-    private func removeRecords(of gone: [CatalogueImage]) async {
+    /// Forgets images that were removed while this process or the gate was away.
+    private func forget(_ gone: [Digest], _ connection: UInt64) async {
         for image in gone {
-            await locks.exclusively(image.manifest) {
-                guard table.states[image.manifest] == nil, isSynced else { return }
-                await evictor.removeRecords(of: image.manifest, alone: table.alone(image.blobs.map(\.key)))
+            await locks.exclusively(image) {
+                if table.states[image] == nil, isSynced, self.connection == connection { await evictor.forget(image) }
             }
         }
     }
 
-    private func isUnused(_ image: Digest) -> Bool { table.states[image] == nil && !locks.isBusy(image) }
+    /// Takes over an image with a blob that readers wait for, ahead of its turn. One image is enough to fetch the blob.
+    package func takeImage(withHandle handle: UInt32) async {
+        func isOpen(_ digest: Digest) -> Bool {
+            table.states[digest].map { $0.keys.isEmpty && $0.info.mounted && !$0.isUnserved } ?? false
+        }
+        guard let gate = parts.gate.current, gate.number == connection,
+            let digest: Digest = table.states.images(withHandle: handle).first(where: isOpen),
+            let info: GateProtocol.ImageInfo = table.states[digest]?.info
+        else { return }
+        takingAwaited += 1
+        defer { takingAwaited -= 1 }
+        // Without a record, the image has its turn after `reconcile`.
+        guard let record: CatalogueImage = try? await parts.catalogue.image(digest), !record.origins.isEmpty else {
+            return
+        }
+        await locks.exclusively(digest) { await take(GateClient.Opened(info: info, connection: gate), record) }
+    }
 
-    /// Takes over images that are mounted and incomplete first, since their readers may be waiting. Joins peers once
-    /// all images can be read.
-    private func takeAll(_ images: [GateClient.Opened], _ records: [Digest: CatalogueImage]) async {
+    /// Takes over images that are mounted and incomplete first, since readers may come to them. Joins peers once all
+    /// images can be read.
+    private func takeAll(_ images: [GateClient.Opened], gone: [Digest], _ connection: UInt64) async {
+        let start = ContinuousClock.now
+        // The work for a few images is done before a reader could notice it.
+        if images.count > Self.takeWidth { await letReadersGoFirst(for: Self.awaitedFirst) }
         func rank(_ info: GateProtocol.ImageInfo) -> Int { Self.isNeeded(info) ? 0 : info.mounted ? 1 : 2 }
         let sorted = images.sorted { (rank($0.info), $0.info.manifest) < (rank($1.info), $1.info.manifest) }
-        let start = ContinuousClock.now
-        await forEach(sorted, width: Self.takeWidth) { await self.take($0, records[$0.info.manifest]) }
+        await forEach(sorted, width: Self.takeWidth) { await self.take($0) }
+        parts.pipeline.post(.describing(false))
         parts.logger.info(
             "images can be read", metadata: ["images": "\(images.count)", "after": "\(ContinuousClock.now - start)"])
+        // Only now is it known which of their blobs other images have.
+        await forget(gone, connection)
+        Task { await table.readListings(parts) }
         guard let cluster = parts.cluster else { return }
-        await letReadersGoFirst()
+        await letReadersGoFirst(for: Self.readersFirst)
         await forEach(sorted, width: Self.joinWidth) { await self.shareNow($0) }
         // The pipeline answers in order, so it has then attached all shared blobs.
         _ = await parts.pipeline.hasWaitingReaders()
@@ -126,12 +145,13 @@ package final class GateSync {
     /// Joining the peers of an image takes about as much processor time as fetching a chunk, so readers that have
     /// waited for this process come first. The delay is short, since peers may have chunks that a registry does not
     /// give.
-    private func letReadersGoFirst() async {
-        let end = ContinuousClock.now + Self.readersFirst
+    private func letReadersGoFirst(for limit: Duration) async {
+        let end = ContinuousClock.now + limit
         while ContinuousClock.now < end {
+            let isTaking: Bool = takingAwaited > 0
             let snapshot = await parts.pipeline.snapshot()
-            await recorder.noteUses(of: table.images(with: snapshot.used))
-            guard snapshot.pendingDemand > 0 else { return }
+            await recorder.noteUses(of: table.images(using: snapshot.used))
+            guard isTaking || takingAwaited > 0 || snapshot.pendingDemand > 0 else { return }
             // This task is never cancelled.
             try? await Task.sleep(for: .milliseconds(50))
         }
@@ -176,20 +196,25 @@ package final class GateSync {
 
     private func dropStates() {
         for digest in table.states.keys { hydrator.stop(digest) }
-        table.states = [:]
+        (table.states, table.isComplete) = (ImageStates(), false)
     }
 
     /// Takes over one image of the gate. If it is mounted and incomplete, this finds out how to fetch its chunks.
-    /// Otherwise the image is only a place to copy chunks from. `record` is the catalogue's record of it.
-    private func take(_ image: GateClient.Opened, _ record: CatalogueImage?) async {
+    /// Otherwise the image is only a place to copy chunks from. `record` is its record, if the caller has it.
+    private func take(_ image: GateClient.Opened, _ record: CatalogueImage? = nil) async {
         let info = image.info
-        guard connection == image.connection.number, table.states[info.manifest]?.keys.isEmpty == true else { return }
+        guard connection == image.connection.number, let state: ImageTable.State = table.states[info.manifest],
+            state.keys.isEmpty, !state.isUnserved, state.repository == nil
+        else { return }
         let isNeeded = Self.isNeeded(info)
         do {
             let manifest = try await resolver.storedManifest(info.manifest, record)
-            if isNeeded { opener.describe(try await opener.kinds.of(manifest).blobs(isNew: false), isMounted: true) }
+            let blobs: [BlobParts] = isNeeded ? try await opener.kinds.of(manifest).blobs(isNew: false) : []
+            opener.describe(blobs, isMounted: true)
             try await opener.adopt(image, manifest.keys, isDescribed: isNeeded)
-            table.states[info.manifest]?.repository = manifest.reference
+            // An image with the same blobs may have been removed meanwhile.
+            opener.describe(blobs, isMounted: true)
+            opener.noteOrigin(of: manifest)
             hydrator.start(info.manifest)
         } catch {
             // If the gate was replaced, the next connection brings the image again.
@@ -229,10 +254,11 @@ package final class GateSync {
         if table.states[image.info.manifest]?.keys.isEmpty == true {
             table.states[image.info.manifest]?.isUnserved = true
         }
-        let others = table.states.values.filter { !$0.isUnserved && (!$0.keys.isEmpty || Self.isNeeded($0.info)) }
-        let served = Set(others.flatMap { $0.info.blobs.map(\.handle) })
+        func serves(_ other: Digest) -> Bool {
+            table.states[other].map { !$0.isUnserved && (!$0.keys.isEmpty || Self.isNeeded($0.info)) } ?? false
+        }
         var info = image.info
-        info.blobs.removeAll { served.contains($0.handle) }
+        info.blobs.removeAll { table.states.images(withHandle: $0.handle).contains(where: serves) }
         let keys = info.blobs.map { BlobKey(blob: $0.digest, index: info.manifest) }
         let rest = GateClient.Opened(info: info, connection: image.connection)
         guard (try? await opener.adopt(rest, keys, isDescribed: false)) != nil else { return }
@@ -259,15 +285,16 @@ package final class GateSync {
 
     /// The repositories of all images on this node. Nil while that is unknown, as for `incompleteRepositories`.
     package func allRepositories() async -> Set<String>? {
-        guard isSynced, locks.neededLayers.isEmpty, let images = try? await parts.catalogue.images() else { return nil }
-        return Set(images.flatMap(\.origins).map(\.repository) + table.states.values.compactMap { $0.repository?.name })
+        guard isSynced, locks.neededLayers.isEmpty, let recorded = try? await parts.catalogue.repositories() else {
+            return nil
+        }
+        return recorded.union(table.states.values.compactMap { $0.repository?.name })
     }
 
     // MARK: - Reopening
 
     func retryUnserved() async {
-        for (digest, state) in table.states.sorted(by: { $0.key < $1.key }) where state.isUnserved && state.info.mounted
-        {
+        for digest in table.states.unserved.sorted() where table.isMounted(digest) {
             guard !locks.isBusy(digest), let manifest = try? await resolver.storedManifest(digest) else { continue }
             _ = try? await opener.reopen(manifest)
         }
@@ -276,16 +303,27 @@ package final class GateSync {
     /// Finds out how to fetch a blob again after a reader missed a chunk of it. The blob was complete when this node
     /// got in step with the gate, so this was not looked up then. The disk has lost data since.
     package func findDescription(of key: BlobKey) async {
-        for (digest, state) in table.states where !state.isDescribed && state.keys.contains(key) {
-            do { try await opener.reopen(try await resolver.storedManifest(digest)) } catch {
+        parts.pipeline.post(.describing(true))
+        defer { parts.pipeline.post(.describing(false)) }
+        // One image of each repository is enough.
+        var described: Set<String?> = []
+        var hasFailed: Bool = false
+        for digest in table.states.images(with: key).sorted() {
+            guard let state = table.states[digest], !state.isDescribed, !described.contains(state.repository?.name)
+            else { continue }
+            do {
+                try await opener.reopen(try await resolver.storedManifest(digest))
+                described.insert(state.repository?.name)
+            } catch {
                 if await hasChanged(state.info) { continue }
                 parts.logger.error(
                     "a damaged image cannot be fetched again",
                     metadata: ["manifest": "\(digest)", "error": "\(error)"])
                 table.states[digest]?.isUnserved = true
-                parts.pipeline.post(.refuse([key]))
+                hasFailed = true
             }
         }
+        if hasFailed, described.isEmpty { parts.pipeline.post(.refuse([key])) }
     }
 
     /// Fetches damaged chunks again. Returns those that are repaired.

@@ -13,8 +13,6 @@ import Telemetry
 @ImageActor
 package final class ImageRecorder {
     private let parts: ImageDependencies
-    /// Whether the pipeline has the catalogue's present list of layer sources.
-    private var areLayerSourcesTold: Bool = false
 
     nonisolated init(_ parts: ImageDependencies) { self.parts = parts }
 
@@ -79,14 +77,17 @@ package final class ImageRecorder {
             try await catalogue.record(image)
             // The digest of a model's file is no secret, so other images must not reach its repository by it.
             let layers: [Digest] = blobs.filter { !$0.isFile }.map(\.description.storedDigest)
-            for origin in manifest.origins where origin.provenAt > 0 {
+            for origin in manifest.origins.reversed() where origin.provenAt > 0 {
                 await addSource(origin.reference.name, of: layers)
             }
             let known = try await catalogue.image(manifest.digest) ?? image
             let note = ContentStore.ImageNote(repository: known.repository, references: known.references)
             let content = parts.content
             if await parts.disk.run({ content.note(manifest.digest) }) != note {
-                try await parts.disk.run { () throws(SystemError) in try content.write(note, manifest.digest) }
+                try await parts.disk.run { () throws(SystemError) in
+                    try content.restoreDocuments(of: manifest)
+                    try content.write(note, manifest.digest)
+                }
             }
         }
     }
@@ -94,14 +95,8 @@ package final class ImageRecorder {
     /// Notes a repository that has these layers. Other images with them fall back on it.
     package func addSource(_ repository: String, of layers: [Digest]) async {
         await attempt { try await $0.addSource(repository, of: layers) }
-        areLayerSourcesTold = false
-    }
-
-    func tellLayerSources() async {
-        guard !areLayerSourcesTold else { return }
-        areLayerSourcesTold = true
-        guard let sources: [Digest: [String]] = await attempt({ try await $0.layerSources() }) else { return }
-        parts.pipeline.post(.layerSources(sources.mapValues { $0.compactMap { try? Reference($0) } }))
+        guard let reference: Reference = try? Reference(repository) else { return }
+        parts.pipeline.post(.layerSources(Dictionary(layers.map { ($0, [reference]) }) { first, _ in first }))
     }
 
     /// The chunks of a model's file have no digests of their own, so no other blob can use them.

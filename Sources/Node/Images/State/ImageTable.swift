@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import Concurrency
 import OCISpec
 
 /// The images that the gate has, as far as the agent knows.
@@ -18,21 +19,28 @@ package final class ImageTable {
         var isUnserved: Bool = false
         /// The best of its repositories; nil until its manifest has been read.
         var repository: Reference?
+        /// Whether it is known to be shared with every node of the cluster.
+        var isPublic: Bool = false
+
+        var hasPrivateReaders: Bool { info.mounted && !isPublic }
 
         init(info: GateProtocol.ImageInfo, keys: [BlobKey] = [], isDescribed: Bool = false) {
             (self.info, self.keys, self.isDescribed, names) = (info, keys, isDescribed, info.blobs.map(\.digest))
         }
     }
 
-    var states: [Digest: State] = [:]
+    /// A read of a blob with more images than this says nothing about which of them is in use.
+    static let maxImagesPerRead: Int = 16
+
+    var states: ImageStates = ImageStates()
+    /// Whether it has all images of the gate.
+    var isComplete: Bool = false
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
 
     /// Those of these blobs that no image has, except maybe the one with this digest.
     func alone(_ keys: [BlobKey], but digest: Digest? = nil) -> [BlobKey] {
-        var unused = Set(keys)
-        for (other, state) in states where other != digest { unused.subtract(state.keys) }
-        return keys.filter(unused.contains)
+        keys.filter { states.images(with: $0).allSatisfy { $0 == digest } }
     }
 
     /// The blobs of these images, each once.
@@ -41,9 +49,18 @@ package final class ImageTable {
         return images.flatMap { states[$0]?.keys ?? [] }.filter { seen.insert($0).inserted }
     }
 
-    /// The images that have any of these blobs.
-    func images(with blobs: [BlobKey]) -> [Digest] {
-        let wanted = Set(blobs)
-        return states.filter { $0.value.keys.contains(where: wanted.contains) }.map(\.key)
+    /// The images that count as used when these blobs are read.
+    func images(using blobs: [BlobKey]) -> [Digest] {
+        Array(Set(blobs.lazy.map(states.images(with:)).filter { $0.count <= Self.maxImagesPerRead }.joined()))
+    }
+
+    /// Reads the listings that are missing. Each is read once, when the first caller needs it.
+    func readListings(_ parts: ImageDependencies) async {
+        for image in Array(states.unlisted) where states.unlisted.contains(image) {
+            let listing: ManifestListing? = await parts.disk.run { [content = parts.content] in
+                content.listing(of: image)
+            }
+            states.note(listing, of: image)
+        }
     }
 }

@@ -1,0 +1,46 @@
+import ChunkModel
+import Integrity
+import OCISpec
+
+/// What the documents of an image name, and other images may name too.
+struct ManifestListing: Sendable {
+    enum Item: Hashable, Sendable {
+        case config(Digest)
+        case seekTable(Digest)
+        /// The places of a layer.
+        case places(LayerPair)
+        /// The image has shown that it may use this content, or this chain of layers.
+        case access(LayerPair)
+        case chain(Digest)
+    }
+
+    /// The items that stand for files in the content store.
+    private(set) var files: [Item] = []
+    private var layers: [(pair: LayerPair, chain: Digest?)] = []
+
+    init(_ image: ChunkdImage) {
+        files = image.blobs.compactMap(\.seekTable).map(Item.seekTable)
+        layers = image.blobs.map { ($0.pair, nil) }
+    }
+
+    /// - Parameter image: nil if the config is missing.
+    init(config: Digest, _ image: OrdinaryImage?) {
+        files = [.config(config)]
+        guard let image else { return }
+        files += image.layers.map { .places($0.pair) }
+        let chains: [Digest] = ChainID.all(of: image.layers.map(\.archive))
+        layers = zip(image.layers, chains).map { ($0.pair, image.files == nil ? $1 : nil) }
+    }
+
+    var pairs: [LayerPair] { layers.map(\.pair) }
+
+    /// All items of the image in this state. Access to the layers above those that the gate has was never checked.
+    func items(_ state: ImageTable.State) -> [Item] {
+        var checked: ArraySlice<(pair: LayerPair, chain: Digest?)> = layers[...]
+        if state.info.isPartial {
+            let top: Int? = state.names.last.flatMap { name in layers.firstIndex { $0.pair.content == name } }
+            checked = layers.prefix(top.map { $0 + 1 } ?? 0)
+        }
+        return files + checked.map { .access($0.pair) } + checked.compactMap(\.chain).map(Item.chain)
+    }
+}

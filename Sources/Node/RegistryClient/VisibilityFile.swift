@@ -1,0 +1,116 @@
+import FoundationEssentials
+import Glibc
+import LinuxSystem
+import Synchronization
+
+/// The records of `ImageVisibility`, in memory and on disk: docs/internals/formats/mirror.md. Thread-safe.
+///
+/// Every pull adds a record, so new ones go to a journal, and the whole file is rewritten only when it lacks an eighth.
+/// The files are read at the first use, as for `StateFile`.
+final class VisibilityFile: Sendable {
+    private struct Record: Codable {
+        var verdict: ImageVisibility.Verdict
+        /// Unix time in seconds.
+        var notedAt: Double
+    }
+
+    private typealias Records = [String: Record]
+
+    /// Limit of records. The oldest is dropped, and the registry is asked again if it is needed.
+    static let maxRecords: Int = 2048
+    private static let maxBytes: Int = 16 << 20
+
+    private let directory: String
+    private var path: String { directory + "/visibility.json" }
+    private var journalPath: String { directory + "/visibility.log" }
+    private let records: Mutex<Records?> = Mutex(nil)
+    /// The lines in the journal. The lock is held during I/O, and only on threads of their own.
+    private let journalLines: Mutex<Int> = Mutex(0)
+    private let failure: Mutex<String?> = Mutex(nil)
+
+    init(directory: String) { self.directory = directory }
+
+    /// The reason why the files are out of date; nil when they are current.
+    var problem: String? { failure.withLock { $0 } }
+
+    func verdict(on key: String) async -> ImageVisibility.Verdict? {
+        await loadIfNeeded()
+        return records.withLock { $0?[key]?.verdict }
+    }
+
+    /// Returns when the verdict is on disk. `untested` never replaces another. A failed write is repeated at the next call.
+    func note(_ verdict: ImageVisibility.Verdict, on key: String) async {
+        await loadIfNeeded()
+        let new: Record? = records.withLock { records in
+            if let old = records?[key], old.verdict == verdict || verdict == .untested { return nil }
+            // The later of two records counts, also after the clock was set back.
+            let record = Record(verdict: verdict, notedAt: max(WallClock.seconds, records?[key]?.notedAt.nextUp ?? 0))
+            if records?[key] == nil, records?.count ?? 0 >= Self.maxRecords,
+                let oldest: String = records?.min(by: { $0.value.notedAt < $1.value.notedAt })?.key
+            {
+                records?[oldest] = nil
+            }
+            records?[key] = record
+            return record
+        }
+        if new != nil || problem != nil { await onOwnThread { self.save(new.map { [key: $0] }) } }
+    }
+
+    /// Moves the journal into the file.
+    func compact() async {
+        guard records.withLock({ $0 != nil }) else { return }
+        await onOwnThread { self.save(nil) }
+    }
+
+    private func loadIfNeeded() async { if records.withLock({ $0 == nil }) { await onOwnThread { self.load() } } }
+
+    /// A missing or damaged file, and a torn line, count as empty.
+    private func load() {
+        func contents(_ path: String) -> [UInt8] {
+            (try? File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxBytes)) ?? []
+        }
+        journalLines.withLock { count in
+            guard records.withLock({ $0 == nil }) else { return }
+            // A write that was interrupted leaves this file behind.
+            unlink(path + ".new")
+            let lines: [ArraySlice<UInt8>] = contents(journalPath).split(separator: UInt8(ascii: "\n"))
+            var all: Records = [:]
+            for bytes in [contents(path)[...]] + lines {
+                guard let found = try? JSONDecoder().decode(Records.self, from: Data(bytes)) else { continue }
+                all.merge(found) { $1.notedAt > $0.notedAt ? $1 : $0 }
+            }
+            if all.count > Self.maxRecords {
+                let oldestFirst: [(key: String, value: Record)] = all.sorted { $0.value.notedAt < $1.value.notedAt }
+                for (key, _) in oldestFirst.dropLast(Self.maxRecords) { all[key] = nil }
+            }
+            count = lines.count
+            records.withLock { [all] in $0 = all }
+        }
+    }
+
+    private func save(_ new: Records?) {
+        journalLines.withLock { count in
+            do {
+                if let new, problem == nil, count < records.withLock({ $0?.count ?? 0 }) / 8 {
+                    let file: File = try File(path: journalPath, flags: O_WRONLY | O_CREAT | O_NOFOLLOW)
+                    // The line end comes first, since the line before may be torn.
+                    try file.writeAll([UInt8(ascii: "\n")] + Array(try JSONEncoder().encode(new)), at: try file.size())
+                    try file.dataSync()
+                    if count == 0 { try syncDirectory() }
+                    count += 1
+                } else if new != nil || count > 0 || problem != nil {
+                    let all: Records = records.withLock { $0 ?? [:] }
+                    try Directory.replaceFile(path, Array(try JSONEncoder().encode(all)), mode: 0o600)
+                    try syncDirectory()
+                    unlink(journalPath)
+                    count = 0
+                }
+                failure.withLock { $0 = nil }
+            } catch {
+                failure.withLock { $0 = "\(path) cannot be written: \(error)" }
+            }
+        }
+    }
+
+    private func syncDirectory() throws { try File(path: directory, flags: O_RDONLY | O_DIRECTORY).sync() }
+}
