@@ -57,8 +57,7 @@ package struct Evictor {
         var removed: [GarbageItem] = []
         var busy: [Digest] = []
         let candidates: [GateProtocol.ImageInfo] = collection.candidates(
-            // Only containerd removes the images that are here for its snapshots alone.
-            among: images.filter { !$0.isPartial }, records: byDigest, held: preheat.images.union(locks.held.keys),
+            among: images, records: byDigest, held: preheat.images.union(locks.held.keys),
             dryRun: dryRun,
             now: WallClock.seconds)
         for info in candidates {

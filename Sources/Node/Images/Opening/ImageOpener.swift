@@ -66,6 +66,17 @@ package struct ImageOpener {
         return (whole, try await open(whole, name: nil, mount: false))
     }
 
+    /// Serves what the gate has of an image now, if anything. It never pulls: containerd may be removing the image's
+    /// layers one by one. The caller holds the image's lock.
+    func serve(_ opened: GateClient.Opened) async throws {
+        let stored: ImageManifest = try await resolver.storedManifest(opened.info.manifest)
+        if opened.info.isPartial {
+            _ = try await follow(opened, stored)
+        } else {
+            _ = try await openNow(stored.scoped(to: nil), name: nil, mount: false)
+        }
+    }
+
     /// Makes an image independent of containerd's snapshots, which may take layers that containerd has unpacked.
     package func makeWhole(_ digest: Digest) async throws {
         guard table.states[digest]?.info.isPartial == true else { return }
@@ -77,6 +88,8 @@ package struct ImageOpener {
         _ opened: GateClient.Opened, _ stored: ImageManifest
     ) async throws -> (ImageManifest, GateProtocol.ImageInfo) {
         let manifest: ImageManifest = stored.scoped(to: opened.info)
+        // A layer whose index could not be read must not be dropped, since it may have readers.
+        try Self.require(manifest.keys, in: opened.info)
         evictor.forgetBlobs(of: manifest.digest, but: manifest.keys)
         await peers.join(manifest, isMounting: false)
         let blobs: [BlobParts] = try await prepare(manifest, mount: true, isNew: false)
@@ -248,15 +261,19 @@ package struct ImageOpener {
         await replayer.learner.announce(manifest)
     }
 
+    private static func require(_ keys: [BlobKey], in info: GateProtocol.ImageInfo) throws(AgentError) {
+        guard info.blobs.map(\.digest) == keys.map(\.blob) else {
+            throw AgentError(.gateProtocol, "chunkgate reports unexpected blobs for \(info.manifest): try again")
+        }
+    }
+
     /// Takes over the gate's data on an image: handles and residency go to the pipeline. Throws `gateAway` when the
     /// gate has been replaced since it sent them.
     func adopt(
         _ opened: GateClient.Opened, _ keys: [BlobKey], isDescribed: Bool
     ) async throws(AgentError) {
         let info = opened.info
-        guard info.blobs.map(\.digest) == keys.map(\.blob) else {
-            throw AgentError(.gateProtocol, "chunkgate reports unexpected blobs for \(info.manifest): try again")
-        }
+        try Self.require(keys, in: info)
         var attachments: [BlobAttachment] = []
         for (blob, key) in zip(info.blobs, keys) {
             let size = (Int(blob.chunkCount) + 7) / 8

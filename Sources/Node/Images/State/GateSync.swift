@@ -341,15 +341,14 @@ package final class GateSync {
         guard (try? await waitUntilSynced()) != nil, self.connection == connection else { return }
         var info: GateProtocol.ImageInfo = notice
         do {
-            guard let current = try await locks.exclusively(digest, { try await findOrForget(digest) }) else { return }
-            info = current
+            let isHere: Bool = try await locks.exclusively(digest) {
+                guard let found: GateClient.Opened = try await findOrForget(digest) else { return false }
+                info = found.info
+                if info.mounted { try await serveMounted(found) }
+                return true
+            }
+            guard isHere else { return }
             if info.mounted {
-                let state: ImageTable.State? = table.states[digest]
-                table.states[digest]?.info.mounted = true
-                let isCurrent: Bool =
-                    info.isPartial && state?.info.isPartial == true && state?.isDescribed == true
-                    && state?.names == info.blobs.map(\.digest)
-                if !isCurrent { try await opener.reopen(try await resolver.storedManifest(digest)) }
                 hydrator.hasten(digest)
             } else {
                 evictor.noteUnmounted(digest)
@@ -364,8 +363,19 @@ package final class GateSync {
         }
     }
 
-    private func findOrForget(_ digest: Digest) async throws -> GateProtocol.ImageInfo? {
-        if let found: GateClient.Opened = try await parts.gate.find(digest) { return found.info }
+    private func serveMounted(_ opened: GateClient.Opened) async throws {
+        let (info, state): (GateProtocol.ImageInfo, ImageTable.State?) = (
+            opened.info, table.states[opened.info.manifest]
+        )
+        table.states[info.manifest]?.info.mounted = true
+        let isCurrent: Bool =
+            info.isPartial && state?.info.isPartial == true && state?.isDescribed == true
+            && state?.names == info.blobs.map(\.digest)
+        if !isCurrent { try await opener.serve(opened) }
+    }
+
+    private func findOrForget(_ digest: Digest) async throws -> GateClient.Opened? {
+        if let found: GateClient.Opened = try await parts.gate.find(digest) { return found }
         if table.states[digest] != nil { await evictor.noteReleased(digest) }
         return nil
     }
