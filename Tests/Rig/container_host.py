@@ -65,8 +65,8 @@ class Host:
         self.containerd.derive(self.sockets / "snapshotter.sock", self.state)
 
     def __enter__(self) -> "Host":
-        self.start(*DAEMONS)
-        self.containerd.start()
+        self.power_on()
+        self.containerd.pull(self.containerd.pause)
         return self
 
     def __exit__(self, failure: object, *_: object) -> None:

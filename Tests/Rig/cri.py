@@ -286,6 +286,7 @@ class Containerd:
 
     def __enter__(self) -> "Containerd":
         self.start()
+        self.pull(self.pause)
         return self
 
     def __exit__(self, *_: object) -> None:
