@@ -55,6 +55,20 @@ import Testing
         #expect(try Directory.names(rig.path + "/blobs") == [digests[0].hex] && cache.bytes == 1024)
     }
 
+    @Test("configs do not pile up below the quota") func smallBlobs() throws {
+        let rig = try Rig()
+        let large: Digest = try Self.put(Self.bytes(0, 100_000), in: try rig.open(quota: 1 << 30))
+        for number in 1...2000 {
+            let bytes: [UInt8] = Self.bytes(UInt64(number), 16)
+            try File(path: "\(rig.path)/blobs/\(SHA256.hash(bytes).hex)", flags: O_WRONLY | O_CREAT).writeAll(
+                bytes, at: 0)
+        }
+        let cache = try rig.open(quota: 1 << 30)
+        let count: Int = try Directory.names(rig.path + "/blobs").count
+        #expect(count <= BlobCache.maxSmallBlobs && cache.has(large, size: 100_000))
+        #expect(cache.bytes == 100_000 + UInt64(count - 1) * 16)
+    }
+
     @Test("what was written is found again, also by the next process; a draft is not")
     func keeps() throws {
         let rig = try Rig()

@@ -215,7 +215,8 @@ package final class AgentRuntime: Sendable {
             onShortage: onShortage)
         await metricsEndpoint?.run(gate: gate, obstacle: { [startup] in startup.obstacle }, onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
-        await mirror?.run(onShortage: onShortage)
+        // Readers may be waiting for the gate's connection.
+        await mirror?.run(waitsForImages: false, onShortage: onShortage)
         try gate.start()
         logger.info(
             "ready",

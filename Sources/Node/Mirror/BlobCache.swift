@@ -36,6 +36,9 @@ package final class BlobCache: Sendable {
 
     /// Bytes left free on the file system, for the other files of chunkd.
     package static let leastFree: UInt64 = 512 << 20
+    /// Limit of small blobs. Every image leaves its config, and the quota alone would keep millions of them.
+    package static let maxSmallBlobs: Int = 1024
+    private static let smallSize: UInt64 = 64 << 10
     /// Limit of the age of the time of use on disk. It is not written at each use, because that changes the file's
     /// stamp.
     private static let touchMilliseconds = 3_600_000
@@ -260,6 +263,7 @@ package final class BlobCache: Sendable {
 
     /// Evicts the least recently used blobs that are not being sent, until `size` more bytes fit.
     private func evict(toFit size: UInt64) {
+        evictSmall()
         while true {
             let victim = state.withLock { state -> Digest? in
                 guard state.bytes + state.reserved + size > quota else { return nil }
@@ -270,6 +274,21 @@ package final class BlobCache: Sendable {
             guard let victim else { return }
             delete(victim)
         }
+    }
+
+    /// Evicts the least recently used eighth of the small blobs, once they are at their limit.
+    private func evictSmall() {
+        let victims: [Digest] = state.withLock { state in
+            guard state.entries.count >= Self.maxSmallBlobs else { return [] }
+            let small: [(digest: Digest, use: UInt64)] = state.entries.compactMap { digest, entry in
+                entry.size <= Self.smallSize && entry.leases == 0 ? (digest, entry.use) : nil
+            }
+            guard small.count >= Self.maxSmallBlobs else { return [] }
+            let oldest: [Digest] = small.sorted { $0.use < $1.use }.dropLast(Self.maxSmallBlobs / 8 * 7).map(\.digest)
+            for digest in oldest { state.bytes -= state.entries.removeValue(forKey: digest)?.size ?? 0 }
+            return oldest
+        }
+        for victim in victims { delete(victim) }
     }
 
     /// Evicts the least recently used blobs that have been unused for `age`, until `bytes` are freed. Returns the bytes

@@ -89,8 +89,11 @@ package final class MirrorEndpoint: Sendable {
     }
 
     /// Serves until `stop`. The cluster must be running.
-    package func run(onShortage: @escaping @Sendable () -> Void = {}) async {
-        await service.restore()
+    /// - Parameter waitsForImages: whether to return only once the images of an earlier process are shared again.
+    package func run(waitsForImages: Bool = true, onShortage: @escaping @Sendable () -> Void = {}) async {
+        let restoring: Task<Void, Never> = Task { [service] in await service.restore() }
+        service.restoring.withLock { $0 = restoring }
+        if waitsForImages { await restoring.value }
         await servedPort.open { [self] in
             let server = try await MirrorServer.start(
                 host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror,
@@ -111,6 +114,7 @@ package final class MirrorEndpoint: Sendable {
     var port: Int { server.withLock { $0?.port } ?? 0 }
 
     package func stop() async {
+        await service.restoring.withLock { $0 }?.value
         parts.cluster?.wholes.wholeSupplier.withLock { $0 = nil }
         servedPort.close()
         let server: HTTPServer? = server.withLock { $0.take() }

@@ -35,6 +35,8 @@ final class MirrorService: MirrorResponder {
     let downloads: MirrorDownloads = MirrorDownloads()
     /// Notes on manifests, for the container images that chunksnap asks for.
     let manifests = ManifestNotes()
+    /// Takes in the images of an earlier process. Requests wait for it.
+    let restoring: Mutex<Task<Void, Never>?> = Mutex(nil)
     /// Blobs that are being hashed.
     private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
     private let start = ContinuousClock.now
@@ -48,6 +50,7 @@ final class MirrorService: MirrorResponder {
     var now: Duration { ContinuousClock.now - start }
 
     func respond(to call: MirrorCall) async -> MirrorAnswer {
+        await restoring.withLock { $0 }?.value
         let request: MirrorRequest
         do throws(MirrorRefusal) {
             request = try MirrorRequest(method: call.method, target: call.target, registries: served.withLock { $0 })
