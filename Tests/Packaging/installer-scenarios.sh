@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts purges survives_kills_and_boots uses_node_image replaces_release embeds)
+scenarios=(refuses rolls_back adopts purges survives_kills_and_boots uses_node_image replaces_release restarts_gate embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -346,6 +346,30 @@ replaces_release() {
     restarts 0 "a rollback and an upgrade"
     rm "$root/usr/local/bin/ctr"
     cp "$work/unit" "$root/etc/systemd/system/containerd.service"
+    removes
+}
+
+gate_pid() { on systemctl show -P MainPID chunkgate; }
+# upgrade_old_gate SED_SCRIPT: installs a gate without CAP_SETUID, and with these further changes of its unit, and upgrades it.
+upgrade_old_gate() {
+    local unit=$repository/packaging/systemd/chunkgate.service program=$root/opt/chunkd/bin/chunkgate
+    sed "/CAP_SETUID/d; $1" "$unit" >"$root/usr/share/chunkd/chunkgate.service"
+    installs
+    old_gate=$(gate_pid)
+    cp "$unit" "$root/usr/share/chunkd/"
+    # One more byte makes it another release.
+    cp "$program" "$program.old" && echo >>"$program.old" && mv "$program.old" "$program"
+    installs
+}
+restarts_gate() {
+    upgrade_old_gate '/^FileDescriptorStoreMax/d; /^NotifyAccess/d'
+    said "cannot be restarted safely"
+    [ "$(gate_pid)" = "$old_gate" ] || fail "chunkgate was killed without a descriptor store"
+    removes
+    upgrade_old_gate ''
+    said "chunkgate was restarted"
+    (($(on sed -n 's/^CapBnd:./0x/p' "/proc/$(gate_pid)/status") & 0x80)) || fail "chunkgate lacks CAP_SETUID after the upgrade"
+    is_default || fail "containerd has lost chunkd"
     removes
 }
 
