@@ -50,5 +50,10 @@ def overlayfs() -> Iterator[Containerd]:
 
 
 def stored_files(directory: Path) -> list[Path]:
-    """Without those of the file systems that are mounted there."""
-    return list(map(Path, rig.run("find", directory, "-xdev", "-type", "f", "-print0").split("\0")[:-1]))
+    """Without those of the file systems that are mounted there. containerd may be removing some meanwhile."""
+    found: list[Path] = []
+    mounts = set(rig.mounts_beneath(str(directory)))
+    for folder, folders, names in os.walk(directory):
+        folders[:] = [name for name in folders if f"{folder}/{name}" not in mounts]
+        found += [path for name in names if not (path := Path(folder, name)).is_symlink() and path.is_file()]
+    return found
