@@ -82,11 +82,9 @@ READS = [
     Row("Complete image: stat and open one file, cached", "reads", "open", "microseconds", MICROSECONDS),
     Row("Incomplete image: random 4 KiB read from disk", "reads", "incomplete", "microseconds", MICROSECONDS),
 ]
-EIGHT_SERVICES = Row("Page cache, eight services on one base", "costs", "services", "all_bytes", MIB)
+EIGHT_SERVICES = Row("Page cache, eight services on one base", "page-cache", "complete fanotify", "bytes", MIB)
 FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
 COSTS = [
-    Row("Page cache, one service", "costs", "services", "one_bytes", MIB),
-    EIGHT_SERVICES,
     FROM_A_PEER,
     Row("Disk space for the image", "costs", "image", "disk_bytes", MIB),
     Row("Rebuilt layer: disk space", "costs", "rebuilt", "disk_bytes", MIB),
