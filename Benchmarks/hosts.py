@@ -13,7 +13,9 @@ from rig.container_host import Host, index
 from rig.cri import Containerd
 from rig.memory_registry import Image, Layer, MemoryRegistry, layers_of
 
-ENGINES = [os.environ["CHUNKD_ENGINE"]] if os.environ.get("CHUNKD_ENGINE") else ["fanotify", "fuse", "loop", "tree"]
+# As `chunkctl stat` names them.
+NAMES = {"fanotify": "fanotify", "fuse": "fuse", "loop": "fuse, with loop devices", "tree": "fuse, without EROFS"}
+ENGINES = [name for name in NAMES if os.environ.get("CHUNKD_ENGINE", "auto") in (name, "auto")]
 SLEEP = ["bash", "-c", "echo ready; exec sleep infinity"]
 DISK = Path(rig.WORK, "disk")
 
@@ -37,7 +39,7 @@ def above(base: Image, tag: str, content: bytes) -> Image:
 @contextlib.contextmanager
 def chunkd(engine: str) -> Iterator[Host]:
     with Host(DISK / engine, registry(), engine) as host:
-        if engine not in (chosen := host.request("/v1/stat")["reads"]["engine"]):
+        if (chosen := host.request("/v1/stat")["reads"]["engine"]) != NAMES[engine]:
             raise rig.Failed(f"expected {engine}, and chunkgate uses {chosen}")
         yield host
 
