@@ -68,6 +68,7 @@ struct Pulls {
     /// Removes the file system of a layer, which must be unused, and all that was here only for it.
     func remove(_ image: Digest, of chain: Digest?) throws(StoreError) {
         let listers: Set<Digest> = chain.map { chain in table { $0.manifests(listing: chain) } } ?? []
+        let archive: Digest? = try store.index.read { $0.parts[image]?.layers.last }
         var failure: StoreError?
         // A pull that is under way holds its snapshots, so these are over.
         end(listers) {
@@ -77,6 +78,23 @@ struct Pulls {
             if let chain { table { $0.remove(fileSystem: image, of: chain) } }
         }
         if let failure { throw failure }
+        if let archive, let chain { try discardImages(endingIn: archive, chain) }
+    }
+
+    /// Discards the whole images with exactly these layers, which no pull may name. Earlier releases made such images for
+    /// containers on the lower layers of another.
+    private func discardImages(endingIn archive: Digest, _ chain: Digest) throws(StoreError) {
+        guard table({ $0.fileSystems(of: chain).isEmpty }) else { return }
+        let images: [Digest] = try store.index.read { index in
+            (index.byLayer[archive] ?? []).filter { image in
+                guard let layers: [Digest] = index.parts[image]?.layers, layers.last == archive else { return false }
+                return ChainID.all(of: layers).last == chain
+            }
+        }
+        for image in images where table({ $0[image] == nil }) {
+            discard(image)
+            outbox.send(.image(reports.state(of: image)))
+        }
     }
 
     /// Ends the pulls that containerd has finished or abandoned.
