@@ -94,7 +94,9 @@ import Testing
                 try await node.settle()
                 #expect(node.startsPods && node.settings == nil, "after \(steps) steps")
                 (node.rejects, node.isSnapshotterBroken) = (false, false)
+                #expect(!node.said.contains { $0.contains("has started without") })
                 #expect(try await node.run() == .done && node.settings?.isDefault == true)
+                #expect(node.said.contains { $0.contains("has started without") })
                 guard wasInterrupted else {
                     #expect(steps > 5)
                     break

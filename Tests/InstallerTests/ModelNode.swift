@@ -99,6 +99,7 @@ final class ModelNode: Machine {
         (applied, adoptionFailure, health) = (nil, nil, .up)
         mustSettle = loaded[platform.dropIn]?.contains("Wants=\(Units.settler)") == true
         guard loaded[platform.dropIn] != nil else { return }
+        disk[Paths.confirmed] = nil
         guard disk[paths.program("containerd-config")] != nil else { return health = .broken }
         guard let settings = disk[paths.containerd].flatMap(ContainerdSettings.init),
             let derivation = try? Derivation(config, settings, canDrop: platform.embedded == nil)

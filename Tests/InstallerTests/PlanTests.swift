@@ -163,6 +163,21 @@ import Testing
         #expect(node.applied == nil && node.active[Units.driver] != nil && node.active[Units.gate] != nil)
     }
 
+    /// The settler gets its turn before the pod's next container.
+    @Test func theSettlerKeepsAStartThatThePodHasConfirmed() async throws {
+        let node = try ModelNode(.kubeadm)
+        node.change = { [unowned node] in node.isSnapshotterBroken = $0.runtime.applied != nil }
+        #expect(try await node.run() == .done && node.isSnapshotterBroken)
+        (node.change, node.isSnapshotterBroken) = ({ _ in }, false)
+        #expect(try await node.run() == .done && node.startsPods && node.restarts == 1)
+
+        // The next start is judged anew.
+        node.isSnapshotterBroken = true
+        node.startContainerd()
+        try await node.settle()
+        #expect(node.settings == nil && node.startsPods)
+    }
+
     @Test func aGateWithOtherDirectoriesIsReplacedOnlyWhenUnused() async throws {
         let node = try await installed()
         let command = ["/opt/chunkd/bin/chunkgate", "--state-dir", "/data/old"]

@@ -140,6 +140,10 @@ enum ContainerdSwitch {
             draft.leaveIncomplete(rejection)
             return false
         }
+        if runtime.applied == nil, draft.node.has(paths.wasDefault), !draft.node.has(paths.trial), settings.isDefault {
+            let journal = "journalctl -u \(runtime.platform.unit) -u \(Units.settler)"
+            draft.add(.say("containerd has started without chunkd's settings: \(journal) on the node may say why"))
+        }
         let trial = Trial(
             fingerprint: fingerprint, instance: runtime.instance, wanted: settings, previous: runtime.settings)
         draft.write(paths.trial, trial.text)
@@ -149,9 +153,18 @@ enum ContainerdSwitch {
         // Before the restart, so that no creation of a container fails after it.
         if runtime.settings?.isDefault == true, !settings.isDefault { draft.add(.forget) }
         draft.add(.restartContainerd(.trying(settings)))
-        if needsAdoption(settings, runtime) { draft.add(.adopt(isRequired: settings.isDefault)) }
+        confirm(settings, &draft)
         draft.remove(paths.trial)
         return true
+    }
+
+    /// Adopts the images after a start of containerd. Only the first installer to do so judges the start: the settler follows
+    /// the pod, and would restart containerd over a chunksnap that is slow for a moment.
+    static func confirm(_ settings: ContainerdSettings, isRepeated: Bool = false, _ draft: inout Draft) {
+        guard needsAdoption(settings, draft.runtime) else { return }
+        let isRequired = settings.isDefault && !isRepeated
+        draft.add(.adopt(isRequired: isRequired))
+        if isRequired { draft.add(.write(Paths.confirmed, text: "")) }
     }
 
     /// FNV-1a of all that decides whether containerd accepts the settings.

@@ -17,8 +17,8 @@ enum Recovery {
             return draft.leaveIncomplete(runtime.health == .silent ? "containerd does not answer" : nil)
         }
         if let failure = runtime.adoptionFailure { return draft.leaveIncomplete(failure) }
-        if let settings = runtime.settings, ContainerdSwitch.needsAdoption(settings, runtime) {
-            draft.add(.adopt(isRequired: settings.isDefault))
+        if let settings = runtime.settings {
+            ContainerdSwitch.confirm(settings, isRepeated: draft.node.has(Paths.confirmed), &draft)
         }
         ContainerdSwitch.forgetIfLost(&draft)
     }
@@ -34,9 +34,7 @@ enum Recovery {
         let isStaged =
             draft.node.has(runtime.platform.dropIn) && draft.node.files[paths.containerd] == trial.wanted.text
         if isUp, runtime.settings == trial.wanted, runtime.adoptionFailure == nil, !isRejected {
-            if ContainerdSwitch.needsAdoption(trial.wanted, runtime) {
-                draft.add(.adopt(isRequired: trial.wanted.isDefault))
-            }
+            ContainerdSwitch.confirm(trial.wanted, isRepeated: draft.node.has(Paths.confirmed), &draft)
         } else if isRejected || isStaged && !draft.isDue("systemd") {
             if !isRejected { draft.add(.recordRejection(fingerprint: trial.fingerprint)) }
             restore(trial.previous, &draft)

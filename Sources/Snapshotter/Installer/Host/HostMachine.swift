@@ -225,10 +225,10 @@ final class HostMachine: Machine {
     private func adopt(isRequired: Bool) async -> Continuation {
         let adoption = Adoption(client: client, files: files, from: "overlayfs", to: "chunkd")
         do {
-            if isRequired {
-                try await Snapshots(client: ContainerdClient(socket: files.local(runtime.address))).awaitAnswer()
+            let snapshots = Snapshots(client: ContainerdClient(socket: files.local(runtime.address)))
+            let failures = try await adoption.adoptAll(essential: essentialImages, log: log) {
+                if isRequired { try await snapshots.awaitAnswer() }
             }
-            let failures = try await adoption.adoptAll(essential: essentialImages, log: log)
             if let failure = failures.first(where: \.isEssential) { throw InstallError(failure.reason) }
             if let failure = failures.first {
                 log.sayOnce("\(failures.count) images were not adopted, trying again in a minute: \(failure.reason)")

@@ -101,7 +101,8 @@ final class RuntimeObserver {
             if !state.isAboutToStop, let main = state.pid {
                 if blank.platform.embedded == nil, main != pid { identify(&runtime, pid: main) }
                 if pid != nil || blank.platform.embedded != nil, let found = await ask(runtime),
-                    found.instance != former
+                    // After a restart meanwhile, the settings would be those of one process and the answer of another.
+                    found.instance != former, try Systemd(files).mainPID(of: unit) == main
                 {
                     return found
                 }

@@ -14,7 +14,8 @@ struct Adoption: Sendable {
     static let prefix = "chunkd-adopt"
     /// Images at a time. Each mostly waits for containerd's and chunksnap's databases.
     private static let width = 8
-    /// A pass fails for an image that is removed or unpacked at the same time. The next one lists the images again.
+    /// A pass fails for an image that is removed or unpacked at the same time, and as a whole if chunksnap restarts or a call
+    /// takes too long. The next one lists the images again. Giving up may cost two more restarts of containerd.
     private static let maxPasses = 4
 
     struct Failure: Sendable {
@@ -29,30 +30,34 @@ struct Adoption: Sendable {
     }
 
     /// Adopts all images: first the essential ones, then those of existing containers. Returns what the last pass has left.
-    func adoptAll(essential: Set<String>, log: InstallLog) async throws -> [Failure] {
-        var failures: [Failure] = []
-        for pass in 0..<Self.maxPasses {
-            var tops: [String: String] = [:]
-            for blob in try await client.blobs() where blob.labels[StoredImage.snapshotLabel + to] == nil {
-                tops[blob.digest] = blob.labels[StoredImage.snapshotLabel + from]
-            }
-            let chains = try await chains(tops)
-            guard !chains.isEmpty else { return [] }
-            try await Task.sleep(for: .milliseconds(pass * pass * 300))
-            log.sayOnce("making \(chains.count) images of \(from) available to chunksnap")
-            let used = Set(try await client.containers().map(\.image))
-            var ranks: [String: Int] = [:]
-            for image in try await client.storedImages() {
-                let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
-                ranks[image.config] = min(rank, ranks[image.config] ?? rank)
-            }
-            let errors = try await adopt(chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 })
-            failures = errors.map {
-                Failure(isEssential: ranks[$0.key] == 0, reason: "the image with the config \($0.key): \($0.value)")
-            }
-            guard !failures.isEmpty else { break }
+    /// - Parameter prepare: runs before each pass. Its error is final.
+    func adoptAll(essential: Set<String>, log: InstallLog, prepare: () async throws -> Void) async throws -> [Failure] {
+        for pass in 0..<Self.maxPasses - 1 {
+            try await prepare()
+            if (try? await adoptListed(essential: essential, log: log))?.isEmpty == true { return [] }
+            try await Task.sleep(for: .milliseconds((pass + 1) * (pass + 1) * 300))
         }
-        return failures
+        try await prepare()
+        return try await adoptListed(essential: essential, log: log)
+    }
+
+    private func adoptListed(essential: Set<String>, log: InstallLog) async throws -> [Failure] {
+        var tops: [String: String] = [:]
+        for blob in try await client.blobs() where blob.labels[StoredImage.snapshotLabel + to] == nil {
+            tops[blob.digest] = blob.labels[StoredImage.snapshotLabel + from]
+        }
+        let chains = try await chains(tops)
+        guard !chains.isEmpty else { return [] }
+        log.sayOnce("making \(chains.count) images of \(from) available to chunksnap")
+        let used = Set(try await client.containers().map(\.image))
+        var ranks: [String: Int] = [:]
+        for image in try await client.storedImages() {
+            let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
+            ranks[image.config] = min(rank, ranks[image.config] ?? rank)
+        }
+        return try await adopt(chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 }).map {
+            Failure(isEssential: ranks[$0.key] == 0, reason: "the image with the config \($0.key): \($0.value)")
+        }
     }
 
     func adopt(_ images: [StoredImage]) async throws {
