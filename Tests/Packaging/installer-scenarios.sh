@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts purges survives_kills_and_boots uses_node_image replaces_release embeds)
+scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -36,10 +36,17 @@ restart() {
     await has_plugin grpc.v1 cri
     : >"$work/disk/starts"
 }
-ctr() { on CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=true /t/ctr -a $address -n k8s.io --connect-timeout 1s "$@"; }
+ctr() { on CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=true /t/ctr -a $address -n k8s.io --connect-timeout "${connect:-60s}" "$@"; }
 has_plugin() { ctr plugins ls | grep -E "^io.containerd.$1 +$2 .* ok *$" >/dev/null; }
 is_default() { has_plugin snapshotter.v1 chunkd && on grep -qx DEFAULT=true /run/chunkd-containerd/settings; }
-is_plain() { has_plugin grpc.v1 cri && ! has_plugin snapshotter.v1 chunkd; }
+is_plain() { [ "$(ctr plugins ls | awk '($2 == "cri" && $1 ~ /grpc/ || $2 == "chunkd") && $NF == "ok" { print $2 }')" = cri ]; }
+# call METHOD: of containerd's API, with the request on standard input.
+call() {
+    on curl -sS -m 60 -D - -o /dev/null --http2-prior-knowledge --unix-socket $address --data-binary @- -H 'content-type: application/grpc' \
+        -H 'containerd-namespace: k8s.io' "http://localhost/$1" | grep '^grpc-status: 0' >/dev/null
+}
+# The plugin is listed earlier. Until then the installer would leave the restart to the container gate.
+serves_pods() { head -c 5 /dev/zero | call runtime.v1.RuntimeService/ListPodSandbox; }
 has_settled() { [ "$(on systemctl list-jobs --no-legend | grep -c chunkd-settle)" = 0 ]; }
 files() {
     on sh -c 'find /etc/systemd/system /etc/containerd /etc/udev /opt/chunkd /var/lib/chunkd /run/chunk* /run/systemd/system \
@@ -48,10 +55,18 @@ files() {
 
 # pod [NAME=VALUE…] COMMAND…: in a PID namespace of its own, with the node at /host and the variables of the README's command.
 pod() {
+    await serves_pods
     on unshare --mount --propagation slave sh -c 'mount --rbind / /host && eval "$0" && exec unshare --pid --fork --kill-child --mount-proc env "$@"' \
         "${MOUNTS:-:}" CHUNKD_CONFIG=/etc/pod.yaml CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=true "$@" >"$work/said" 2>&1
 }
 installs() { pod "$@" chunkgate-host install || fail "the installation failed"; }
+# start_pod COMMAND…: in the background.
+start_pod() {
+    : >"$work/said"
+    pod "$@" &
+}
+# leaves [NAME=VALUE…]: without the lease, which would start the removal after 20 s.
+leaves() { installs LEAVING=true LEASE_SECONDS=0 "$@"; }
 # end_pod: kills the installer, which is the only chunksnap from /usr/bin on this node.
 end_pod() {
     on sh -c 'for process in /proc/[0-9]*; do
@@ -89,9 +104,7 @@ hold() {
 def field(number, data): return bytes([number << 3 | 2, len(data)]) + data
 lease, snapshotter, name = (word.encode() for word in sys.argv[1:])
 message = field(1, lease) + field(2, field(1, name) + field(2, b"snapshots/" + snapshotter))
-sys.stdout.buffer.write(len(message).to_bytes(5, "big") + message)' "$@" |
-        on curl -sSf -o /dev/null --http2-prior-knowledge --unix-socket $address --data-binary @- -H 'content-type: application/grpc' \
-            -H 'containerd-namespace: k8s.io' http://localhost/containerd.services.leases.v1.Leases/AddResource
+sys.stdout.buffer.write(len(message).to_bytes(5, "big") + message)' "$@" | call containerd.services.leases.v1.Leases/AddResource
 }
 unpacked() { ctr images check --snapshotter "$1" | awk '/^registry.test/ && $NF == "true"' | wc -l; }
 has_unpacked() { [ "$(unpacked "$1")" = "$2" ]; }
@@ -158,7 +171,7 @@ rolls_back() {
     restarts 1 "settings that work"
     [ ! -e "$root/opt/chunkd/containerd-rejected" ] || fail "an earlier rejection is still recorded"
 
-    installs CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false LEAVING=true
+    leaves CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false
     restarts 1 "returning to overlayfs"
     printf '%s\n' '[Unit]' RefuseManualStop=yes >"$root/etc/systemd/system/containerd.service.d/refuse.conf"
     if pod CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false chunkgate-host install; then fail "a failed restart counts as success"; fi
@@ -178,7 +191,7 @@ adopts() {
     ctr leases create --id 123456789-pull >/dev/null
     installs
     said 'waiting to restart containerd: an image is being pulled'
-    pod chunkgate-host supervise &
+    start_pod chunkgate-host supervise
     await grep -q 'waiting to restart containerd' "$work/said"
     restarts 0 "during a pull"
     start=$(date +%s%N)
@@ -211,10 +224,32 @@ adopts() {
     has_unpacked overlayfs 1 || fail "the sandbox image is not on overlayfs"
     has_same_files "$(tops overlayfs)"
     restarts 0 "a second installation"
-    installs LEAVING=true
+    leaves
     [ "$(ctr images ls -q | grep registry.test)" = registry.test/preloaded-1:1 ] || fail "the wrong images were forgotten"
     removes
     restart
+}
+
+# A chunksnap that is away for a moment is no reason to restart containerd again, for the pod or for the node's own unit.
+outlasts_chunksnap() {
+    local installer
+    for installer in settler pod; do
+        if [ $installer = settler ]; then
+            installs
+            await has_settled
+            restarts 1 "the installation"
+        fi
+        import 20
+        if [ $installer = pod ]; then start_pod chunkgate-host install; else on systemctl restart --no-block containerd; fi
+        # As soon as one image is there, and for longer than an adoption pauses between its passes.
+        on timeout 120 sh -c 'until ls /var/lib/chunkd/gate/snapshots/*/fs/layer-5 >/dev/null 2>&1; do sleep 0.01; done
+            systemctl stop chunksnap && sleep 8 && systemctl start chunksnap' || fail "the $installer adopts nothing"
+        [ $installer != pod ] || wait $! || fail "the installation failed"
+        await has_settled
+        restarts 1 "chunksnap was away during the $installer's adoption"
+        if ! is_default || ! has_unpacked chunkd 20; then fail "the $installer did not finish the adoption"; fi
+        removes
+    done
 }
 
 # containerd's garbage collector leaves a link to a collected snapshot in its parent, which then refuses to be removed.
@@ -260,7 +295,7 @@ survives_kills_and_boots() {
     for ending in 'exit 1' :; do
         echo "touch /var/lib/starting; until [ -e /var/lib/killed ]; do sleep 0.1; done; $ending" >"$work/disk/before-start"
         rm -f "$work"/disk/{starting,killed} "$root/opt/chunkd/containerd-rejected"
-        pod chunkgate-host install &
+        start_pod chunkgate-host install
         await test -e "$work/disk/starting"
         end_pod
         touch "$work/disk/killed"
