@@ -1,7 +1,8 @@
 import ChunkModel
-import ControlTool
 import Settings
 import Testing
+
+@testable import ControlTool
 
 /// The pure parts of `chunkctl docker` and `chunkctl layers`. Tests/Docker runs the rest against the real programs.
 @Suite struct DockerTests {
@@ -63,6 +64,15 @@ import Testing
     ])
     func anInvalidFileIsRefused(text: String) throws {
         #expect(throws: ToolError.self) { try plan(try host(files: [Self.daemon: text])) }
+    }
+
+    @Test func aDryRunShowsOnlyNewLinesOfAFileWithCRLF() throws {
+        let lines = ["{", #"  "mtu": 1500,"#, #"  "debug": true"#, "}", ""]
+        let summaries = try ["\n", "\r\n"].map { ending in
+            try plan(try host(files: [Self.daemon: lines.joined(separator: ending)])).summary
+        }
+        #expect(summaries[1] == summaries[0])
+        #expect(summaries[1].contains(#"+   "storage-driver": "chunkd""#) && !summaries[1].contains("mtu"))
     }
 
     @Test func aDriverThatWasChosenLaterKeepsItsFeature() throws {
