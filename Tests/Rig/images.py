@@ -51,7 +51,7 @@ RECIPES = {
         "app.py", ["python3", "/app/app.py"]),
     # About 1 GB compressed.
     "python-large": Recipe(
-        Layer("python3", COMPILE_PYTHON),
+        Layer("python3 libstdc++6", COMPILE_PYTHON),
         Layer(script=f"python3 -m compileall -q -x /tests/ /{SITE_PACKAGES} >&2",
               wheels="tensorflow==2.20.0 numpy scipy pandas pyarrow polars scikit-learn numba matplotlib opencv-python-headless boto3"),
         "app.py", ["python3", "/app/app.py"]),
