@@ -32,6 +32,9 @@ import Testing
         removed.insert(dead.record)
         #expect(removed.unexplained(among: [dead]).isEmpty && removed.contains(dead))
         #expect(try !removed.contains(member(.alive)) && !removed.contains(member(.dead, boot: 2)))
+        let (suspect, successor) = (try member(.suspect), try member(.dead, boot: 2))
+        #expect(removed.counts { _ in dead } == (0, 1) && removed.counts { _ in suspect } == (1, 0))
+        #expect(removed.counts { _ in successor } == (0, 0) && removed.counts { _ in nil } == (0, 0))
         #expect(removed.unexplained(among: [try member(.alive)]).isEmpty && removed.isEmpty)
     }
 }

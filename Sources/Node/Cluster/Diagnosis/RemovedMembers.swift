@@ -2,8 +2,8 @@ import ChunkModel
 import Gossip
 import Synchronization
 
-/// Members that vanished because their machines were removed on purpose. Reports treat them like members that left. It
-/// influences no decision. A value.
+/// Members that vanished because their machines were removed on purpose. Reports and metrics treat them like members that
+/// left. It influences no decision. A value.
 struct RemovedMembers {
     /// The boot of each, so that a new node with the same name is not taken for it.
     private var boots: [NodeName: UInt64] = [:]
@@ -11,6 +11,12 @@ struct RemovedMembers {
     var isEmpty: Bool { boots.isEmpty }
 
     func contains(_ member: Member) -> Bool { member.isSilent && boots[member.record.name] == member.record.boot }
+
+    /// How many of them the membership has in each state. `member` looks one up.
+    func counts(_ member: (NodeName) -> Member?) -> (suspect: Int, dead: Int) {
+        let states = boots.keys.compactMap(member).filter(contains).map(\.state)
+        return (states.count { $0 == .suspect }, states.count { $0 == .dead })
+    }
 
     mutating func insert(_ record: NodeRecord) { boots[record.name] = record.boot }
 

@@ -94,12 +94,15 @@ final class ClusterView: Sendable {
     // MARK: - Metrics
 
     func updateMetrics() {
-        let (counts, full, index) = state.withLock { ($0.membership.counts, $0.refusedCounts, $0.index) }
+        let removed = removed.withLock { $0 }
+        let (counts, gone, full, index) = state.withLock { state in
+            (state.membership.counts, removed.counts(state.membership.member), state.refusedCounts, state.index)
+        }
         noteRefused(full)
         clusterMetrics.members["alive"].set(counts.alive)
-        clusterMetrics.members["suspect"].set(counts.suspect)
-        clusterMetrics.members["dead"].set(counts.dead)
-        clusterMetrics.members["left"].set(counts.left)
+        clusterMetrics.members["suspect"].set(counts.suspect - gone.suspect)
+        clusterMetrics.members["dead"].set(counts.dead - gone.dead)
+        clusterMetrics.members["left"].set(counts.left + gone.suspect + gone.dead)
         clusterMetrics.indexBlobs.set(index.blobCount)
         clusterMetrics.indexBytes.set(index.byteCount)
     }
