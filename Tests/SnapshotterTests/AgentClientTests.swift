@@ -147,6 +147,19 @@ struct AgentClientTests {
         #expect(await client.pull(request).undecided != nil)
     }
 
+    @Test("a chunkd that has never run is not awaited, and one that restarts is")
+    mutating func firstContact() async throws {
+        client.socket.connectLimit = .hours(1)
+        client.socket.firstContact = FirstContact(awaitedSince: .now() - .hours(1))
+        #expect(await client.pull(request).undecided != nil)
+        #expect(try await pull([result("mounted")]) == .mounted)
+        unlink(client.socket.path)
+        client.socket.connectLimit = .milliseconds(200)
+        let start = ContinuousClock.now
+        #expect(await client.pull(request).undecided != nil)
+        #expect(ContinuousClock.now - start >= .milliseconds(200))
+    }
+
     @Test("a reference cannot add fields to the request")
     func references() async throws {
         var odd = request

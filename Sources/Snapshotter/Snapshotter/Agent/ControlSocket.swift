@@ -28,6 +28,8 @@ struct ControlSocket: Sendable {
     var connectLimit: TimeAmount = .seconds(3)
     /// Time for which chunkd may send nothing. A bootstrap over a slow link takes longest.
     var silenceLimit: TimeAmount = .seconds(120)
+    /// With this, all requests before the first connection share one `connectLimit`.
+    var firstContact: FirstContact?
 
     /// Throws a `Failure`, the error of connecting, or `CancellationError`. `onBody` sees the body as it arrives.
     func post(
@@ -61,12 +63,14 @@ struct ControlSocket: Sendable {
     }
 
     private func connect() async throws -> any Channel {
-        let end: NIODeadline = .now() + connectLimit
+        let end: NIODeadline = (firstContact?.awaitedSince ?? .now()) + connectLimit
         while true {
             try Task.checkCancellation()
             do {
-                return try await ClientBootstrap(group: RPCServer.threads).connect(unixDomainSocketPath: path)
+                let channel = try await ClientBootstrap(group: RPCServer.threads).connect(unixDomainSocketPath: path)
                     .get()
+                firstContact?.note()
+                return channel
             } catch  where .now() < end { try await Task.sleep(for: .milliseconds(50)) }
         }
     }
