@@ -100,8 +100,9 @@ DAEMONS = [
 ]
 NEW_NODES = [
     Row(title, "new-nodes", sample, target_ratio=ratio)
-    for title, sample, ratio in [("chunkd in the node image", "node-image", 0.15), ("Startup taint", "taint", 0.3),
-                                 ("Startup taint, 70 images on the node", "preloaded", 0.4), ("Neither", "neither", 1.15)]
+    for title, sample, ratio in [("Node image and startup taint", "node-image-taint", 0.15), ("Startup taint", "taint", 0.3),
+                                 ("Startup taint, 70 images on the node", "preloaded", 0.4),
+                                 ("Node image without the taint", "node-image", 0.15), ("Neither", "neither", 1.15)]
 ]
 
 
