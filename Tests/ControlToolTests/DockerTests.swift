@@ -103,6 +103,21 @@ import Testing
         #expect(throws: ToolError.self) { try plan(try host(security: option)) }
     }
 
+    @Test(arguments: [("userns-remap", #""default""#, #""""#), ("selinux-enabled", "true", "false")])
+    func soAreThoseThatOnlyTheNextStartWouldApply(option: String, on: String, off: String) throws {
+        func planWith(_ value: String) throws -> DockerPlan {
+            try plan(try host(files: [Self.daemon: "{\"\(option)\": \(value)}"]))
+        }
+        let error = #expect(throws: ToolError.self) { try planWith(on) }
+        #expect(error?.message.hasSuffix("\(option), which \(Self.daemon) sets") == true)
+        for value in [off, "null"] { #expect(try planWith(value).changes.last?.path == Self.daemon) }
+    }
+
+    @Test func aMissingSocketMeansThatDockerIsNotRunning() async {
+        let error = await #expect(throws: ToolError.self) { try await DockerInfo.read(socket: "/nonexistent.sock") }
+        #expect(error?.message == "Docker is not running: there is no socket at /nonexistent.sock")
+    }
+
     @Test func theUndoFollowsAnyPartOfTheSetupAndKeepsEdits() throws {
         let plan = try plan(try host(files: [Self.containerd: "version = 2\n", Self.daemon: "{}"]))
         for change in plan.changes {

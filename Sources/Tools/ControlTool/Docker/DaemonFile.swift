@@ -38,6 +38,12 @@ package enum DaemonFile {
         return file.text
     }
 
+    /// An option that rules out chunkd. The running Docker may not report it yet, and the setup's restart would apply it.
+    static func unsupportedOption(in text: String) -> String? {
+        guard let file = JSONObjectText(text) else { return nil }
+        return ["userns-remap", "selinux-enabled"].first { ![nil, "null", "false", "\"\""].contains(file[$0]) }
+    }
+
     private static func features(of file: JSONObjectText) -> JSONObjectText? {
         JSONObjectText(file["features"].flatMap { $0 == "null" ? nil : $0 } ?? "{}")
     }

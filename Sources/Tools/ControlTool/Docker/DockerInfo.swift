@@ -1,4 +1,5 @@
 import HTTPTransfer
+import LinuxSystem
 import RegistryClient
 
 /// The part of Docker's `GET /info` that chunkctl reads.
@@ -20,6 +21,8 @@ package struct DockerInfo: Decodable, Sendable {
 
     /// Limit of an answer in bytes.
     private static let maxBytes = 1 << 20
+    /// Limit of the wait for it.
+    private static let seconds = 45
     static let defaultSocket = "/var/run/docker.sock"
 
     let version: String
@@ -42,8 +45,8 @@ package struct DockerInfo: Decodable, Sendable {
 
     package init(json: [UInt8]) throws { self = try OCIJSON.decode(Self.self, from: json) }
 
-    static func read(socket: String) async throws -> DockerInfo {
-        let timeouts = TransferTimeouts(firstByte: .seconds(45), total: .seconds(45))
+    package static func read(socket: String) async throws -> DockerInfo {
+        let timeouts = TransferTimeouts(firstByte: .seconds(seconds), total: .seconds(seconds))
         let request = TransferRequest(url: "http://docker/info", unixSocketPath: socket, timeouts: timeouts)
         let client = TransferClient()
         let reason: String
@@ -51,9 +54,17 @@ package struct DockerInfo: Decodable, Sendable {
             let answer = try await client.perform(request, sink: .collecting(limit: maxBytes))
             await client.shutDown()
             if answer.head.status == 200, let info = try? DockerInfo(json: answer.body) { return info }
-            reason = "status \(answer.head.status): \(String(decoding: answer.body.prefix(300), as: UTF8.self))"
-        } catch { reason = "\(error)" }
-        throw ToolError(
-            "unavailable", "Docker does not answer at \(socket): \(reason)", hint: "systemctl status docker")
+            let text = String(decoding: answer.body.prefix(300), as: UTF8.self)
+            reason = "`docker info` gets status \(answer.head.status) and \(text)"
+        } catch  where error.code == .connect {
+            let state = Directory.exists(socket) ? "nothing accepts connections at" : "there is no socket at"
+            throw ToolError(
+                "unavailable", "Docker is not running: \(state) \(socket)",
+                hint: "start it with systemctl start docker, or name another socket with --docker-socket")
+        } catch {
+            let isLate = [.connectTimeout, .firstByteTimeout, .progressTimeout, .totalTimeout].contains(error.code)
+            reason = isLate ? "`docker info` takes more than \(seconds) s" : "`docker info` fails (\(error.reason))"
+        }
+        throw ToolError("unavailable", "Docker does not work at \(socket): \(reason)", hint: "systemctl status docker")
     }
 }

@@ -32,6 +32,10 @@ package struct DockerPlan: Codable, Sendable {
         where info.securityOptions?.contains(option) == true {
             throw ToolError("unsupported", "chunkd does not support Docker's option \(name)")
         }
+        if let name = DaemonFile.unsupportedOption(in: host.files[host.daemonFile] ?? "") {
+            throw ToolError(
+                "unsupported", "chunkd does not support Docker's option \(name), which \(host.daemonFile) sets")
+        }
         (daemonFile, self.dockerSocket, hadContainerdStore) = (host.daemonFile, dockerSocket, info.usesContainerdStore)
         if case .child = host.containerd {
             containerdSocket = DockerUnits.containerdSocket
