@@ -48,8 +48,8 @@ private let table = """
         try points.checkFree("/mnt")
         try points.checkFree("/mnt/covered")
         let error = #expect(throws: ToolError.self) { try points.checkFree("/mnt/my image") }
-        #expect(error?.message.contains("already has an image mounted") == true)
-        #expect(error?.hint == "chunkctl umount /mnt/my image")
+        #expect(error?.message == "/mnt/my image already has an image mounted, with the digest sha256:\(a)")
+        #expect(error?.hint == "choose another directory, or first run chunkctl umount /mnt/my image")
     }
 
     @Test func aGateMountThatIsNotVisibleHereIsNeverBound() throws {

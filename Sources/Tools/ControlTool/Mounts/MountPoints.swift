@@ -39,9 +39,10 @@ package struct MountPoints: Sendable {
     /// Checks that `directory` (absolute, resolved) can take an image.
     package func checkFree(_ directory: String) throws(ToolError) {
         guard let top = top(at: directory), top.isOfImage else { return }
+        let which = image(ofDeadOrAlive: top).map { ", with the digest \($0)" } ?? ""
         throw ToolError(
-            "conflict", "\(directory) already has an image mounted (\(top.source))",
-            hint: "chunkctl umount \(directory)")
+            "conflict", "\(directory) already has an image mounted\(which)",
+            hint: "choose another directory, or first run chunkctl umount \(directory)")
     }
 
     /// The directory where chunkgate mounts the image with this manifest digest, after it has verified its bytes.
