@@ -125,6 +125,8 @@ TOML
 # Google's overview of the file system of Container-Optimized OS. GKE makes some more directories executable.
 layout_gke_cos() {
     layout_gke_ubuntu
+    # Debian would empty /tmp at boot, and with it the writable layer of /etc.
+    ln -sf /dev/null "$root/etc/tmpfiles.d/tmp.conf"
     cat >"$root/node-mounts" <<'SH'
 remount() { mkdir -p "$2" && mount --rbind "$2" "$2" && mount -o "remount,bind,$1" "$2"; }
 mount -t tmpfs -o noexec,mode=1777 tmpfs /tmp

@@ -5,6 +5,8 @@ package struct Node: Equatable, Sendable {
     package var files: [String: String] = [:]
     /// The paths without symbolic links, of the state directory and the kubelet's.
     package var resolved: [String: String] = [:]
+    /// The outermost directory above the state directory that other users may not search.
+    package var closedDirectory: String?
     package var activeUnits: Set<String> = []
     /// Why the node cannot run chunkd at all, such as a missing systemd.
     package var defect: String?

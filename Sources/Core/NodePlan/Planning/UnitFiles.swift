@@ -41,8 +41,23 @@ struct UnitFiles {
         EnvironmentFile=\(paths.snapshotOptions)
         ExecStart=
         ExecStart=\(paths.program("chunksnap")) $OPTIONS
-
+        \(passages.map { $0 + "\n" }.joined())
         """
+    }
+
+    /// Lets chunksnap reach its program and its ledger below a directory that its unit hides or its user may not search. It
+    /// sees nothing else of such a directory.
+    private var passages: [String] {
+        let state = node.resolved[desired.stateDirectory] ?? desired.stateDirectory
+        let programs = (node.resolved[paths.directory] ?? paths.directory) + "/bin"
+        // An upgrade of containerd may close its root at any time.
+        let closed = node.closedDirectory ?? (state.hasPrefix(node.runtime.root + "/") ? node.runtime.root : nil)
+        let hidden = ["/home", "/root"] + (closed.map { [$0] } ?? [])
+        let binds = [("BindReadOnlyPaths=", programs), ("BindPaths=-", state + "/snapshotter")]
+            .filter { _, path in hidden.contains { path.hasPrefix($0 + "/") } }.map { $0 + $1 }
+        guard !binds.isEmpty else { return [] }
+        // The mask may apply to the mount points that systemd creates. chunksnap sets its own.
+        return ["ProtectHome=tmpfs", "UMask=0022"] + (closed.map { ["TemporaryFileSystem=\($0):ro"] } ?? []) + binds
     }
 
     func driver(kubeletDirectory: String) -> String {

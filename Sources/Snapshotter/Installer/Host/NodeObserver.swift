@@ -7,7 +7,8 @@ struct NodeObserver {
     let desired: DesiredState
     let files: NodeFiles
 
-    /// ST_NOEXEC of statvfs(3).
+    /// ST_RDONLY and ST_NOEXEC of statvfs(3).
+    private static let readOnly: UInt = 1
     private static let noExecution: UInt = 8
 
     private func look(_ path: String, _ node: inout Node) {
@@ -18,6 +19,7 @@ struct NodeObserver {
         var node = Node()
         for path in desired.paths.observed { look(path, &node) }
         for path in [desired.stateDirectory, desired.paths.directory] { node.resolved[path] = files.resolved(path) }
+        node.closedDirectory = closedDirectory
         node.kernel = HostSystem.release
         node.enforcesSELinux = files.text("/sys/fs/selinux/enforce")?.words == ["1"]
         node.directoryProblem = directoryProblem
@@ -30,18 +32,31 @@ struct NodeObserver {
         return node
     }
 
+    private var closedDirectory: String? {
+        sequence(first: files.resolved(desired.stateDirectory), next: \.parentDirectory).prefix { $0 != "/" }
+            .dropFirst().reversed().first { FileMode(path: files.local($0)).map { $0.mode & S_IXOTH == 0 } == true }
+    }
+
     private var directoryProblem: String? {
         for path in [desired.paths.directory, Paths.units] {
             let existing =
                 sequence(first: path, next: \.parentDirectory).first { $0 == "/" || files.kind($0) != nil } ?? "/"
             let cure = path == Paths.units ? "" : "; gate.hostDir selects another location for programs"
-            if access(files.local(existing), W_OK) != 0 { return "\(existing) is read-only\(cure)" }
-            var status = statvfs()
-            if !cure.isEmpty, statvfs(files.local(existing), &status) == 0, status.f_flag & Self.noExecution != 0 {
-                return "\(existing) is mounted with noexec\(cure)"
+            let flags = mountFlags(existing)
+            if flags & Self.readOnly != 0 || access(files.local(existing), W_OK) != 0 {
+                return "\(existing) is read-only\(cure)"
             }
+            if !cure.isEmpty, flags & Self.noExecution != 0 { return "\(existing) is mounted with noexec\(cure)" }
         }
         return nil
+    }
+
+    /// Those of this container's mount and of the node's own: the runtime remounts the node's root as writable here.
+    private func mountFlags(_ path: String) -> UInt {
+        [files.local(path), files.root + "/proc/1/root" + files.resolved(path)].reduce(0) { flags, view in
+            var status = statvfs()
+            return statvfs(view, &status) == 0 ? flags | status.f_flag : flags
+        }
     }
 
     /// Adds units, processes and mounts, and the paths that depend on them and on `node.runtime`.
