@@ -4,9 +4,11 @@ import Testing
 /// chunksnap has no privileges, and its unit hides the home directories.
 @Suite struct SandboxTests {
     private func dropIn(_ variables: [String: String], closed: String? = nil) async throws -> [String] {
-        let node = try ModelNode(.kubeadm)
+        var layout = Layout.kubeadm
+        layout.variables = variables
+        let node = try ModelNode(layout)
         node.change = { $0.closedDirectory = closed }
-        try #require(try await node.run(.install, variables) == .done)
+        try #require(try await node.run() == .done)
         let text = try #require(node.disk[Paths.podDropIn(Units.snapshotter)])
         return text.split(separator: "\n").map(String.init).filter { line in
             ["ProtectHome", "Temporary", "Bind"].contains { line.hasPrefix($0) }
