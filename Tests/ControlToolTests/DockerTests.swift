@@ -1,7 +1,8 @@
 import ChunkModel
-import ControlTool
 import Settings
 import Testing
+
+@testable import ControlTool
 
 /// The pure parts of `chunkctl docker` and `chunkctl layers`. Tests/Docker runs the rest against the real programs.
 @Suite struct DockerTests {
@@ -65,6 +66,15 @@ import Testing
         #expect(throws: ToolError.self) { try plan(try host(files: [Self.daemon: text])) }
     }
 
+    @Test func aDryRunShowsOnlyNewLinesOfAFileWithCRLF() throws {
+        let lines = ["{", #"  "mtu": 1500,"#, #"  "debug": true"#, "}", ""]
+        let summaries = try ["\n", "\r\n"].map { ending in
+            try plan(try host(files: [Self.daemon: lines.joined(separator: ending)])).summary
+        }
+        #expect(summaries[1] == summaries[0])
+        #expect(summaries[1].contains(#"+   "storage-driver": "chunkd""#) && !summaries[1].contains("mtu"))
+    }
+
     @Test func aDriverThatWasChosenLaterKeepsItsFeature() throws {
         let edited = try #require(DaemonFile.adding(to: "", containerd: nil))
             .replacing(#""storage-driver": "chunkd""#, with: #""storage-driver": "overlayfs""#)
@@ -91,6 +101,21 @@ import Testing
     @Test(arguments: ["name=userns", "name=selinux"])
     func unsupportedOptionsAreRefused(option: String) {
         #expect(throws: ToolError.self) { try plan(try host(security: option)) }
+    }
+
+    @Test(arguments: [("userns-remap", #""default""#, #""""#), ("selinux-enabled", "true", "false")])
+    func soAreThoseThatOnlyTheNextStartWouldApply(option: String, on: String, off: String) throws {
+        func planWith(_ value: String) throws -> DockerPlan {
+            try plan(try host(files: [Self.daemon: "{\"\(option)\": \(value)}"]))
+        }
+        let error = #expect(throws: ToolError.self) { try planWith(on) }
+        #expect(error?.message.hasSuffix("\(option), which \(Self.daemon) sets") == true)
+        for value in [off, "null"] { #expect(try planWith(value).changes.last?.path == Self.daemon) }
+    }
+
+    @Test func aMissingSocketMeansThatDockerIsNotRunning() async {
+        let error = await #expect(throws: ToolError.self) { try await DockerInfo.read(socket: "/nonexistent.sock") }
+        #expect(error?.message == "Docker is not running: there is no socket at /nonexistent.sock")
     }
 
     @Test func theUndoFollowsAnyPartOfTheSetupAndKeepsEdits() throws {
