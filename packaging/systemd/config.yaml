@@ -87,7 +87,7 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, across all images.
+#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth.
 #   rate: 100MiB/s
 #   # Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts.
 #   delay: auto
@@ -119,7 +119,7 @@
 #   highWater: 0
 #   # Cache size at which eviction stops. 0: 90% of `quota.highWater`.
 #   lowWater: 0
-#   # Percentage of the file system of `stateDir` to keep free. Below it, unmounted images are evicted, least recently used first. 0: none.
+#   # Percentage of the file system of `stateDir` to keep free. Unused images and caches are evicted up to 5 points above it, least recently used first. 0: none.
 #   minFree: 15
 
 # scrub:
