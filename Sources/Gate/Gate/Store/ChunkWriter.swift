@@ -13,6 +13,9 @@ final class ChunkWriter {
     private static let stagingSize: Int = LayerAdmin.stepSize + ContentChunker.Parameters.standard.max
 
     private let file: File
+    /// btrfs frees an extent only as a whole, so there each chunk is written back at once and gets its own. Otherwise
+    /// one new chunk would keep up to 128 MiB of duplicates on the disk after they were shared.
+    private let separatesExtents: Bool
     private let jobs: JobGroup
     private let staging: PrivateBuffer
     /// The places in `staging` of the chunks that are under way.
@@ -23,6 +26,7 @@ final class ChunkWriter {
 
     init(_ file: File, jobs: JobGroup) throws(SystemError) {
         (self.file, self.jobs) = (file, jobs)
+        separatesExtents = try file.fileSystem() == .btrfs
         staging = try PrivateBuffer(size: Self.stagingSize)
     }
 
@@ -34,14 +38,23 @@ final class ChunkWriter {
         let offset: UInt64 = (chunks.last?.end ?? 0) + UInt64(start)
         UnsafeMutableRawBufferPointer(rebasing: staging.bytes[place]).copyMemory(from: chunk)
         staged.append(place)
-        jobs.add { [file, staging, results] in
+        jobs.add { [file, staging, results, separatesExtents] in
             let bytes: UnsafeRawBufferPointer = UnsafeRawBufferPointer(rebasing: staging.bytes[place])
             let digest: Digest = SHA256.hash(bytes)
             do throws(SystemError) {
                 try file.writeAll(bytes, at: offset)
+                // Dirty pages are not dropped: this starts their writeback.
+                if separatesExtents { file.dropCache(offset..<offset + UInt64(bytes.count)) }
                 results.withLock { $0.digests[start] = digest }
             } catch { results.withLock { $0.failure = error } }
         }
+    }
+
+    /// Ends the file.
+    func finish() throws(SystemError) {
+        try flush()
+        // A page that was dropped after a failed write would be read as zeros (law 19).
+        if separatesExtents { try file.dataSync() }
     }
 
     /// Waits for all jobs of the group. After an error, every later call fails too.

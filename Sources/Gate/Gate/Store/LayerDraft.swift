@@ -108,7 +108,7 @@ final class LayerDraft: Draft, @unchecked Sendable {
     func finish() throws(StoreError) -> ChunkIndex {
         try attempting {
             try splitter.finish { try writer.add($0) }
-            try writer.flush()
+            try writer.finish()
             if !pending.isEmpty { try writeHeaders() }
         }
         let found = archive.hasher.finalize()
