@@ -77,9 +77,10 @@ release: deps-build ## build optimized programs with a statically linked Swift r
 		for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done; \
 		echo "$$sources" >.build/release/sources.sha256
 
+# The plan that `make release` leaves behind would also build the programs of all dependencies, and fail on protoc.
 release-tests: deps-build ## build the optimized programs, and the tests from the same objects
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
-		$(RELEASE) --build-tests; \
+		$(RELEASE) --build-tests --disable-build-manifest-caching; \
 		echo "$$sources" >.build/release/sources.sha256
 
 check: build deps-lint ## after an edit: build for debugging, lint the changed files, and run their unit tests (no root)
