@@ -2,6 +2,7 @@
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import hosts
@@ -86,8 +87,13 @@ def measure(bench: Bench) -> None:
             containerd.pull(image)
         read = reader(containerd, services[0])
         cache, working_set = from_cold(containerd, services, SERVICE, "cache"), from_cold(containerd, services[:1], read, "working set")
-    for engine in hosts.ENGINES:
+
+    def of_engine(engine: str) -> None:
         with hosts.chunkd(engine) as host:
             bench.record(f"lazy {engine}", after_lazy_start(host, services), cache)
             bench.record(f"complete {engine}", from_cold(host, services, SERVICE, "cache"), cache)
             bench.record(f"working set {engine}", from_cold(host, services[:1], read, "working set"), working_set)
+
+    # Most of the time is spent waiting, and nothing is timed.
+    with ThreadPoolExecutor(len(hosts.ENGINES)) as pool:
+        list(pool.map(of_engine, hosts.ENGINES))

@@ -70,10 +70,11 @@ def restarts(host: Host, base: Image) -> list[float]:
 def fill(node: Host | Containerd, base: Image, builds: list[Image]) -> dict[str, Run]:
     containerd = node.containerd if isinstance(node, Host) else node
     runs: dict[str, Run] = {"pull": {}, "removal": {}, "restart": {}}
-    pulled = 0
+    containerd.pull(builds[0])
+    pulled = 1
     for stage, count in (("few", FEW), ("many", len(builds) - WINDOW)):
-        for image in builds[pulled:count]:
-            containerd.pull(image)
+        with ThreadPoolExecutor(3) as pool:
+            list(pool.map(containerd.pull, builds[pulled:count]))
         if isinstance(node, Host):
             node.await_complete(builds[0])
             if stage == "few":
