@@ -41,6 +41,15 @@ struct SingleLayerTests {
         #expect(throws: LayerError(.conflict, "read")) { try tree.apply(entries[3]) }
     }
 
+    @Test(arguments: [["b/.wh..wh..opq", "b/.wh.c"], [".wh.b", "b/c"]])
+    func aNameAboveAHiddenDirectoryEndsTheSearchForItsAttributes(names: [String]) throws {
+        var layers = [TarArchive](repeating: TarArchive(), count: 4)
+        layers[0].add("b/c", .directory, pax: [("uid", "7")])
+        for (number, name) in names.enumerated() { layers[number + 1].add(name) }
+        layers[3].add("b/c/file")
+        #expect(try MergedTree(archives: layers.map(\.whole)).attributes("b/c")?.uid == 0)
+    }
+
     /// `MergedTree` makes the comparison.
     @Test func randomStacksShowTheMergedTree() throws {
         var compared = 0

@@ -37,6 +37,8 @@ package struct LayerTree {
         /// The last layer that has the name, or the one that removed it.
         var layer: Int32
         var isAlive = true
+        /// Whether it, or a directory above it, took the place of a name of earlier entries.
+        var isReplacement: Bool = false
         /// The last layer that hides what earlier ones have in the directory.
         var opaqueLayer: Int32 = 0
         var firstChild: Int32 = -1
@@ -237,10 +239,20 @@ package struct LayerTree {
         // overlayfs ignores the marker in the root of a layer.
         case .opaque: if parent != Self.root { hideEarlier(in: parent) }
         case .file(let name):
-            guard let node = child(parent, name[...]) else { return try keep(whiteout: name, in: parent) }
+            guard let node = child(parent, name[...]) else {
+                // It hides nothing, but ends the search of a higher layer for a directory's attributes.
+                if current > 1, !isSingle {
+                    size += Self.sizeOfReopening + name.count
+                    directories.add(name, .other, in: nodes[Int(parent)].item)
+                }
+                try checkSize()
+                return try keep(whiteout: name, in: parent)
+            }
             if nodes[Int(node)].layer != current {
                 remove(node)
-                if isDirectory(node) || isSymlink(node) { directories.add(name, .other, in: nodes[Int(parent)].item) }
+                if isDirectory(node) || isSymlink(node) || nodes[Int(node)].isReplacement {
+                    directories.add(name, .other, in: nodes[Int(parent)].item)
+                }
             } else if isDirectory(node) {
                 // A whiteout never hides what its own layer has.
                 hideEarlier(in: node)
@@ -377,16 +389,15 @@ package struct LayerTree {
         let hash = NameIndex.hash(parent, name[...])
         let place: Int = self.place(hash, parent, name[...])
         let directory: LayerDirectories.Item = nodes[Int(parent)].item
+        node.isReplacement = names.node(at: place) != nil || nodes[Int(parent)].isReplacement
         // What it replaces has hidden the lower layers' content.
         if isSingle, names.node(at: place) != nil { node.opaqueLayer = current }
         switch contents[Int(inode)].body {
         case nil: node.item = directories.add(name, .directory(contents[Int(inode)].attributes), in: directory)
         case .symlink(let target): directories.add(name, .symlink(target), in: directory)
         default:
-            // Other files matter only where they replace something that a path can lead through.
-            if let old = names.node(at: place), self.isDirectory(old) || isSymlink(old) {
-                directories.add(name, .other, in: directory)
-            }
+            // Other files matter only where lower layers may have something that a path can lead through.
+            if node.isReplacement { directories.add(name, .other, in: directory) }
         }
         nodes.append(node)
         let number = Int32(nodes.count - 1)
