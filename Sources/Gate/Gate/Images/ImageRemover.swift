@@ -13,6 +13,9 @@ struct ImageRemover {
     let syncer: Syncer
     let log: GateLog
     let newLayers: NewLayers = NewLayers()
+    /// Whether the space must be free on return, although chunkd and systemd may close their descriptors much later.
+    /// A peer that is being served then has to ask another source.
+    var truncates: Bool = false
 
     func remove(_ digest: Digest) throws(StoreError) -> UInt64 {
         try mounts.requireUnused(digest)
@@ -60,8 +63,7 @@ struct ImageRemover {
 
     private func release(_ removal: (blobs: [RemovedBlob], bytes: UInt64)) throws(StoreError) -> UInt64 {
         for blob in removal.blobs {
-            // chunkd and systemd may close their descriptors much later, and the space is needed now.
-            if try release(blob) { try? blob.open?.data.truncate(to: 0) }
+            if try release(blob), truncates { try? blob.open?.data.truncate(to: 0) }
         }
         // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
         for open in blobs.all where open.blob.isVouched && !hasLayer(open.blob.key) {

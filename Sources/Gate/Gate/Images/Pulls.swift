@@ -13,6 +13,12 @@ struct Pulls {
     let outbox: Outbox
 
     private var store: Store { opener.store }
+    /// The kubelet measures the disk as soon as a removal returns.
+    private var remover: ImageRemover {
+        var remover: ImageRemover = opener.remover
+        remover.truncates = true
+        return remover
+    }
 
     private func table<Value: Sendable>(_ body: (inout PullTable) -> Value) -> Value {
         store.pulls.table.withLock { body(&$0) }
@@ -73,7 +79,7 @@ struct Pulls {
         // A pull that is under way holds its snapshots, so these are over.
         end(listers) {
             do throws(StoreError) {
-                counters.add(.releasedBytes, try opener.remover.remove(image))
+                counters.add(.releasedBytes, try remover.remove(image))
             } catch  where error.code != .notFound { return failure = error } catch {}
             if let chain { table { $0.remove(fileSystem: image, of: chain) } }
         }
@@ -110,7 +116,7 @@ struct Pulls {
                 if !table({ $0.isNeeded(manifest) }) { store.pulls.forget(manifest) }
             }
             if !layers.isEmpty {
-                counters.add(.releasedBytes, opener.remover.removeUnneeded(among: .init(layers: layers)))
+                counters.add(.releasedBytes, remover.removeUnneeded(among: .init(layers: layers)))
             }
         }
     }
@@ -121,7 +127,7 @@ struct Pulls {
         let wasMounted: Bool = (try? opener.mounts.isMounted(image)) == true
         guard (try? opener.mounts.unmount(image)) != nil, store.kept.mayRemove(image) else { return }
         if wasMounted { opener.mounts.awaitEnd(of: image) }
-        counters.add(.releasedBytes, (try? opener.remover.remove(image)) ?? 0)
+        counters.add(.releasedBytes, (try? remover.remove(image)) ?? 0)
     }
 
     /// Runs `body`, and tells chunkd of those images whose layers it has changed.
