@@ -100,6 +100,7 @@ final class GateCore: Sendable {
                 _ = never.wait(until: Monotonic.now.adding(milliseconds: Self.upkeepInterval)) { _ -> Bool? in nil }
                 snapshots.mapped.removeExpired()
                 snapshotLayers.maintain()
+                Heap.trim()
             }
         }
         if case let count = unsafeMounts.count(), count > 0 {

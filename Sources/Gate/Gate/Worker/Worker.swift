@@ -15,6 +15,7 @@ enum Worker {
     static func run(_ options: GateOptions, keeperVersion: Int) throws -> Int32 {
         // A process that was started from a descriptor would otherwise have a number as its name.
         Thread.nameCurrent("chunkgate")
+        Heap.limitArenas()
         // No file may be opened before the journal is at its number.
         let keeper = try KeeperClient(
             socket: PacketSocket(owning: File(owning: KeeperProtocol.workerDescriptor)), version: keeperVersion)
