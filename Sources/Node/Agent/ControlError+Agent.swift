@@ -43,7 +43,7 @@ extension ControlError {
         case .inUse:
             ControlError(
                 .conflict, error.message,
-                hint: "first run chunkctl umount on its directory, or remove its containers (crictl rmi)")
+                hint: "first run chunkctl umount on its directory, or remove it from containerd (crictl rmi)")
         case .incomplete: ControlError(.unreachable, error.message, hint: "run it again: fetched chunks are kept")
         case .stopping: ControlError(.busy, error.message)
         }
