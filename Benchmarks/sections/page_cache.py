@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import hosts
+import rig
 from bench import Bench
 from report import Run
 from rig import images, usage
@@ -18,6 +19,8 @@ SERVICES = 8
 SERVICE = ["bash", "-ec", '"$@"; exec sleep infinity', "-", *images.RECIPES["python"].command]
 # chunkgate drops the cached pages of a complete layer's backing file every 5 s, from 15 s after its mount.
 SETTLE_SECONDS = 21
+# For each node. If memory runs short, the kernel takes the idle containers' pages first.
+FREE_BYTES = 3 << 30
 READ_BYTES = 100_000_000
 
 
@@ -90,10 +93,15 @@ def measure(bench: Bench) -> None:
 
     def of_engine(engine: str) -> None:
         with hosts.chunkd(engine) as host:
-            bench.record(f"lazy {engine}", after_lazy_start(host, services), cache)
-            bench.record(f"complete {engine}", from_cold(host, services, SERVICE, "cache"), cache)
+            lazy, complete = after_lazy_start(host, services), from_cold(host, services, SERVICE, "cache")
+            # The services read the same files on every side.
+            if (least := min(lazy["containers_bytes"], complete["bytes"])) < 0.9 * cache["bytes"]:
+                raise rig.Failed(f"{engine}: only {least} bytes are cached, so the kernel has reclaimed the containers' pages")
+            bench.record(f"lazy {engine}", lazy, cache)
+            bench.record(f"complete {engine}", complete, cache)
             bench.record(f"working set {engine}", from_cold(host, services[:1], read, "working set"), working_set)
 
+    usage.prepare([], len(hosts.ENGINES) * FREE_BYTES)
     # Most of the time is spent waiting, and nothing is timed.
     with ThreadPoolExecutor(len(hosts.ENGINES)) as pool:
         list(pool.map(of_engine, hosts.ENGINES))

@@ -70,21 +70,29 @@ def restarts(host: Host, base: Image) -> list[float]:
 def fill(node: Host | Containerd, base: Image, builds: list[Image]) -> dict[str, Run]:
     containerd = node.containerd if isinstance(node, Host) else node
     runs: dict[str, Run] = {"pull": {}, "removal": {}, "restart": {}}
-    containerd.pull(builds[0])
-    pulled = 1
-    for stage, count in (("few", FEW), ("many", len(builds) - WINDOW)):
+
+    def pull(images: list[Image]) -> None:
         with ThreadPoolExecutor(3) as pool:
-            list(pool.map(containerd.pull, builds[pulled:count]))
-        if isinstance(node, Host):
-            node.await_complete(builds[0])
-            if stage == "few":
-                runs["restart"][stage] = restarts(node, base)
-        window, pulled = builds[count:count + WINDOW], count
-        runs["pull"][stage] = cpu_milliseconds(node, containerd.pull, window)
-        if isinstance(node, Host) and stage == "many":
-            runs["restart"][stage] = restarts(node, base)
-        runs["removal"][stage] = cpu_milliseconds(node, containerd.remove, window)
-        show(stage, {name: run.get(stage) for name, run in runs.items()})
+            list(pool.map(containerd.pull, images))
+
+    def measure_cpu(stage: str, window: list[Image]) -> None:
+        for name, action in (("pull", containerd.pull), ("removal", containerd.remove)):
+            runs[name][stage] = show(f"{name}, {stage}", cpu_milliseconds(node, action, window))
+
+    pull(builds[:1])
+    pull(builds[1:FEW])
+    if isinstance(node, Host):
+        node.await_complete(builds[0])
+        runs["restart"]["few"] = restarts(node, base)
+    # The first pull and removal of a new agent cost more than later ones.
+    containerd.pull(builds[-1])
+    containerd.remove(builds[-1])
+    measure_cpu("few", builds[FEW:FEW + WINDOW])
+    pull(builds[FEW:-WINDOW])
+    measure_cpu("many", builds[-WINDOW:])
+    if isinstance(node, Host):
+        pull(builds[-WINDOW:])
+        runs["restart"]["many"] = restarts(node, base)
     return runs
 
 
@@ -92,13 +100,11 @@ def measure(bench: Bench) -> None:
     base, generator = hosts.real_image("node", bench.cache), random.Random(1)
     builds = [hosts.registry().push(f"team/app-{number % REPOSITORIES}:{number}",
                                     [*base.layers, Layer.of_files({"data": generator.randbytes(4096)})]) for number in range(bench.images)]
-    runs = {}
-    for engine in hosts.ENGINES:
-        with hosts.chunkd(engine) as host:
-            runs[engine] = fill(host, base, builds)
     with hosts.overlayfs() as containerd:
         baseline = fill(containerd, base, builds)
-    for engine, run in runs.items():
+    for engine in hosts.ENGINES:
+        with hosts.chunkd(engine) as host:
+            run = fill(host, base, builds)
         for name in ("pull", "removal"):
             bench.record(f"{name} {engine}", run[name] | {"images": bench.images}, baseline[name])
         bench.record(f"restart {engine}", *({"seconds": statistics.median(waits), "all": waits} for waits in
