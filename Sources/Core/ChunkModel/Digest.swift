@@ -10,7 +10,7 @@ package struct Digest: Hashable, Sendable {
     package static let byteCount = 32
 
     /// Stands for no content in a stored record.
-    static let zero: Digest = Digest(words: (0, 0, 0, 0))
+    static let zero = Digest(words: (0, 0, 0, 0))
 
     private init(words: (UInt64, UInt64, UInt64, UInt64)) { self.words = words }
 

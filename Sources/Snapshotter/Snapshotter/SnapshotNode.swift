@@ -121,7 +121,7 @@ struct SnapshotNode: SnapshotHost {
     private func fetch(
         _ image: SnapshotRecord.Image, firstLayer: Digest? = nil, from lowest: Digest? = nil
     ) async -> AgentClient.Answer {
-        let request: ContainerPullRequest = ContainerPullRequest(
+        let request = ContainerPullRequest(
             manifestDigest: image.manifest, reference: image.reference, firstLayer: firstLayer, chain: image.chain,
             fromChain: lowest)
         if absence.isDeclared { return .undecided(Self.absent) }

@@ -14,7 +14,7 @@ package struct SnapshotService: Sendable {
     /// Whether containerd leaves out submounts when it maps the owners of lower directories.
     var idMapsSkipSubmounts: Bool = false
     let counters: SnapshotCounters = SnapshotCounters()
-    private let upkeep: UpkeepState = UpkeepState()
+    private let upkeep = UpkeepState()
     /// Nanoseconds since 1970.
     let now: @Sendable () -> Int64
 
@@ -150,7 +150,7 @@ package struct SnapshotService: Sendable {
     ) async throws -> [SnapshotMount] {
         var namespace = try UserNamespace(labels: record.labels)
         // The mount of a native image shows all that is below it as well.
-        let stack: LayerStack = LayerStack(records: Array(ancestors.prefix { $0.nativeImage == nil }), host: host)
+        let stack = LayerStack(records: Array(ancestors.prefix { $0.nativeImage == nil }), host: host)
         let native: SnapshotRecord.Image? = ancestors.dropFirst(stack.records.count).first?.nativeImage
         if try await !stack.mount(), isNew, host.isAgentAbsent, let image = stack.layers.first?.image {
             throw Self.stranded(image)

@@ -105,7 +105,7 @@ struct SnapshotUpkeep {
         for layer in layers {
             let chain: [SnapshotRecord] = Array(
                 sequence(first: layer) { $0.parent.flatMap { byName[$0] } }.prefix(SnapshotLedger.maxDepth))
-            let stack: LayerStack = LayerStack(records: chain, host: host)
+            let stack = LayerStack(records: chain, host: host)
             var failure: SnapshotError?
             do throws(SnapshotError) { try await stack.addFirst(isRestored: true) } catch { failure = error }
             // containerd may have removed it meanwhile. The caller removes such a layer again.

@@ -26,7 +26,7 @@ final class SnapshotterProgram: ServingProgram {
         self.stateDirectory = stateDirectory
         self.logger = logger
         gate = GateLink(path: runDirectory + "/snapshots.sock", stateDirectory: stateDirectory, logger: logger)
-        let agent: AgentClient = AgentClient(socket: ControlSocket(path: controlSocket, firstContact: FirstContact()))
+        let agent = AgentClient(socket: ControlSocket(path: controlSocket, firstContact: FirstContact()))
         node = SnapshotNode(
             gate: gate, agent: agent, probe: AgentProbe(path: controlSocket),
             absence: AgentAbsence(runDirectory: runDirectory), stateDirectory: stateDirectory, logger: logger)

@@ -11,9 +11,9 @@ package struct LayerTree {
     /// The directory that has the tree of a single layer. If its file system is not mounted, the path does not exist, and
     /// so cannot be taken for an empty layer.
     package static let directoryName: String = "fs"
-    private static let opaque: FileTree.Xattr = FileTree.Xattr(
+    private static let opaque = FileTree.Xattr(
         name: Array("trusted.overlay.opaque".utf8), value: Array("y".utf8))
-    private static let whiteout: FileTree.DeviceNumber = FileTree.DeviceNumber(major: 0, minor: 0)
+    private static let whiteout = FileTree.DeviceNumber(major: 0, minor: 0)
 
     /// Limit of symbolic links that the path of one entry may lead through (path_resolution(7)).
     private static let maxLinks = 40

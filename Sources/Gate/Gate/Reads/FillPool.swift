@@ -30,7 +30,7 @@ final class FillPool: Sendable {
     /// that one write that waits for the disk does not stop all others.
     private let pool: WorkerPool
     /// Shares the extents of resident chunks. That waits for the disk, and no reader must wait behind it.
-    private let sharing: WorkerPool = WorkerPool("share", threads: 0...1, capacity: maxJobs)
+    private let sharing = WorkerPool("share", threads: 0...1, capacity: maxJobs)
     private let hasher: BatchHasher
     /// Separate, so that a blocked reader's chunk is not batched with read-ahead.
     private let batches: (awaited: JobBatches<Fill>, others: JobBatches<Fill>)

@@ -14,7 +14,7 @@ struct LayerLinks {
 
     /// The name of a layer's file system among the images. No manifest has this digest.
     static func image(for layer: GateProtocol.SnapshotLayer) -> Digest {
-        var name: ByteWriter = ByteWriter()
+        var name = ByteWriter()
         name.raw("chunkd-layer\0".utf8)
         name.digest(layer.chain)
         name.integer(layer.id)

@@ -91,7 +91,7 @@ final class SnapshotLayers: Sendable {
             if !layer.isRestored { images.pulls.end([layer.manifest]) }
             throw error
         }
-        let parts: OrdinaryParts = OrdinaryParts(
+        let parts = OrdinaryParts(
             snapshot: image, chain: layer.chain, bootstrap: SHA256.hash(bootstrap), layer: stored)
         _ = try store.images.addOrdinary(parts, manifest: [], bootstrap: bootstrap)
     }
@@ -164,7 +164,7 @@ final class SnapshotLayers: Sendable {
         guard let digest: Digest = links.image(of: id) else { return nil }
         guard let image = try? store.images.image(digest) else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
         let inodeCountOffset: UInt64 = 1024 + 16
-        var field: ByteReader = ByteReader(
+        var field = ByteReader(
             (try? store.records.bootstrapFile(digest).bytes(at: inodeCountOffset, count: 8)) ?? [])
         return .snapshotUsage(
             id: id, bytes: image.blobs.reduce(image.bootstrapSize) { $0 + $1.boundaries.rawSize },

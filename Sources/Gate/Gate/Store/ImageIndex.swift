@@ -49,7 +49,7 @@ final class ImageIndex: Sendable {
     func read<Value: Sendable>(_ body: (Table) -> Value) throws(StoreError) -> Value {
         try table.withLock { table throws(StoreError) in
             if let table { return body(table) }
-            var loaded: Table = Table()
+            var loaded = Table()
             for image in try records.directory.imageDigests() { read(image, into: &loaded) }
             table = loaded
             return body(loaded)

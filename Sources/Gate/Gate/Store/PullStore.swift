@@ -56,7 +56,7 @@ final class PullStore: Sendable {
 
     /// Nil for anything but an intact record.
     static func decode(_ bytes: [UInt8], of manifest: Digest) -> [PullTable.Layer]? {
-        var reader: ByteReader = ByteReader(bytes)
+        var reader = ByteReader(bytes)
         var layers: [PullTable.Layer] = []
         while let chain = reader.digest(), let archive = reader.digest() {
             layers.append(PullTable.Layer(chain: chain, archive: archive))

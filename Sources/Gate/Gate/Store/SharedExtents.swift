@@ -23,7 +23,7 @@ enum SharedExtents {
 
     /// False if the bytes differ or the file system cannot share them.
     static func share(_ range: Range<UInt64>, of target: File, with source: File, at offset: UInt64) -> Bool {
-        var arguments: Arguments = Arguments(
+        var arguments = Arguments(
             sourceOffset: offset, length: UInt64(range.count), target: Int64(target.descriptor),
             targetOffset: range.lowerBound)
         let result: Int32 = withUnsafeMutableBytes(of: &arguments) { bytes in

@@ -16,11 +16,11 @@ struct BulkJobs {
     var hydrationAllowed: Set<UInt64>?
     private var jobs: [BulkJob] = []
     /// Hydration jobs that wait for their time or for a place. They cost a miss nothing.
-    private var resting: RestingJobs = RestingJobs()
+    private var resting = RestingJobs()
     private var pacer: HydrationPacer
     /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.
     private var hydrationRate: UInt64?
-    private var disk: HydrationDiskShare = HydrationDiskShare()
+    private var disk = HydrationDiskShare()
     private var lastHydrated: ChunkKey?
     private let metrics: AgentMetrics
 

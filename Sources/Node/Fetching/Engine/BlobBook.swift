@@ -142,7 +142,7 @@ struct BlobBook {
     private var byStored: SetTable<Digest, BlobID> = SetTable()
     /// The blobs that were read since the last snapshot.
     private var used: Set<BlobID> = []
-    private static let noKey: BlobKey = BlobKey(blob: SHA256.hash([UInt8]()), index: SHA256.hash([UInt8]()))
+    private static let noKey = BlobKey(blob: SHA256.hash([UInt8]()), index: SHA256.hash([UInt8]()))
 
     /// Misses of handles that are not attached yet. An image's first read may arrive before the reply that names its
     /// handles.
@@ -167,7 +167,7 @@ struct BlobBook {
             if let at = entries.index(forKey: id) {
                 yield &entries.values[at]
             } else {
-                var gone: Entry = Entry(id: id, key: Self.noKey)
+                var gone = Entry(id: id, key: Self.noKey)
                 yield &gone
             }
         }
@@ -184,7 +184,7 @@ struct BlobBook {
     /// The number of the blob with this key. A new blob is added.
     mutating func id(of key: BlobKey) -> BlobID {
         if let id: BlobID = byKey[key] { return id }
-        let id: BlobID = BlobID(nextNumber)
+        let id = BlobID(nextNumber)
         nextNumber &+= 1
         (entries[id], byKey[key]) = (Entry(id: id, key: key), id)
         return id

@@ -39,7 +39,7 @@ package final class FetchEngine {
     private var ranges: RangeRunner
     private var misses: MissTracker
     private(set) var bulk: BulkJobs
-    private var copies: ResidentCopies = ResidentCopies()
+    private var copies = ResidentCopies()
     private var repairs: Repairs = Repairs()
     private(set) var recordings: Recordings = Recordings()
     /// Chunks to be looked up in the catalogue, collected over one turn.

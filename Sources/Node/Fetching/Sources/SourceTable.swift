@@ -9,7 +9,7 @@ package struct SourceTable: Sendable {
     let peers: (any PeerFetcher)?
     private let registries: any ChunkSource
     private var stores: [Origin: (name: String, source: any ChunkSource)] = [:]
-    private(set) var repositories: RepositoryTable = RepositoryTable()
+    private(set) var repositories = RepositoryTable()
 
     /// - Parameter stores: sources that are asked before registries, in this order.
     package init(

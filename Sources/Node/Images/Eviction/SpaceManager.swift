@@ -33,7 +33,7 @@ package final class SpaceManager {
     private let exchange: LayerExchange?
     private let shrinkMirror: Shrink
     private let directory: String
-    nonisolated let downloads: RunningDownloads = RunningDownloads()
+    nonisolated let downloads = RunningDownloads()
     let duplicates: DuplicateChunks
     /// A change applies with the next maintenance.
     package var quota: AgentSettings.Quota

@@ -121,7 +121,7 @@ package struct ImageResolver {
     /// The manifest digest of an image on this node, by reference or digest, without asking a registry. Throws
     /// `notFound` when the image is not here.
     package func storedDigest(_ text: String) async throws -> Digest {
-        if let whole: Digest = Digest(text), table.states[whole] != nil { return whole }
+        if let whole = Digest(text), table.states[whole] != nil { return whole }
         let digest: Digest?
         if let prefix = DigestPrefix(text) {
             let manifests: [Digest] = table.states.keys.filter(prefix.matches)

@@ -32,7 +32,7 @@ package final class ImageTable {
     /// A read of a blob with more images than this says nothing about which of them is in use.
     static let maxImagesPerRead: Int = 16
 
-    var states: ImageStates = ImageStates()
+    var states = ImageStates()
     /// Whether it has all images of the gate.
     var isComplete: Bool = false
 
