@@ -104,6 +104,8 @@ struct DiskErrorTests {
         try disk.fail([.write])
         #expect(try fill(client, sick, blob, 0..<1) == [.resident])
         #expect(try Wait.until(.seconds(20)) { try counter(client, .syncErrors) > 0 })
+        // Metadata is written back during the fault, as another process's sync(2) would cause.
+        _ = try Command("sync", ["--file-system", disk.path]).run()
         // The kernel keeps what it could not write as if it had: until it needs the memory.
         try CachedPages.drop(beneath: gate.state)
         try disk.fail([])

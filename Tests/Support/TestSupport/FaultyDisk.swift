@@ -10,7 +10,8 @@ package final class FaultyDisk: Sendable {
     /// The operations that fail with EIO. `write` also means flushes.
     package enum Fault: String, CaseIterable, Sendable { case read, write }
 
-    /// The place of the file system's journal. With a journal on a healthy disk, ext4 stays writable when data is lost.
+    /// The place of the file system's journal. With a journal on a healthy disk, only writes of file data fail, so ext4
+    /// stays writable.
     package enum Journal: Sendable { case inside, onHealthyDisk }
 
     /// The state of the disk when the power was cut.

@@ -8,7 +8,7 @@ let faultyDiskProgram = #"""
     import ctypes, errno, os, random, struct, sys, time
     medium, target, control, seed = sys.argv[1:5]
     recording = open(sys.argv[5], "ab", 0) if len(sys.argv) > 5 else None
-    SECTOR, MAX_WRITE = 512, 128 << 10
+    SECTOR, BLOCK, MAX_WRITE = 512, 4096, 128 << 10
     disk = os.open(medium, os.O_RDWR)
     size = os.fstat(disk).st_size
     cache, commands, lost, is_off, chance = {}, 0, 0, False, random.Random(int(seed))
@@ -50,9 +50,17 @@ let faultyDiskProgram = #"""
             if at in cache: data[at - offset:at - offset + SECTOR] = cache[at]
         return bytes(data)
 
+    def is_metadata(offset, data):
+        """Whether a write has only the superblock or blocks from a separate journal. ext4 writes those back at any time,
+        for example for another process's sync(2), and aborts its journal if that fails."""
+        journal = os.path.join(os.path.dirname(medium), "journal")
+        if not os.path.exists(journal): return False
+        with open(journal, "rb") as file: logged = set(iter(lambda: file.read(BLOCK), b"")) - {bytes(BLOCK)}
+        return all(offset + at < BLOCK or bytes(data[at:at + BLOCK]) in logged for at in range(0, len(data), BLOCK))
+
     def write(offset, data):
         global lost
-        check("write")
+        if not (setting("fail") and is_metadata(offset, data)): check("write")
         if lost < 2 and setting("lose"):
             lost += 1
             if lost == 1: raise OSError(errno.EIO, "the disk loses this")
