@@ -243,8 +243,10 @@ int clinux_start(const char *path, int program, char *const arguments[], char *c
     _exit(127);
 }
 int clinux_set_thread_name(const char *name) { return pthread_setname_np(pthread_self(), name); }
-int clinux_unshare_files(void) { return (int)syscall(SYS_unshare, 0x400); }  // CLONE_FILES
-int clinux_close_range(unsigned first, unsigned last) { return (int)syscall(SYS_close_range, first, last, 0u); }
+int clinux_unshare_directories(void) { return (int)syscall(SYS_unshare, 0x200); }  // CLONE_FS
+int clinux_unshare_and_close(unsigned first, unsigned last) {
+    return (int)syscall(SYS_close_range, first, last, 2u);  // CLOSE_RANGE_UNSHARE
+}
 int clinux_accept(int sock) { return accept4(sock, NULL, NULL, SOCK_CLOEXEC); }
 #include <sys/statfs.h>
 long clinux_fs_magic(int fd) {

@@ -52,9 +52,8 @@ package struct Thread: Sendable {
         let kept = UInt32(max(2, file?.descriptor ?? 2))
         try start("aside") {
             let found = Result { () throws(SystemError) -> Value in
-                try retrying("unshare", "descriptors") { clinux_unshare_files() }
-                for (first, last) in [(3, kept - 1), (kept + 1, UInt32.max)] where first <= last {
-                    try retrying("close_range") { clinux_close_range(first, last) }
+                for (first, last) in [(kept + 1, UInt32.max), (3, kept - 1)] where first <= last {
+                    try retrying("close_range") { clinux_unshare_and_close(first, last) }
                 }
                 return try body()
             }

@@ -184,9 +184,10 @@ int clinux_signalfd(const sigset_t *set);
 int clinux_start(const char *path, int program, char *const arguments[], char *const environment[], int end,
                  const int blocked[], int blocked_count);
 int clinux_set_thread_name(const char *name);
-// Gives the calling thread a table of descriptors of its own.
-int clinux_unshare_files(void);
-int clinux_close_range(unsigned first, unsigned last);
+// Gives the calling thread a working directory of its own.
+int clinux_unshare_directories(void);
+// Gives the calling thread a table of descriptors of its own, without these. Those at its end are not even copied.
+int clinux_unshare_and_close(unsigned first, unsigned last);
 // Removes every capability from the bounding set (Linux 2.6.25); needs CAP_SETPCAP, so do it while still root.
 int clinux_drop_bounding_set(void);
 // Empties the calling thread's ambient, inheritable, permitted and effective sets, for which glibc has no wrapper, and
