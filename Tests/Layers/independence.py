@@ -97,6 +97,36 @@ def check_reboot_without_the_agent_or_the_registry(scene, host):
             host.start("chunkd")
 
 
+def check_mount_path(scene, host):
+    """The path that `chunkctl images` reports shows the image's files, and costs no mount until it is used."""
+    def read():
+        try:
+            scene.check_files(path, image.layers)
+        except OSError as error:
+            raise rig.Failed(f"{path}: {error}") from error
+
+    image = scene.image(scene.base(), scene.layer("app"), is_indexed=True)
+    host.containerd.pull(image)
+    (summary,) = (found for found in host.control("images")["images"] if found["manifestDigest"] == image.manifest)
+    path = Path(summary["mountPath"])
+    assert summary["mounted"] and not [point for point in host.mounts() if "/views/" in point], host.mounts()
+    read()
+    assert not os.path.lexists(path.parent.with_name("0" * 64)) and not os.listdir(path.parent.parent)
+    for upgrade in (False, True):
+        with (path / "app").open("rb") as file:
+            host.replace_worker(upgrade)
+            assert file.read() == scene.files[image.layers[1]]["app"]
+        # chunksnap has to connect again.
+        host.containerd.retry(read)
+    host.await_agent()
+    host.await_complete(image)
+    host.power_off()
+    host.power_on()
+    host.containerd.retry(read)
+    host.containerd.remove(image)
+    assert not path.exists()
+
+
 def layer_directories(host, image):
     """chunkgate's directory for each layer, lowest first."""
     with host.containerd.snapshot(image.chains[-1]) as found:
@@ -150,4 +180,5 @@ def check_damaged_layers(scene, host):
 
 
 CHECKS = [check_base_of_a_retired_image, check_unmounted_layer, check_next_version_without_the_agent, check_update_of_an_unpacked_image,
-          check_incomplete_base_through_a_second_image, check_reboot_without_the_agent_or_the_registry, check_damaged_layers]
+          check_incomplete_base_through_a_second_image, check_reboot_without_the_agent_or_the_registry, check_damaged_layers,
+          check_mount_path]

@@ -45,10 +45,14 @@ def check_random_stacks(scene, host):
         layers = Generator(scene.random).stack(scene.random.randint(1, 7))
         share = scene.random.choice((0.5, 0.7, 1))
         plan = [known.setdefault(chain, scene.random.random() < share) for chain in scene.image(*layers).chains]
-        chain = pull_mixed(scene, host, layers, plan).chains[-1]
+        image = pull_mixed(scene, host, layers, plan)
+        chain = image.chains[-1]
         with host.containerd.snapshot(chain) as found, host.containerd.mounted(found) as ours, scene.baseline.files(chain) as theirs:
             assert served(found) == plan, f"expected {plan}: {found}"
             compare(ours, theirs, layers, plan)
+            # containerd does not tell of an image whose layers it already has.
+            if plan[-1] and (summary := host.images().get(image.manifest)):
+                compare(summary["mountPath"], theirs, layers, plan)
 
 
 def volume_layer(scene):
@@ -66,6 +70,9 @@ def compare_containers(scene, host, depth, plan, user_namespaces):
     image = pull_mixed(scene, host, layers, plan, Volumes={"/volume": {}})
     with host.containerd.snapshot(image.chains[-1]) as found:
         assert served(found) == plan, f"expected {plan}: {found}"
+    if plan[-1]:
+        with scene.baseline.files(image.chains[-1]) as theirs:
+            compare(host.images()[image.manifest]["mountPath"], theirs, layers, plan)
     for has_user_namespace in user_namespaces:
         with (host.containerd.container(image, has_user_namespace=has_user_namespace) as ours,
               scene.baseline.container(image, has_user_namespace=has_user_namespace) as theirs):

@@ -196,8 +196,8 @@ class Host:
         Containerd.retry(check)
 
     def mounts(self) -> list[str]:
-        """chunkgate's mount points."""
-        return list(rig.mounts_beneath(str(self.state / "gate")))
+        """chunkgate's mount points, except the one directory of links that it keeps for all images."""
+        return [point for point in rig.mounts_beneath(str(self.state / "gate")) if not point.endswith("/views/images")]
 
     def stored(self) -> list[str]:
         """What chunkgate stores of images."""

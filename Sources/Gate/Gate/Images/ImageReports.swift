@@ -15,11 +15,13 @@ struct ImageReports {
 
     func info(_ image: StoredImage) throws(StoreError) -> GateProtocol.ImageInfo {
         let pulled: [PullTable.Layer]? = store.pulls.table.withLock { $0.layersInUse(of: image.digest) }
-        let isMounted: Bool = if pulled != nil { true } else { try mounts.isMounted(image.digest) }
+        let isMounted: Bool = try mounts.isMounted(image.digest)
         return GateProtocol.ImageInfo(
-            manifest: image.digest, mounted: isMounted,
+            manifest: image.digest, mounted: isMounted || pulled != nil,
             tainted: taints.contains(image.digest) || isTainted(pulled ?? [], image.layers),
-            bootstrapSize: image.bootstrapSize, path: image.mountPath, blobs: image.blobs.map(info))
+            bootstrapSize: image.bootstrapSize,
+            path: isMounted || pulled == nil ? image.mountPath : store.directory.view(image.digest),
+            blobs: image.blobs.map(info))
     }
 
     /// Nil unless an image is here only as a pull.
@@ -64,7 +66,7 @@ struct ImageReports {
         }
         return GateProtocol.ImageInfo(
             manifest: digest, mounted: true, tainted: isTainted(layers, found), bootstrapSize: 0,
-            path: store.directory.mountPoint(digest), blobs: found.map(info))
+            path: store.directory.view(digest), blobs: found.map(info))
     }
 
     private func isTainted(_ layers: [PullTable.Layer], _ blobs: [Blob]) -> Bool {

@@ -10,6 +10,7 @@ import Synchronization
 /// The caller holds `ImageAdmin.turn`, unless a call says otherwise.
 final class SnapshotLayers: Sendable {
     let links: LayerLinks
+    let views: ImageViews
     private let images: ImageAdmin
     private let mounts: LayerMounts
     private let log: GateLog
@@ -24,10 +25,12 @@ final class SnapshotLayers: Sendable {
     init(images: ImageAdmin, log: GateLog) {
         (self.images, self.log) = (images, log)
         (links, mounts) = (LayerLinks(images.store.directory), LayerMounts(images))
+        views = ImageViews(images, log: log)
     }
 
     /// Takes over what an earlier process has left.
     func load() {
+        views.detachAll()
         store.pulls.load()
         do {
             var layers: [Digest: Digest] = try store.index.read { $0.parts.compactMapValues(\.chain) }
@@ -57,6 +60,11 @@ final class SnapshotLayers: Sendable {
     }
 
     func add(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
+        try addFileSystem(layer)
+        views.note(layer) { [self] ids throws(StoreError) in _ = try mount(ids) }
+    }
+
+    private func addFileSystem(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
         let image: Digest = LayerLinks.image(for: layer)
         let linked: Digest? = links.image(of: layer.id)
         guard linked ?? image == image else {
@@ -142,6 +150,7 @@ final class SnapshotLayers: Sendable {
     func remove(_ id: UInt64) throws(StoreError) {
         guard let image: Digest = links.image(of: id) else { return }
         try attempt("remove snapshot \(id)") { () throws(SystemError) in try links.unlink(id) }
+        views.forget(image, of: id)
         mounts.forget(id)
         let chain: Digest? = store.chain(of: image) ?? store.pulls.table.withLock { $0.chain(ofFileSystem: image) }
         if !discard(image, of: chain) { unwanted.withLock { $0[image] = (chain, .now) } }
@@ -177,6 +186,7 @@ final class SnapshotLayers: Sendable {
         images.turn.withLock { isStopping in
             guard !isStopping else { return }
             images.pulls.endDue()
+            views.unmountIdle()
             for (image, entry) in unwanted.withLock({ $0 }) where entry.due < .now && discard(image, of: entry.chain) {
                 unwanted.withLock { $0[image] = nil }
             }

@@ -164,6 +164,9 @@ final class GateCore: Sendable {
     func prepareToStop() -> String? {
         syncer.syncAll()
         snapshots.mapped.removeAll()
-        return images.stop()
+        images.turn.withLock { _ in snapshotLayers.views.unmountIdle(isUrgent: true) }
+        if let reason: String = images.stop() { return reason }
+        snapshotLayers.views.detachAll()
+        return nil
     }
 }

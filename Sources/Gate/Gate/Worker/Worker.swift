@@ -84,6 +84,8 @@ enum Worker {
                     // The successor knows only the durable chunks, and the others would be fetched again. Each sync is
                     // shorter than the last one, since fewer chunks come meanwhile.
                     for _ in 0..<finalSyncs { core.syncer.syncAll() }
+                    // The successor may be an earlier release, which would leave them mounted.
+                    core.snapshotLayers.views.detachAll()
                     core.log.flush()
                     core.stopReading()
                     return KeeperProtocol.replaceStatus

@@ -55,6 +55,12 @@ package final class FuseChannel: Sendable {
 
     /// Waits for a request. Nil also when `Thread.interrupt` ended the wait. ENODEV: the last mount is gone.
     package func next(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> FuseRequest? {
+        try Self.next(of: requests, into: buffer)
+    }
+
+    static func next(
+        of requests: File, into buffer: UnsafeMutableRawBufferPointer
+    ) throws(SystemError) -> FuseRequest? {
         let count = read(requests.descriptor, buffer.baseAddress, buffer.count)
         if count < 0 {
             // ENOENT: the reader was killed while its request was on the way.
@@ -164,7 +170,7 @@ package final class FuseChannel: Sendable {
     }
 
     /// Sends an answer. Returns false if the kernel did not take it, and the reader still waits.
-    private static func send(
+    static func send(
         _ unique: UInt64, error: Int32, _ body: UnsafeRawBufferPointer, _ requests: File
     ) -> Bool {
         var header = (UInt32(16 + body.count), -error, unique)
