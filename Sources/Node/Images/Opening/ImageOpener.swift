@@ -109,6 +109,10 @@ package struct ImageOpener {
             manifest.reference, parts.cluster?.images.isPublic(manifest.digest) == true
         )
         table.states[manifest.digest] = state
+        // Otherwise the next removal would read the documents of all images that came since the last one.
+        if table.states.unlisted.contains(manifest.digest) {
+            table.states.note(ManifestListing(manifest), of: manifest.digest)
+        }
     }
 
     /// Whether a layer was removed meanwhile, with another image.

@@ -32,6 +32,13 @@ struct ManifestListing: Sendable {
         layers = zip(image.layers, chains).map { ($0.pair, image.files == nil ? $1 : nil) }
     }
 
+    init(_ manifest: ImageManifest) {
+        switch manifest.content {
+        case .chunkd(let image): self.init(image)
+        case .ordinary(let image, _, _): self.init(config: manifest.document.config.digest, image)
+        }
+    }
+
     var pairs: [LayerPair] { layers.map(\.pair) }
 
     /// All items of the image in this state. Access to the layers above those that the gate has was never checked.
