@@ -84,6 +84,29 @@ struct SnapshotServerTests {
         }
     }
 
+    @Test("List and Stat show every change to a snapshot that they have shown before")
+    func changesAfterAListing() async throws {
+        let rig = try Rig()
+        try await serving(rig) { client in
+            func expect(_ labels: [String: String]) async throws {
+                let listed = try await client.list(.init())
+                #expect(listed.map(\.name) == ["A"] && listed.first?.labels == labels)
+                #expect(try await client.stat(.with { $0.key = "A" }).info == listed.first)
+            }
+            for round in ["1", "2"] {
+                _ = try await client.prepare(.with { $0.key = "a" })
+                #expect(try await client.list(.init()).map(\.name) == ["a"])
+                _ = try await client.commit(.with { ($0.key, $0.name, $0.labels) = ("a", "A", ["k": round]) })
+                try await expect(["k": round])
+                _ = try await client.update(.with { ($0.info.name, $0.info.labels) = ("A", ["k": "new"]) })
+                try await expect(["k": "new"])
+                _ = try await client.remove(.with { $0.key = "A" })
+                #expect(try await client.list(.init()).isEmpty)
+                await #expect(throws: RPCError.self) { try await client.stat(.with { $0.key = "A" }) }
+            }
+        }
+    }
+
     @Test("what waits for an image learns that containerd has given up")
     func abandoned() async throws {
         let rig = try Rig()
@@ -129,16 +152,16 @@ struct SnapshotServerTests {
             // RFC 9113, 4.1: length (3 bytes), type, flags, stream (4 bytes), payload.
             let settings: [UInt8] = [0, 0, 0, 4, 0, 0, 0, 0, 0]
             let ping: [UInt8] = [0, 0, 8, 6, 0, 0, 0, 0, 0] + Array("12345678".utf8)
-            let sent = Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8) + settings + (0..<1000).flatMap { _ in ping }
+            let sent = Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8) + settings + (0..<5000).flatMap { _ in ping }
             try #require(send(file.descriptor, sent, sent.count, Int32(MSG_NOSIGNAL)) == sent.count)
             var acknowledged = 0
             var frame = [UInt8](repeating: 0, count: 1024)
-            while acknowledged < 1000, recv(file.descriptor, &frame, 9, Int32(MSG_WAITALL)) == 9 {
+            while acknowledged < 5000, recv(file.descriptor, &frame, 9, Int32(MSG_WAITALL)) == 9 {
                 if frame[3] == 6 { acknowledged += 1 }
                 let length = Int(frame[2])
                 if length > 0 { recv(file.descriptor, &frame, length, Int32(MSG_WAITALL)) }
             }
-            withExtendedLifetime(file) { #expect(acknowledged == 1000) }
+            withExtendedLifetime(file) { #expect(acknowledged == 5000) }
         }
     }
 

@@ -8,8 +8,10 @@ internal import Synchronization
 package final class RPCServer: Sendable {
     /// Limit of calls per connection at a time. containerd has one connection.
     private static let maxCalls = 256
-    /// A limit that is never reached: more calls than a client can give up in half a minute.
+    /// A limit that is never reached: more calls than a client gives up on one connection.
     private static let manyCalls = 1_000_000
+    /// A rate that is never reached. NIO keeps a ring of that many times, so a long window would grow to megabytes.
+    private static let anyRate: (count: Int, window: TimeAmount) = (4096, .zero)
     /// The thread of the server. It lasts as long as the process, so that calls that end late still find it.
     static let threads = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     /// Calls are carried out on the thread that receives them. Otherwise each would be handed over between threads four
@@ -78,11 +80,12 @@ package final class RPCServer: Sendable {
         ]
         // Only root connects. It may give up as many calls as it likes, and its other calls are on the same connection.
         var streams = NIOHTTP2Handler.StreamConfiguration()
-        streams.streamResetFrameRateLimit.maximumCount = Self.manyCalls
-        streams.streamErrorRateLimit.maximumCount = Self.manyCalls
+        (streams.streamResetFrameRateLimit.maximumCount, streams.streamResetFrameRateLimit.windowLength) = Self.anyRate
+        (streams.streamErrorRateLimit.maximumCount, streams.streamErrorRateLimit.windowLength) = Self.anyRate
         configuration.maximumConnectionGlitches = Self.manyCalls
         // grpc-go sends a PING for about every response, and repeats the calls in flight if the connection is closed.
-        configuration.controlFrameRateLimit.maximumCount = Self.manyCalls
+        (configuration.controlFrameRateLimit.maximumCount, configuration.controlFrameRateLimit.windowLength) =
+            Self.anyRate
         let pipeline = connection.pipeline.syncOperations
         _ = try pipeline.configureHTTP2Pipeline(
             mode: .server, connectionConfiguration: configuration, streamConfiguration: streams,

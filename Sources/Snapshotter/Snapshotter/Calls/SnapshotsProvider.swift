@@ -6,14 +6,17 @@ internal import SwiftProtobuf
 /// containerd's `Snapshots` service. It decodes requests and encodes answers; `SnapshotService` does the work.
 struct SnapshotsProvider: Sendable {
     static let path = "/containerd.services.snapshots.v1.Snapshots/"
-    let service: SnapshotService
+    private let service: SnapshotService
+    private let lists: ListEncoder = ListEncoder()
+
+    init(service: SnapshotService) { self.service = service }
 
     /// The messages of the answer to a call. Every error gets the code that containerd's client turns into its own
     /// (errdefs).
     @Sendable func answer(_ path: String, _ request: ByteBuffer) async -> Result<ByteBuffer, RPCError> {
         do {
             var answer = ByteBuffer()
-            try await carryOut(path, request) { try CallMessages.write($0, to: &answer) }
+            try await carryOut(path, request) { CallMessages.write(serialized: $0, to: &answer) }
             return .success(answer)
         } catch let error as RPCError { return .failure(error) } catch {
             let known = error as? SnapshotError ?? SnapshotError(.unavailable, "\(error)")
@@ -26,7 +29,8 @@ struct SnapshotsProvider: Sendable {
         }
     }
 
-    private func carryOut(_ path: String, _ request: ByteBuffer, _ reply: (any Message) throws -> Void) async throws {
+    private func carryOut(_ path: String, _ request: ByteBuffer, _ send: ([UInt8]) -> Void) async throws {
+        func reply(_ message: some Message) throws { send(try message.serializedBytes()) }
         func read<Item: Message>(_ type: Item.Type) throws -> Item { try CallMessages.readOne(request, as: type) }
         switch path {
         case Self.path + "Prepare":
@@ -54,9 +58,10 @@ struct SnapshotsProvider: Sendable {
                     try await service.update(
                         request.info.name, labels: request.info.labels, mask: request.updateMask.paths)))
         case Self.path + "List":
-            try await service.list(read(WireListRequest.self).filters) { records in
-                try reply(WireListResponse.with { $0.info = records.map(Self.info) })
-            }
+            let filters: [String] = try read(WireListRequest.self).filters
+            var listed: ListEncoder.Entries = [:]
+            try await service.list(filters) { send(try lists.response($0, &listed, info: Self.info)) }
+            if filters.isEmpty { lists.keep(listed) }
         case Self.path + "Usage":
             let usage = try await service.usage(read(WireKeyRequest.self).key)
             try reply(

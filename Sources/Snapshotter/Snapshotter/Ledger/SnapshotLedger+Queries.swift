@@ -1,5 +1,6 @@
 internal import ChunkModel
 internal import GRDB
+internal import Synchronization
 
 /// Queries to the ledger. They change nothing.
 extension SnapshotLedger {
@@ -9,7 +10,12 @@ extension SnapshotLedger {
     }
 
     package func record(_ name: String) async throws -> SnapshotRecord {
-        try await read { try Self.record(name, $0) }
+        if let known: SnapshotRecord = committed.withLock({ $0[name] }) { return known }
+        return try await read { [self] database in
+            let record: SnapshotRecord = try Self.record(name, database)
+            committed.withLock { $0.note(record) }
+            return record
+        }
     }
 
     /// Snapshots with numbers above `id`, at most `limit`, in order of their numbers.

@@ -20,8 +20,8 @@ package final class SnapshotLedger: Sendable {
     /// Numbers of active snapshots, by name. They save a query at the start of each commit.
     private let active = Mutex<[String: UInt64]>([:])
 
-    /// The committed snapshots that were listed before. containerd lists them all whenever it has removed one.
-    private let committed = Mutex<[Int64: SnapshotRecord]>([:])
+    /// It changes only on the database's queue.
+    let committed: Mutex<CommittedSnapshots> = Mutex(CommittedSnapshots())
 
     /// Limit of `active`. The numbers of other snapshots are looked up in the database.
     private static let maxActive = 4096
@@ -151,7 +151,7 @@ package final class SnapshotLedger: Sendable {
             if let child {
                 throw SnapshotError(.precondition, "cannot remove snapshot \(name): it has a child, \(child)")
             }
-            committed.withLock { $0[Int64(record.id)] = nil }
+            committed.withLock { $0.forget(name) }
             try Self.execute(database, "INSERT INTO removed VALUES (?)", [Int64(record.id)])
             do { try change(database) { _ in } } catch {
                 guard file.lacksSpace(CatalogueError(error, path: path)) else {
@@ -180,7 +180,7 @@ package final class SnapshotLedger: Sendable {
     package func update(_ name: String, labels: [String: String], at time: Int64) async throws -> SnapshotRecord {
         try await write { [self] database in
             let id = Int64(try Self.record(name, database).id)
-            committed.withLock { $0[id] = nil }
+            committed.withLock { $0.forget(name) }
             try database.execute(sql: "UPDATE snapshot SET updated = ? WHERE id = ?", arguments: [time, id])
             try Self.setLabels(labels, of: id, database)
             return try Self.record(name, database)
@@ -213,13 +213,13 @@ package final class SnapshotLedger: Sendable {
 
     /// A snapshot whose number a query has just returned.
     func listed(_ id: Int64, _ database: Database) throws -> SnapshotRecord {
-        if let known: SnapshotRecord = committed.withLock({ $0[id] }) { return known }
+        if let known: SnapshotRecord = committed.withLock({ $0[UInt64(clamping: id)] }) { return known }
         let statement: Statement = try database.cachedStatement(sql: Self.selection + " WHERE snapshot.id = ?")
         guard let row = try Row.fetchOne(statement, arguments: [id]) else {
             throw CatalogueError(.corrupt, "snapshot \(id) is only in an index")
         }
         let record: SnapshotRecord = try Self.record(row, database)
-        if record.kind == .committed { committed.withLock { $0[id] = record } }
+        committed.withLock { $0.note(record) }
         return record
     }
 

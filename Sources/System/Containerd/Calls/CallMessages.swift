@@ -5,7 +5,10 @@ package import SwiftProtobuf
 /// bytes, and its bytes. Nothing is compressed here.
 package enum CallMessages {
     package static func write(_ message: some Message, to buffer: inout ByteBuffer) throws {
-        let bytes: [UInt8] = try message.serializedBytes()
+        write(serialized: try message.serializedBytes(), to: &buffer)
+    }
+
+    package static func write(serialized bytes: [UInt8], to buffer: inout ByteBuffer) {
         buffer.writeInteger(UInt8(0))
         buffer.writeInteger(UInt32(bytes.count))
         buffer.writeBytes(bytes)
