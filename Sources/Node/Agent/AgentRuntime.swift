@@ -40,6 +40,8 @@ package final class AgentRuntime: Sendable {
 
     /// How often the gate's counters are read, uses are noted and the quota is checked.
     private static let maintenanceInterval = Duration.seconds(2)
+    /// Threads return free memory when they end, which on a busy node they never do.
+    private static let trimInterval: Duration = .seconds(10)
     /// Limits of threads that decompress, and that do blocking file work. They start on demand.
     private static let decodeThreads = max(2, Processors.usable)
     private static let diskThreads = 2
@@ -279,11 +281,15 @@ package final class AgentRuntime: Sendable {
     }
 
     private func maintain() async {
+        var nextTrim: ContinuousClock.Instant = .now + Self.trimInterval
         while !Task.isCancelled {
             try? await Task.sleep(for: Self.maintenanceInterval)
             await ports.update()
             await images.maintain()
             await forgetUnneededCredentials()
+            guard .now >= nextTrim else { continue }
+            await images.parts.disk.run { Heap.trim() }
+            nextTrim = .now + Self.trimInterval
         }
     }
 
