@@ -78,7 +78,7 @@ package final class Signal: Sendable {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.wait(after: generation) }
             // If the sleep is cancelled, the change came first.
-            group.addTask { try? await Task.sleep(for: limit) }
+            group.addTask { try? await awaitTimeout(limit) }
             await group.next()
             group.cancelAll()
         }

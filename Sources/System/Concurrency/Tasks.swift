@@ -1,3 +1,10 @@
+/// Sleeps in short steps, for a timeout that is usually cancelled. A cancelled `Task.sleep` keeps its task and its timer in
+/// memory until its own deadline.
+func awaitTimeout(_ limit: Duration) async throws {
+    let end: ContinuousClock.Instant = .now + limit
+    repeat { try await Task.sleep(until: min(end, .now + .seconds(2))) } while .now < end
+}
+
 /// Runs `body`. After `limit`, cancels it and throws `timeout`.
 package func withTimeout<Value: Sendable>(
     _ limit: Duration, throwing timeout: any Error = CancellationError(),
@@ -6,7 +13,7 @@ package func withTimeout<Value: Sendable>(
     try await withThrowingTaskGroup(of: Value.self) { group in
         group.addTask { try await body() }
         group.addTask {
-            try await Task.sleep(for: limit)
+            try await awaitTimeout(limit)
             throw timeout
         }
         defer { group.cancelAll() }
