@@ -36,6 +36,26 @@ struct LayerPlacesTests {
         #expect(stops.map(\.chunk) == [5, 6, 7] && stops.first?.stored == 5 * Self.mebibyte / 2)
     }
 
+    @Test("the notes of a layer do not grow with its size, and still reach all of it", arguments: [2, 20, 200])
+    func sized(gibibytes: UInt64) throws {
+        let size = gibibytes << 30
+        let window = [UInt8](repeating: 1, count: 8 << 10)
+        var notes = LayerPlaces.Notes(size: size)
+        var chunks: [Range<UInt64>] = []
+        let step = size / 16_384
+        for stored in stride(from: 0, to: size, by: Int(step)) {
+            notes.add(.init(archive: 3 * stored, stored: stored, window: window))
+            chunks.append(3 * stored..<3 * (stored + step))
+        }
+        for stored in stride(from: 0, through: size, by: Int(size >> 19)) {
+            notes.pass(archive: 3 * stored, stored: stored)
+        }
+        #expect(notes.points.reduce(0) { $0 + $1.window.count } <= 25 << 20 && notes.marks.count <= 1 << 18)
+        let file = try #require(LayerPlaces.file(notes, chunks: chunks, files: [], size: size))
+        let places = try #require(LayerPlaces(decoding: try table(file))).places
+        #expect(places.allSatisfy { $0.end - $0.stored <= size / 1024 } && places.last?.end == size)
+    }
+
     @Test("there is no stop within a large file")
     func largeFile() throws {
         let places = try #require(LayerPlaces(decoding: try table(try file(files: [1..<5, 6..<8]))))

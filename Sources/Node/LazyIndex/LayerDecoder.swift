@@ -41,8 +41,8 @@ package final class LayerDecoder: @unchecked Sendable {
     package enum Noting {
         /// One for so many bytes of the archive.
         case every(UInt64)
-        /// Those that `notePlace` asks for.
-        case onDemand
+        /// Those that `notePlace` asks for, as far as the index of a compressed layer of this size has room.
+        case onDemand(size: UInt64)
     }
 
     /// Begins at the beginning of a layer.
@@ -50,8 +50,10 @@ package final class LayerDecoder: @unchecked Sendable {
         declared = compression
         try begin(compression)
         guard let noting else { return }
-        if case .every(let spacing) = noting { self.spacing = spacing }
-        notes = LayerPlaces.Notes()
+        switch noting {
+        case .every(let spacing): (self.spacing, notes) = (spacing, LayerPlaces.Notes())
+        case .onDemand(let size): notes = LayerPlaces.Notes(size: size)
+        }
         gzip?.notePoints(every: spacing ?? Self.pointSpacing)
     }
 
@@ -179,8 +181,9 @@ package final class LayerDecoder: @unchecked Sendable {
     }
 
     private func note(_ point: InflatePoint) throws {
+        // The compressor's array has room for the worst case, several times what a window takes, so it is copied.
         let window = try ((point.header?.bytes ?? []) + point.window).withUnsafeBytes {
-            try FrameCompressor().compress($0)
+            try FrameCompressor().compress($0).withUnsafeBytes { Array($0) }
         }
         notes?.add(
             .init(

@@ -21,57 +21,53 @@ package struct LayerParts: Sendable {
 }
 
 extension LayerParts {
-    private static let piece = 1 << 20
-
     init(file: FileContent, index: [UInt8]) { self.init(headers: file.record, chunks: index, places: nil) }
 
     /// Reads a compressed layer once. This blocks. `progress` gets the number of compressed bytes that were read.
     package init(_ layer: OrdinaryImage.Layer, _ file: File, _ progress: (UInt64) throws -> Void) throws {
-        let decoder = try LayerDecoder(layer.compression, notingPlaces: .onDemand)
-        let compressor = try FrameCompressor()
-        var splitter = LayerSplitter()
-        var data = LayerData()
-        var archive = SHA256()
-        var pending: [UInt8] = []
-        var ends: [(end: UInt64, digest: Digest)] = []
-        var placed = 0
-
-        func add(headers bytes: UnsafeRawBufferPointer) throws {
-            try data.read(headers: bytes)
-            pending.append(contentsOf: bytes)
-            if pending.count >= Self.piece { try compress() }
-        }
-        func compress() throws {
-            headers += try pending.withUnsafeBytes { try compressor.compress($0) }
-            pending.removeAll(keepingCapacity: true)
-        }
-        func add(chunk: UnsafeRawBufferPointer) {
-            ends.append(((ends.last?.end ?? 0) + UInt64(chunk.count), SHA256.hash(chunk)))
-        }
-
-        /// Has a place noted before each chunk whose beginning has come.
-        func notePlaces() {
-            while placed <= ends.count, let start = data.archive(from: placed == 0 ? 0 : ends[placed - 1].end) {
-                decoder.notePlace(before: start)
-                placed += 1
-            }
-        }
-
+        let indexer = try LayerIndexer(layer)
         var done: UInt64 = 0
         while done < layer.descriptor.size {
-            let count = Int(min(UInt64(Self.piece), layer.descriptor.size - done))
-            decoder.add(try file.bytes(at: done, count: count))
-            while try decoder.next(
-                Self.piece,
-                { piece in
-                    archive.update(piece)
-                    try splitter.feed(piece, headers: { try add(headers: $0) }, chunk: { add(chunk: $0) })
-                    _ = splitter.takeEntries()
-                })
-            { notePlaces() }
+            let count = Int(min(UInt64(LayerIndexer.piece), layer.descriptor.size - done))
+            try indexer.add(try file.bytes(at: done, count: count))
             done += UInt64(count)
             try progress(done)
         }
+        self = try indexer.finish()
+    }
+}
+
+/// Makes the parts of a layer from its compressed bytes. Its calls block. Not thread-safe.
+final class LayerIndexer {
+    static let piece = 1 << 20
+
+    private let layer: OrdinaryImage.Layer
+    private let decoder: LayerDecoder
+    private let compressor: FrameCompressor
+    private var splitter = LayerSplitter()
+    private var data = LayerData()
+    private var archive = SHA256()
+    /// The headers that are compressed, and those that are not yet.
+    private var headers: [UInt8] = []
+    private var pending: [UInt8] = []
+    private var ends: [(end: UInt64, digest: Digest)] = []
+    /// The number of chunks for which a place was requested.
+    private var placed = 0
+
+    init(_ layer: OrdinaryImage.Layer) throws {
+        self.layer = layer
+        decoder = try LayerDecoder(layer.compression, notingPlaces: .onDemand(size: layer.descriptor.size))
+        compressor = try FrameCompressor()
+    }
+
+    /// Takes the next compressed bytes.
+    func add(_ bytes: [UInt8]) throws {
+        decoder.add(bytes)
+        while try decoder.next(Self.piece, { try split($0) }) { notePlaces() }
+    }
+
+    /// Throws unless the bytes decompressed to the layer's archive.
+    func finish() throws -> LayerParts {
         try splitter.finish { add(chunk: $0) }
         notePlaces()
         if !pending.isEmpty { try compress() }
@@ -79,15 +75,45 @@ extension LayerParts {
         guard found == layer.archive else {
             throw LazyIndexError.wrongArchive(layer: layer.descriptor.digest, expected: layer.archive, found: found)
         }
-        guard !ends.isEmpty else { return }
+        guard !ends.isEmpty else { return LayerParts(headers: headers) }
         let index = try ChunkIndex(chunks: ends)
         let sizes = ContentChunker.Parameters.standard
-        chunks = index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max))
-        if let notes = try decoder.finishNotes() {
-            places = LayerPlaces.file(
+        let places = try decoder.finishNotes().flatMap { notes in
+            LayerPlaces.file(
                 notes, chunks: (0..<index.count).map { data.archive(of: index[$0].range) },
-                files: data.files(in: index),
-                size: layer.descriptor.size)
+                files: data.files(in: index), size: layer.descriptor.size)
+        }
+        return LayerParts(
+            headers: headers, chunks: index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max)),
+            places: places)
+    }
+
+    private func split(_ bytes: UnsafeRawBufferPointer) throws {
+        archive.update(bytes)
+        try splitter.feed(bytes, headers: { try add(headers: $0) }, chunk: { add(chunk: $0) })
+        _ = splitter.takeEntries()
+    }
+
+    private func add(headers bytes: UnsafeRawBufferPointer) throws {
+        try data.read(headers: bytes)
+        pending.append(contentsOf: bytes)
+        if pending.count >= Self.piece { try compress() }
+    }
+
+    private func compress() throws {
+        headers += try pending.withUnsafeBytes { try compressor.compress($0) }
+        pending.removeAll(keepingCapacity: true)
+    }
+
+    private func add(chunk: UnsafeRawBufferPointer) {
+        ends.append(((ends.last?.end ?? 0) + UInt64(chunk.count), SHA256.hash(chunk)))
+    }
+
+    /// Has a place noted before each chunk whose beginning has come.
+    private func notePlaces() {
+        while placed <= ends.count, let start = data.archive(from: placed == 0 ? 0 : ends[placed - 1].end) {
+            decoder.notePlace(before: start)
+            placed += 1
         }
     }
 }

@@ -11,6 +11,9 @@ package struct LayerPlaces: Equatable, Sendable {
     /// Windows may take one byte for so many of the compressed layer, and so many at its beginning.
     private static let bytesPerWindowByte: UInt64 = 110
     private static let firstWindows: UInt64 = 64 << 10
+    /// Limits of bytes of windows and of marks for a layer of known size, so that its size does not decide the memory
+    /// that it takes. Above 2 GiB they lie further apart instead.
+    private static let (maxSizedWindows, maxSizedMarks): (UInt64, UInt64) = (24 << 20, 1 << 18)
     /// Limit of bytes of the file: a place has up to 33 KiB.
     package static let maxBytes = 1 << 30
     /// Limit of offsets in an archive and in a layer.
@@ -157,14 +160,27 @@ package struct LayerPlaces: Equatable, Sendable {
         /// How many bytes of the archive come out of how many bytes of the compressed layer.
         private(set) var marks: [(archive: UInt64, stored: UInt64)] = []
         /// Bytes of the compressed layer between two marks.
-        private static let step: UInt64 = 8 << 10
+        private var step: UInt64 = 8 << 10
+        /// Bytes of the compressed layer for each byte of windows; nil when all points are kept.
+        private var bytesPerWindowByte: UInt64?
         /// Limits of points, and of bytes of their windows. A layer with more is read from the last one.
         private static let (maxPoints, maxWindowBytes) = (1 << 20, 256 << 20)
         private var windowBytes = 0
 
-        package init() {}
+        /// - Parameter size: bytes of the compressed layer, if each point is for a chunk. Points for which the file has
+        ///   no room are then dropped at once.
+        package init(size: UInt64? = nil) {
+            guard let size else { return }
+            step = max(step, size / maxSizedMarks)
+            bytesPerWindowByte = max(LayerPlaces.bytesPerWindowByte, size / maxSizedWindows)
+        }
 
         package mutating func add(_ point: Point) {
+            if let bytesPerWindowByte,
+                UInt64(windowBytes + point.window.count) > firstWindows + point.stored / bytesPerWindowByte
+            {
+                return
+            }
             guard let last = points.last, point.archive > last.archive, point.stored > last.stored,
                 points.count < Self.maxPoints, windowBytes + point.window.count <= Self.maxWindowBytes
             else { return }
@@ -174,7 +190,7 @@ package struct LayerPlaces: Equatable, Sendable {
 
         /// Notes that the first `stored` bytes of the layer give the first `archive` bytes of its archive.
         package mutating func pass(archive: UInt64, stored: UInt64) {
-            if stored >= (marks.last?.stored ?? 0) + Self.step { marks.append((archive, stored)) }
+            if stored >= (marks.last?.stored ?? 0) + step { marks.append((archive, stored)) }
         }
     }
 
