@@ -32,17 +32,21 @@ final class IndexerRig: Sendable {
     let metrics: AgentMetrics = AgentMetrics()
     let events: Monitor<[ClusterIndexer.Event]> = Monitor([])
     let now: Monitor<ContinuousClock.Instant> = Monitor(.now)
+    /// Delays of responses, which take no time here.
+    let pauses = Monitor(0)
     private let signer: IndexMaker.Signer
     private let queue: WorkQueue
+    private let work: WorkQueue
     private let current: Mutex<ClusterIndexer?> = Mutex(nil)
 
     var directory: String { authority.directory.path + "/indexes" }
 
-    init(cacheBytes: UInt64 = 16 << 20) async throws {
+    init(cacheBytes: UInt64 = 16 << 20, work: WorkQueue? = nil) async throws {
         let authority: TestAuthority = try await TestAuthority.make()
         self.authority = authority
         // With one thread, a request is answered after the layers before it have been indexed.
         queue = try WorkQueue("test", threads: 1)
+        self.work = work ?? queue
         signer = try await queue.run {
             let files: DevelopmentAuthority.Files = try authority.authority.issue(
                 indexer: try TestAuthority.name("signer"), validity: .days(1))
@@ -55,9 +59,10 @@ final class IndexerRig: Sendable {
     func restart(cacheBytes: UInt64 = 16 << 20) throws {
         let indexer: ClusterIndexer = try ClusterIndexer(
             directory: directory, cacheBytes: cacheBytes,
+            capacity: IndexerCapacity(cores: 4, memory: 1 << 30, cacheBytes: cacheBytes),
             ClusterIndexer.Dependencies(
-                signer: { [signer] in signer }, disk: queue, work: queue, metrics: metrics,
-                now: { [now] in now.withLock { $0 } },
+                signer: { [signer] in signer }, disk: queue, work: work, metrics: metrics,
+                now: { [now] in now.withLock { $0 } }, pause: { [pauses] _ in pauses.withLock { $0 += 1 } },
                 report: { [events] event in events.withLock { $0.append(event) } }
             ))
         current.withLock { $0 = indexer }
@@ -111,6 +116,25 @@ private struct SampleLayer {
         layer = OCISpec.OrdinaryImage.Layer(
             descriptor: Descriptor(mediaType: MediaTypes.ociLayerTar, digest: digest, size: UInt64(bytes.count)),
             compression: .none, archive: archive ?? digest)
+    }
+}
+
+/// A thread for layers that does nothing until it is released.
+private struct HeldWork {
+    let queue: WorkQueue
+    private let isReleased = Monitor(false)
+
+    init() throws {
+        queue = try WorkQueue("held", threads: 1)
+        queue.post { [isReleased] in
+            _ = isReleased.wait(until: Monotonic.now.adding(milliseconds: 120_000)) { $0 ? true : nil }
+        }
+    }
+
+    /// Returns after each layer has had more turns than it can have pieces on the disk.
+    func drain() async {
+        isReleased.update { $0 = true }
+        for _ in 0..<8 { await queue.run {} }
     }
 }
 
@@ -206,14 +230,107 @@ struct ClusterIndexerTests {
         try await rig.index(layers[0], of: layers[0].digest)
     }
 
+    @Test("a small layer passes a large one that was uploaded first")
+    func passing() async throws {
+        let work = try HeldWork()
+        let rig = try await IndexerRig(work: work.queue)
+        for (registry, size) in [("large.test", 3 << 20), ("small.test", 5000)] {
+            let layer = SampleLayer(seed: 1, size: size)
+            #expect(try await rig.offer(layer, of: layer.digest, registry: registry) == .upload)
+            try await rig.client().upload(layer.bytes, of: layer.digest, at: 0)
+        }
+        await work.drain()
+        let made = rig.events.withLock { $0 }.map { event -> Substring? in
+            if case .made(let image, _, _) = event { image.prefix(10) } else { nil }
+        }
+        #expect(made == ["small.test", "large.test"])
+    }
+
+    @Test("layers of 20 GiB are requested as far as the memory goes, and leave room for small ones")
+    func large() async throws {
+        let rig = try await IndexerRig()
+        var states: [IndexProtocol.LayerState] = []
+        for seed in 0..<UInt64(4) {
+            var entry = IndexProtocol.OfferedLayer(SampleLayer(seed: seed).layer, proof: nil, canUpload: true)
+            entry.layer.size = 20 << 30
+            states += try await rig.client("n\(seed)").offer(
+                [entry], of: image, named: try Reference("registry.test/app@\(image)"))
+        }
+        #expect(states == [.upload, .upload, .upload, .wait])
+        try await rig.index(SampleLayer(seed: 9), of: other)
+    }
+
+    @Test("a layer passes through a file that is smaller than it, and its node is slowed down before that is full")
+    func backlog() async throws {
+        let work = try HeldWork()
+        let rig = try await IndexerRig(work: work.queue)
+        let layer = SampleLayer(seed: 1, size: 9 << 20)
+        func upload(_ piece: Int) async -> Int {
+            let target = "\(IndexProtocol.uploadPath)\(layer.digest.hex)/\(piece << 20)"
+            return await rig.post(target, Array(layer.bytes[(piece << 20)...].prefix(1 << 20))).status
+        }
+        #expect(try await rig.offer(layer, of: image) == .upload)
+        for piece in 0..<4 {
+            #expect(await upload(piece) == 200)
+            #expect(rig.pauses.withLock { $0 } == max(0, piece - 1) * ClusterIndexer.maxPauses)
+        }
+        #expect(await upload(4) == 503)
+        for piece in 4..<10 {
+            if piece % 4 == 0 { await work.drain() }
+            #expect(await upload(piece) == 200)
+        }
+        await work.drain()
+        #expect(try await rig.offer(layer, of: image) == .indexed, "\(rig.events.withLock { $0 })")
+    }
+
+    @Test("pieces of an abandoned upload do not reach the next upload of that layer")
+    func abandoned() async throws {
+        let work = try HeldWork()
+        let rig = try await IndexerRig(work: work.queue)
+        let layer = SampleLayer(seed: 1, size: 2 << 20)
+        #expect(try await rig.offer(layer, of: image, as: "stalls") == .upload)
+        try await rig.client("stalls").upload([UInt8](repeating: 7, count: 2 << 20), of: layer.digest, at: 0)
+        rig.now.withLock { $0 += ClusterIndexer.uploadTimeout }
+        #expect(try await rig.offer(layer, of: image) == .upload)
+        try await rig.client().upload(layer.bytes, of: layer.digest, at: 0)
+        await work.drain()
+        #expect(try await rig.offer(layer, of: image) == .indexed, "\(rig.events.withLock { $0 })")
+        #expect(rig.metrics.indexes["failed"].value == 0 && rig.metrics.indexes["made"].value == 1)
+    }
+
+    @Test("more cores take more layers, within the same disk space", arguments: [1, 8, 64])
+    func cores(_ cores: Int) {
+        let capacity = IndexerCapacity(cores: cores, memory: 16 << 30, cacheBytes: 4 << 30)
+        var running: [IndexProtocol.Layer] = []
+        for size in [IndexerCapacity.smallLayer, IndexerCapacity.smallLayer + 1] {
+            var layer = IndexProtocol.Layer(SampleLayer(seed: 1).layer)
+            layer.size = size
+            while running.count < 1000, capacity.admits(layer, besides: running) { running.append(layer) }
+        }
+        #expect(running.count == 2 * max(4, cores) && UInt64(running.count) * capacity.backlog == 2 << 30)
+    }
+
+    @Test("the memory limit is the least of the machine's and its cgroups'")
+    func memory() {
+        func limit(_ cgroup: String, _ files: [String: String]) -> UInt64 {
+            IndexerMemory.limit(machine: 900) { $0 == "/proc/self/cgroup" ? cgroup : files[$0] }
+        }
+        #expect(limit("0::/\n", ["/sys/fs/cgroup/memory.max": "500\n"]) == 500)
+        #expect(
+            limit("0::/a/b\n", ["/sys/fs/cgroup/a/memory.max": "400\n", "/sys/fs/cgroup/a/b/memory.max": "max\n"])
+                == 400)
+        #expect(limit("3:cpu:/x\n2:memory:/pod\n", ["/sys/fs/cgroup/memory/memory.limit_in_bytes": "300\n"]) == 300)
+        #expect(limit("0::/\nnonsense", ["/sys/fs/cgroup/memory.max": "1000\n"]) == 900)
+    }
+
     @Test("offers and uploads have limits")
     func limits() async throws {
         let rig: IndexerRig = try await IndexerRig()
         var states: [IndexProtocol.LayerState] = []
-        for seed in 0...ClusterIndexer.maxUploads {
+        for seed in 0...4 {
             states.append(try await rig.offer(SampleLayer(seed: UInt64(seed)), of: image, as: "n\(seed)"))
         }
-        #expect(states == Array(repeating: .upload, count: ClusterIndexer.maxUploads) + [.wait])
+        #expect(states == Array(repeating: .upload, count: 4) + [.wait])
 
         var entry: IndexProtocol.OfferedLayer = IndexProtocol.OfferedLayer(
             SampleLayer(seed: 9).layer, proof: image, canUpload: true)

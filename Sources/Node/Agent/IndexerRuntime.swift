@@ -51,7 +51,7 @@ final class IndexerRuntime: Sendable {
                 "an indexer needs cluster.certFile and keyFile to be reached, and indexer.certFile and keyFile to sign")
         }
         store = IdentityStore(files: IdentityFiles(settings.cluster), trustDomain: domain)
-        work = try WorkQueue("index", threads: 1)
+        work = try WorkQueue("index", threads: max(2, Processors.usable))
         disk = try WorkQueue("disk", threads: 1)
         place = settings.indexer.repository.isEmpty ? nil : try Reference(settings.indexer.repository)
         let directory: String = settings.stateDirectory + "/agent"
@@ -71,6 +71,8 @@ final class IndexerRuntime: Sendable {
             try Directory.create(directory, mode: 0o700)
             let indexer: ClusterIndexer = try ClusterIndexer(
                 directory: directory + "/indexes", cacheBytes: settings.indexer.cacheBytes,
+                capacity: IndexerCapacity(
+                    cores: Processors.usable, memory: IndexerMemory.limit(), cacheBytes: settings.indexer.cacheBytes),
                 ClusterIndexer.Dependencies(
                     signer: { try Self.signer(configuration.settings.indexer) }, disk: disk, work: work,
                     metrics: metrics, report: { Self.log($0, to: logger) }))

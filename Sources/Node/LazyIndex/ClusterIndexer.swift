@@ -22,20 +22,22 @@ package final class ClusterIndexer: Sendable {
     package struct Dependencies: Sendable {
         /// Reads the current signing certificate and key.
         let signer: @Sendable () throws -> IndexMaker.Signer
-        /// The thread for requests, and the one that reads layers.
+        /// The thread for requests, and those that read layers.
         let disk: WorkQueue
         let work: WorkQueue
         let metrics: AgentMetrics
         let now: @Sendable () -> ContinuousClock.Instant
+        let pause: @Sendable (Duration) async -> Void
         let report: @Sendable (Event) -> Void
 
         package init(
             signer: @escaping @Sendable () throws -> IndexMaker.Signer, disk: WorkQueue, work: WorkQueue,
             metrics: AgentMetrics, now: @escaping @Sendable () -> ContinuousClock.Instant = { .now },
+            pause: @escaping @Sendable (Duration) async -> Void = { try? await Task.sleep(for: $0) },
             report: @escaping @Sendable (Event) -> Void
         ) {
             (self.signer, self.disk, self.work, self.metrics) = (signer, disk, work, metrics)
-            (self.now, self.report) = (now, report)
+            (self.now, self.pause, self.report) = (now, pause, report)
         }
     }
 
@@ -46,11 +48,17 @@ package final class ClusterIndexer: Sendable {
         let layer: IndexProtocol.Layer
         let record: Digest
         let signer: IndexMaker.Signer
-        let file: File
+        let intake: LayerIntake
         var received: UInt64 = 0
+        var indexed: UInt64 = 0
         var lastPiece: ContinuousClock.Instant
 
         var isComplete: Bool { received == layer.size }
+        var backlog: UInt64 { received - indexed }
+        /// Bytes by which the intake's file will still grow.
+        var unwritten: UInt64 { intake.capacity - min(intake.capacity, received) }
+        /// Whether the file is more than half full, and could overflow.
+        var isAhead: Bool { backlog > intake.capacity / 2 && layer.size - indexed > intake.capacity }
     }
 
     private struct State {
@@ -60,14 +68,19 @@ package final class ClusterIndexer: Sendable {
         var uploads: [Digest: Upload] = [:]
         /// Layers that could not be indexed, by the names of their records.
         var failures: [Digest: ContinuousClock.Instant] = [:]
+
+        /// Nil if the upload was abandoned, even if its layer is being uploaded again.
+        func current(_ upload: Upload) -> Upload? {
+            uploads[upload.layer.digest].flatMap { $0.intake === upload.intake ? $0 : nil }
+        }
     }
 
     struct Refusal: Error {
         let status: Int
     }
 
-    /// Limit of layers on the disk that are being uploaded or wait to be indexed.
-    static let maxUploads: Int = 4
+    /// A response is delayed by at most 250 × 20 ms = 5 s, since a node waits only 20 s for it.
+    static let (maxPauses, pause) = (250, Duration.milliseconds(20))
     /// Time without a piece after which another node may upload the layer.
     static let uploadTimeout: Duration = .seconds(30)
     /// Time for which a layer that could not be indexed is not requested again.
@@ -78,12 +91,13 @@ package final class ClusterIndexer: Sendable {
     private static let reserve: UInt64 = 256 << 20
 
     private let directory: String
+    private let capacity: IndexerCapacity
     private let parts: Dependencies
     private let state: Mutex<State>
 
     /// Reads the cache's directory, so it blocks.
-    package init(directory: String, cacheBytes: UInt64, _ parts: Dependencies) throws {
-        (self.directory, self.parts) = (directory, parts)
+    package init(directory: String, cacheBytes: UInt64, capacity: IndexerCapacity, _ parts: Dependencies) throws {
+        (self.directory, self.capacity, self.parts) = (directory, capacity, parts)
         let cache: IndexCache = try IndexCache(directory: directory, limit: cacheBytes)
         parts.metrics.indexerCacheBytes.set(cache.size)
         state = Mutex(State(store: ClusterIndexStore(cache), files: FileIndexer(parts)))
@@ -91,11 +105,13 @@ package final class ClusterIndexer: Sendable {
 
     /// Answers a POST of a node whose name the handshake has proven.
     package func respond(to peer: NodeName, target: String, body: [UInt8]) async -> (status: Int, body: [UInt8]) {
-        await parts.disk.run { [self] () -> (status: Int, body: [UInt8]) in
+        let response = await parts.disk.run { [self] () -> (status: Int, body: [UInt8]) in
             do { return (200, try state.withLock { try answer(peer, target, body, &$0) }) } catch let error as Refusal {
                 return (error.status, [])
             } catch { return (503, Array("\(error)".utf8.prefix(IndexProtocol.maxQuerySize))) }
         }
+        if response.status == 200 { await throttle(peer, after: target) }
+        return response
     }
 
     private func answer(_ peer: NodeName, _ target: String, _ body: [UInt8], _ state: inout State) throws -> [UInt8] {
@@ -198,18 +214,18 @@ package final class ClusterIndexer: Sendable {
         _ layer: IndexProtocol.Layer, record: Digest, of offer: IndexProtocol.Offer, by peer: NodeName,
         _ state: inout State
     ) throws -> Bool {
-        guard state.uploads[layer.digest] == nil, state.uploads.count < Self.maxUploads else { return false }
-        let needed: UInt64 = state.uploads.values.reduce(layer.size) { $0 + $1.layer.size - $1.received }
+        guard state.uploads[layer.digest] == nil, capacity.admits(layer, besides: state.uploads.values.map(\.layer))
+        else { return false }
+        let needed = state.uploads.values.reduce(min(layer.size, capacity.backlog)) { $0 + $1.unwritten }
         guard try FileSystemSpace(at: directory).free > needed + Self.reserve else {
-            throw SystemError(ENOSPC, "upload", "\(directory) has no space for a layer of \(layer.size) bytes")
+            throw SystemError(ENOSPC, "upload", "\(directory) has no space for \(needed) bytes of layers")
         }
         let signer: IndexMaker.Signer = try parts.signer()
-        let path: String = directory + "/upload"
-        let file: File = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
-        // The file is gone when it is closed, however this ends.
-        unlink(path)
+        let intake = try LayerIntake(
+            layer, backlog: capacity.backlog, needsIndex: state.store.record(record) == nil, in: directory)
         state.uploads[layer.digest] = Upload(
-            peer: peer, offer: offer, layer: layer, record: record, signer: signer, file: file, lastPiece: parts.now())
+            peer: peer, offer: offer, layer: layer, record: record, signer: signer, intake: intake,
+            lastPiece: parts.now())
         return true
     }
 
@@ -222,32 +238,49 @@ package final class ClusterIndexer: Sendable {
         guard UInt64(piece.count) == min(UInt64(IndexProtocol.pieceSize), upload.layer.size - offset) else {
             throw Refusal(status: 400)
         }
-        try upload.file.writeAll(piece, at: offset)
+        guard upload.backlog + UInt64(piece.count) <= upload.intake.capacity else {
+            throw SystemError(EAGAIN, "upload", "\(upload.backlog) bytes of the layer still wait to be indexed")
+        }
+        try upload.intake.store(piece, at: offset)
         parts.metrics.indexerReceivedBytes.increment(by: UInt64(piece.count))
+        let wasIdle = upload.backlog == 0
         upload.received += UInt64(piece.count)
         upload.lastPiece = parts.now()
         state.uploads[layer] = upload
-        if upload.isComplete { parts.work.post { [self, upload] in finish(upload) } }
+        if wasIdle { schedule(upload) }
     }
 
-    /// Verifies, indexes and signs an uploaded layer. This blocks for as long as it takes to decompress it.
-    private func finish(_ upload: Upload) {
-        let layer: IndexProtocol.Layer = upload.layer
+    /// Delays the response to a piece while its layer is uploaded faster than it is indexed.
+    private func throttle(_ peer: NodeName, after target: String) async {
+        for _ in 0..<Self.maxPauses {
+            let isAhead = state.withLock { state in
+                state.uploads.values.contains {
+                    $0.peer == peer && $0.isAhead && target.hasPrefix(IndexProtocol.uploadPath + $0.layer.digest.hex)
+                }
+            }
+            guard isAhead else { return }
+            await parts.pause(Self.pause)
+        }
+    }
+
+    // MARK: - Indexing
+
+    /// A job is one piece, so layers take turns on the threads, and a small one passes large ones. A layer with a
+    /// backlog has exactly one job.
+    private func schedule(_ upload: Upload) { parts.work.post { [self] in indexPiece(of: upload) } }
+
+    private func indexPiece(of upload: Upload) {
         // One node's wrong bytes must not keep other nodes from uploading the layer.
         var isAuthentic: Bool = false
         do {
-            let found: Digest = try upload.file.sha256()
-            guard found == layer.digest else { throw LazyIndexError.wrongLayer(expected: layer.digest, found: found) }
+            let end = try upload.intake.read(at: upload.indexed)
+            guard end == upload.layer.size else { return advance(upload, to: end) }
+            try upload.intake.verify()
             isAuthentic = true
-            if state.withLock({ $0.store.record(upload.record) }) == nil { try index(upload) }
-            try state.withLock { state in
-                state.uploads[layer.digest] = nil
-                defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
-                try link(layer, record: upload.record, to: upload.offer, &state)
-            }
+            try finish(upload)
         } catch {
             state.withLock { state in
-                state.uploads[layer.digest] = nil
+                if state.current(upload) != nil { state.uploads[upload.layer.digest] = nil }
                 if state.failures.count >= Self.maxFailures { state.failures = [:] }
                 if isAuthentic { state.failures[upload.record] = parts.now() }
             }
@@ -256,14 +289,25 @@ package final class ClusterIndexer: Sendable {
         }
     }
 
-    private func index(_ upload: Upload) throws {
-        let layer: OrdinaryImage.Layer = OrdinaryImage.Layer(
-            descriptor: Descriptor(mediaType: "", digest: upload.layer.digest, size: upload.layer.size),
-            compression: upload.layer.compression, archive: upload.layer.archive)
-        let made: LayerParts = try LayerParts(layer, upload.file) { _ in }
-        let secret: LayerSecret = try LayerSecret(headers: made.headers, chunks: made.chunks)
-        try state.withLock {
-            try $0.store.add(made, secret, of: layer.archive, as: upload.record, signer: upload.signer)
+    private func advance(_ upload: Upload, to end: UInt64) {
+        state.withLock { state in
+            guard var current = state.current(upload) else { return }
+            current.indexed = end
+            state.uploads[upload.layer.digest] = current
+            if current.backlog > 0 { schedule(current) }
+        }
+    }
+
+    /// Signs and stores the index of a layer that was verified.
+    private func finish(_ upload: Upload) throws {
+        let made = try upload.intake.finish().map { ($0, try LayerSecret(headers: $0.headers, chunks: $0.chunks)) }
+        try state.withLock { state in
+            defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
+            if let (index, secret) = made {
+                try state.store.add(index, secret, of: upload.layer.archive, as: upload.record, signer: upload.signer)
+            }
+            state.uploads[upload.layer.digest] = nil
+            try link(upload.layer, record: upload.record, to: upload.offer, &state)
         }
     }
 }

@@ -17,8 +17,8 @@ package enum IndexProtocol {
     static let maxOfferSize: Int = 64 << 10
     /// Limit of a lookup and of a request for a part.
     static let maxQuerySize: Int = 1024
-    /// Limit of a compressed layer. A node keeps no more than this for its peers either.
-    static let maxLayerSize: UInt64 = 16 << 30
+    /// Limit of a compressed layer. The decoder has the same for its archive.
+    static let maxLayerSize: UInt64 = 1 << 40
 
     /// The name of an image in requests. Only the manifest's bytes lead to it, not its digest, so it proves that the
     /// sender has the manifest.

@@ -34,6 +34,7 @@ private let signer: IndexMaker.Signer = required("a signer") {
     let indexer = required("an indexer") {
         try ClusterIndexer(
             directory: directory, cacheBytes: 4 << 20,
+            capacity: IndexerCapacity(cores: 1, memory: 1 << 30, cacheBytes: 4 << 20),
             .init(signer: { signer }, disk: queue, work: queue, metrics: metrics, report: { _ in }))
     }
     var history = IndexerHistory()

@@ -1,0 +1,58 @@
+import ChunkModel
+import Glibc
+import Integrity
+import LinuxSystem
+import OCISpec
+
+/// Indexes a layer while it is uploaded. Pieces wait in a file that is used as a ring, so a layer of any size needs
+/// only so much disk space. Every call blocks.
+///
+/// Unchecked: `store` uses only the file, and the other calls are made one after the other.
+final class LayerIntake: @unchecked Sendable {
+    /// Bytes of the file.
+    let capacity: UInt64
+    private let layer: IndexProtocol.Layer
+    private let file: File
+    private var hasher = SHA256()
+    /// Nil for a layer that is only hashed.
+    private var indexer: Result<LayerIndexer, any Error>?
+
+    /// - Parameters:
+    ///   - backlog: limit of the file, a whole number of pieces.
+    ///   - needsIndex: false if the upload only proves that a node has the layer.
+    init(_ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, in directory: String) throws {
+        (self.layer, capacity) = (layer, min(layer.size, backlog))
+        let path = directory + "/upload"
+        file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
+        // The file is gone when it is closed, however this ends.
+        unlink(path)
+        let described = OrdinaryImage.Layer(
+            descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
+            compression: layer.compression, archive: layer.archive)
+        if needsIndex { indexer = .success(try LayerIndexer(described)) }
+    }
+
+    /// Overwrites the piece `capacity` bytes before, which must have been read.
+    func store(_ piece: [UInt8], at offset: UInt64) throws { try file.writeAll(piece, at: offset % capacity) }
+
+    /// Hashes and indexes the next piece, and returns its end. After an error in the archive it only hashes, since the
+    /// digest tells whether the layer or its sender is at fault.
+    func read(at offset: UInt64) throws -> UInt64 {
+        let count = min(UInt64(IndexProtocol.pieceSize), layer.size - offset)
+        let piece = try file.bytes(at: offset % capacity, count: Int(count))
+        piece.withUnsafeBytes { hasher.update($0) }
+        if case .success(let running) = indexer {
+            do { try running.add(piece) } catch { indexer = .failure(error) }
+        }
+        return offset + count
+    }
+
+    /// Throws unless the pieces were the layer.
+    func verify() throws {
+        let found = hasher.finalize()
+        guard found == layer.digest else { throw LazyIndexError.wrongLayer(expected: layer.digest, found: found) }
+    }
+
+    /// Nil for a layer that was only hashed.
+    func finish() throws -> LayerParts? { try indexer.take()?.get().finish() }
+}
