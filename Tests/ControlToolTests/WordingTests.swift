@@ -36,6 +36,8 @@ import Testing
         }
         let key = NodeChecks.indexerAuthorities(in: files.path + "/key")
         #expect(key?.status == .warn && key?.found.contains("no PEM certificate") == true)
+        try files.write("mistyped", "-----BEGIN CERTIFICATE-----\ndistrust 12ab\n")
+        #expect(NodeChecks.indexerAuthorities(in: files.path + "/mistyped")?.found.contains("distrust") == true)
         #expect(NodeChecks.indexerAuthorities(in: files.path)?.status == .warn)
     }
 }

@@ -56,8 +56,10 @@ struct VoucherTests {
 
     /// Has the signer say that the archive consists of these headers and this device, and offers that to the gate.
     private func offer(
-        _ archive: [UInt8], headers: [UInt8], device: [UInt8], chunkSize: Int = 8192, to client: GateClient
+        _ archive: [UInt8], headers: [UInt8], device: [UInt8], chunkSize: Int = 8192,
+        by other: DevelopmentAuthority.Files? = nil, to client: GateClient
     ) throws -> UInt32? {
+        let signer = other ?? self.signer
         let chunks = stride(from: 0, to: device.count, by: chunkSize).map { device[$0...].prefix(chunkSize) }
         let index = try ChunkIndex(chunks: chunks.map { (UInt64($0.endIndex), SHA256.hash(Array($0))) })
             .caibx(sizes: (4096, 4096, 4096))
@@ -144,6 +146,89 @@ struct VoucherTests {
         #expect(try !doctor().contains("indexer"))
         let other = try Layer("c")
         #expect(try offer(other.archive, headers: other.headers, device: other.device, to: client) == 0)
+    }
+
+    /// Writes the file of indexers: a line, and the CA.
+    private func trust(but line: String) throws -> String {
+        let path = scratch.appending("indexers.pem")
+        let bundle = try File(path: authority.bundle, flags: O_RDONLY).contents(limit: 65_536)
+        try Directory.replaceFile(path, Array("\(line)\n".utf8) + bundle)
+        return path
+    }
+
+    /// The line for the signer's key, made as docs/use/indexes.md says.
+    private func distrustLine() throws -> String {
+        let script = "openssl x509 -in \(signer.certificate) -noout -pubkey | openssl pkey -pubin -outform DER"
+        return "distrust sha256:" + (try Command.run("sh", "-c", script + " | sha256sum").prefix(64))
+    }
+
+    @Test func aDistrustedKeyVouchesForNothingThatIsNotProven() throws {
+        var gate = try RunningGate(scratch, arguments: ["--indexers", try trust(but: "")])
+        defer { gate.killAndUnmount() }
+        var client = try gate.connect()
+        // It has the same name and the same CA.
+        let successor = try authority.issue(
+            indexer: try #require(NodeName("pipeline")), validity: .days(1), output: try scratch.makeDirectory("next"))
+        let (honest, removed, later, other) = (try Layer("a"), try Layer("b"), try Layer("c"), try Layer("d"))
+        for layer in [honest, removed] {
+            #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == 0)
+        }
+        #expect(try offer(other.archive, headers: other.headers, device: other.device, by: successor, to: client) == 0)
+        #expect(try !image(try open(honest, in: client)).tainted)
+        let unwanted = try image(try open(removed, named: "removed", mount: false, in: client))
+
+        let path = try trust(but: try distrustLine())
+        for isRestarted in [false, true] {
+            if isRestarted {
+                client.close()
+                gate.stop()
+                gate = try RunningGate(scratch, arguments: ["--indexers", path])
+                client = try gate.connect()
+            }
+            #expect(
+                try offer(later.archive, headers: later.headers, device: later.device, to: client) == UInt32(EACCES))
+            #expect(try image(try open(honest, mount: false, in: client)).tainted)
+            #expect(errno(try open(honest, in: client)) == EACCES)
+            #expect(errno(try open(honest, named: "second", in: client)) == EACCES)
+            #expect(try !image(try open(other, named: "other", in: client)).tainted)
+        }
+
+        let blob = try image(try open(honest, mount: false, in: client)).blobs[0].handle
+        #expect(try client.fill(.init(blob: blob, chunk: 0), honest.device) == .resident)
+        #expect(try Wait.until(.seconds(20)) { try !image(try open(honest, mount: false, in: client)).tainted })
+        #expect(try image(try open(honest, in: client)).mounted)
+
+        // A pull that finds the layer on the node must not keep it there.
+        #expect(errno(try client.ask(.beginLayer(SHA256.hash(removed.archive)))) == EEXIST)
+        #expect(errno(try client.ask(.removeImage(manifest: unwanted.manifest))) == 0)
+        #expect(
+            try offer(removed.archive, headers: removed.headers, device: removed.device, by: successor, to: client) == 0
+        )
+        #expect(try !image(try open(removed, named: "removed", in: client)).tainted)
+        #expect(try client.counters()[.falseVouchers] == 0)
+    }
+
+    @Test func whatIsNotKnownAboutKeysCountsAsDistrusted() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", try trust(but: "")])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let (layer, next) = (try Layer("a"), try Layer("b"))
+        #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == 0)
+        _ = try image(try open(layer, mount: false, in: client))
+        func isTainted(with line: String) throws -> Bool {
+            _ = try trust(but: line)
+            return try image(try open(layer, mount: false, in: client)).tainted
+        }
+        let stranger = "distrust \(SHA256.hash([]))"
+        for mistyped in [String(stranger.dropLast()), stranger.uppercased(), stranger + " more", "distrust"] {
+            #expect(try isTainted(with: mistyped), "\(mistyped)")
+            #expect(try offer(next.archive, headers: next.headers, device: next.device, to: client) == UInt32(EACCES))
+        }
+        #expect(try !isTainted(with: " \(stranger) # leaked\r"))
+        // Earlier releases recorded no key.
+        try #require(unlink("\(gate.state)/gate/layers/\(SHA256.hash(layer.archive).hex)/key") == 0)
+        #expect(try isTainted(with: stranger))
+        #expect(try !isTainted(with: ""))
     }
 
     /// Any user who may run an image could otherwise taint the images of others, and end lazy starts on the node.

@@ -4,24 +4,25 @@ import ChunkModel
 /// The authorities whose indexers may vouch for layers.
 package struct VoucherAuthorities: Sendable {
     private let pem: [UInt8]
+    private let distrusted: DistrustedKeys
 
-    /// Certificates in PEM.
-    package init(pem: [UInt8]) { self.pem = pem }
+    /// Certificates in PEM, and the lines of `DistrustedKeys`.
+    package init(pem: [UInt8]) { (self.pem, distrusted) = (pem, DistrustedKeys(pem: pem)) }
 
     /// The part of an indexer's identity behind the trust domain. Certificates of nodes do not have it, so no node can
     /// vouch.
     private static let role = "/chunkd/indexer/"
     private static let maxName = 2048
 
-    /// The identity of the indexer that signed a voucher; nil when the signature is wrong, or its signer is no indexer
-    /// of these authorities.
+    /// The identity of the indexer that signed a voucher; nil when the signature is wrong, its key is distrusted, or its
+    /// signer is no indexer of these authorities.
     package func signer(of voucher: LayerVoucher) -> String? {
         let statement = voucher.statement
         var name = [CChar](repeating: 0, count: Self.maxName)
         let isGood = chunkd_check_signature(
             pem, pem.count, voucher.certificate, voucher.certificate.count, statement, statement.count,
             voucher.signature, voucher.signature.count, &name, name.count)
-        guard isGood == 1 else { return nil }
+        guard isGood == 1, !distrusted.excludes(voucher.keyID) else { return nil }
         let uri = String(decoding: name.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
         guard uri.hasPrefix("spiffe://"), let slash = uri.dropFirst(9).firstIndex(of: "/"),
             uri[slash...].hasPrefix(Self.role), !uri[slash...].dropFirst(Self.role.count).isEmpty

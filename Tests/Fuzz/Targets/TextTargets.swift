@@ -1,4 +1,5 @@
 import ChunkModel
+import Integrity
 import OCISpec
 
 let textFuzzTargets: [FuzzTarget] = [
@@ -16,6 +17,10 @@ let textFuzzTargets: [FuzzTarget] = [
     }
     require(file.value.utf8.last != 10 && file.value.utf8.last != 13, "a value with its line end")
     require(file.trimmedValue.utf8.count <= file.value.utf8.count, "trimming adds bytes")
+    let distrusted = DistrustedKeys(pem: bytes)
+    for line in file.lines where line.words[0] == "distrust" {
+        require(distrusted.excludes(line.words.last.flatMap { Digest($0) }), "the key of \(line) stays trusted")
+    }
     if let trace = try? AccessTrace(file: bytes) {
         require((try? AccessTrace(decoding: trace.encoded())) == trace, "writing and reading changes the trace")
     }

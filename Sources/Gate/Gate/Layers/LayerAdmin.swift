@@ -17,9 +17,6 @@ final class LayerAdmin: Sendable {
     /// Bytes that are copied and hashed at once.
     static let stepSize: Int = 2 << 20
 
-    /// Limit of bytes of the authorities' certificates.
-    private static let maxAuthorities = 1 << 20
-
     private let images: ImageAdmin
     /// File with the authorities whose indexers may vouch for layers.
     private let authorities: String
@@ -35,10 +32,9 @@ final class LayerAdmin: Sendable {
     private let authoritiesFound = Atomic(0)
     private let areAuthoritiesUnusable = Atomic(false)
 
-    init(images: ImageAdmin, authorities: String, syncer: Syncer, counters: GateCounters, outbox: Outbox, log: GateLog)
-    {
+    init(images: ImageAdmin, syncer: Syncer, counters: GateCounters, outbox: Outbox, log: GateLog) {
         self.images = images
-        self.authorities = authorities
+        authorities = images.store.trust.authorities
         self.syncer = syncer
         self.outbox = outbox
         self.log = log
@@ -191,10 +187,11 @@ final class LayerAdmin: Sendable {
     private func countAuthorities() -> Int {
         var (count, problem): (Int, String?) = (0, nil)
         do throws(SystemError) {
-            let pem: [UInt8] = try File(path: authorities, flags: O_RDONLY).contents(limit: Self.maxAuthorities)
+            let pem = try File(path: authorities, flags: O_RDONLY).contents(limit: LayerTrust.maxAuthorities)
             let lines: [Substring] = String(decoding: pem, as: UTF8.self).split(whereSeparator: \.isNewline)
             count = lines.count { $0.hasPrefix("-----BEGIN CERT") }
             if count == 0, !lines.isEmpty { problem = "it has no PEM certificate" }
+            if DistrustedKeys(pem: pem).keys == nil { (count, problem) = (0, DistrustedKeys.malformedLine) }
         } catch { problem = error.errno == ENOENT ? nil : "\(error)" }
         let isUnusable: Bool = problem != nil
         if !areAuthoritiesUnusable.exchange(isUnusable, ordering: .relaxed), let problem {
@@ -214,9 +211,13 @@ final class LayerAdmin: Sendable {
         let trusted: [UInt8]
         do throws(SystemError) {
             voucher = LayerVoucher(decoding: try files[1].contents(limit: LayerVoucher.maxBytes))
-            trusted = try File(path: authorities, flags: O_RDONLY).contents(limit: Self.maxAuthorities)
+            trusted = try File(path: authorities, flags: O_RDONLY).contents(limit: LayerTrust.maxAuthorities)
         } catch {
             throw StoreError(.untrusted, "no indexer is trusted: \(authorities): \(error)", errno: EACCES)
+        }
+        if let key = voucher?.keyID, DistrustedKeys(pem: trusted).keys?.contains(key) == true {
+            throw StoreError(
+                .untrusted, "the index of layer \(layer) is signed with the distrusted key \(key)", errno: EACCES)
         }
         guard let voucher, voucher.archive == layer, let signer = VoucherAuthorities(pem: trusted).signer(of: voucher)
         else {

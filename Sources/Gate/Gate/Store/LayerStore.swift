@@ -71,7 +71,10 @@ struct LayerStore {
         let temporary: String = files.staged.path
         try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
             _ = try StoreFiles.stage(files.path)
-            if voucher.index != nil { try StoreFiles.writeNew(temporary + "/voucher", Array(indexer.utf8)) }
+            if voucher.index != nil {
+                try StoreFiles.writeNew(temporary + "/voucher", Array(indexer.utf8))
+                try StoreFiles.writeNew(temporary + "/key", Array((voucher.keyID?.hex ?? "").utf8))
+            }
             try StoreFiles.writeNew(temporary + "/index", Array((voucher.index?.hex ?? "").utf8))
         }
         if voucher.isOfFile {

@@ -10,11 +10,18 @@ import Synchronization
 /// False layers and their indexers: docs/internals/formats/lazy.md, "Invalid indexes". Each is marked by a file. The mark of a layer
 /// goes with the layer, and that of an indexer stays until the operator removes it.
 final class LayerTrust: Sendable {
+    /// Limit of bytes of the file of authorities.
+    static let maxAuthorities = 1 << 20
+
     private let directory: StoreDirectory
+    /// File with the authorities whose indexers may vouch for layers, and with the keys that are distrusted.
+    let authorities: String
     /// Paths of marks of distrust that the disk has not taken.
     private let unwrittenMarks = Mutex<Set<String>>([])
 
-    init(_ directory: StoreDirectory) { self.directory = directory }
+    init(_ directory: StoreDirectory, authorities: String = "") {
+        (self.directory, self.authorities) = (directory, authorities)
+    }
 
     private func voucherPath(_ layer: Digest) -> String { directory.layer(layer).path + "/voucher" }
 
@@ -67,17 +74,40 @@ final class LayerTrust: Sendable {
         }
     }
 
-    /// The first false layer among blobs.
-    func falseLayer(among blobs: [Blob]) -> Digest? {
-        blobs.first { $0.isVouched && isFalse($0.key.blob) }?.key.blob
+    /// The layers that must not be used: false ones, and those that rest on a distrusted key until they are proven.
+    func refused(among layers: [Digest]) -> [Digest] {
+        guard !layers.isEmpty else { return [] }
+        let distrusted = distrustedKeys()
+        return layers.filter { layer in
+            isFalse(layer) || distrusted.keys != [] && isVouched(layer) && distrusted.excludes(key(of: layer))
+        }
     }
 
-    /// Throws if one of the blobs belongs to a false layer.
+    private func distrustedKeys() -> DistrustedKeys {
+        do throws(SystemError) {
+            let file = try File(path: authorities, flags: O_RDONLY | O_NONBLOCK)
+            return DistrustedKeys(pem: try file.contents(limit: Self.maxAuthorities))
+        } catch { return error.errno == ENOENT ? DistrustedKeys(pem: []) : .unknown }
+    }
+
+    /// The key that signed a layer's voucher. Earlier releases did not record it.
+    private func key(of layer: Digest) -> Digest? {
+        let bytes = try? StoreFiles.read(directory.layer(layer).path + "/key", limit: 64)
+        return bytes.flatMap { Digest(hex: String(decoding: $0, as: UTF8.self)) }
+    }
+
+    /// The first layer among blobs that is false, or has to be taken for false.
+    func falseLayer(among blobs: [Blob]) -> Digest? {
+        refused(among: blobs.filter(\.isVouched).map(\.key.blob)).first
+    }
+
+    /// Throws if one of the blobs belongs to such a layer.
     func refuseFalseLayers(among blobs: [Blob]) throws(StoreError) {
         guard let layer = falseLayer(among: blobs) else { return }
+        let reason = isFalse(layer) ? "was invalid" : "may be signed with a key that \(authorities) distrusts"
         throw StoreError(
             .untrusted,
-            "the lazy index of layer \(layer) was invalid: remove the images that `chunkctl images` shows as TAINTED, "
+            "the lazy index of layer \(layer) \(reason): remove the images that `chunkctl images` shows as TAINTED, "
                 + "then try again", errno: EACCES)
     }
 }

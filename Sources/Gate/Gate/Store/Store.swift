@@ -17,7 +17,7 @@ struct Store {
     let kept: KeptImages
 
     init(
-        root: String, kept: [String: File], needsMarks: Bool = true,
+        root: String, kept: [String: File], authorities: String = "", needsMarks: Bool = true,
         hasTree: @escaping @Sendable (Digest) -> Bool = { _ in false }, keep: @escaping BlobStore.Keep
     ) throws(StoreError) {
         directory = StoreDirectory(root: root)
@@ -25,7 +25,7 @@ struct Store {
         records = ImageRecords(directory)
         live = LiveImages(records: records, needsMarks: needsMarks, hasTree: hasTree)
         index = live.index
-        trust = LayerTrust(directory)
+        trust = LayerTrust(directory, authorities: authorities)
         blobs = BlobStore(directory, trust: trust, live: live, kept: kept, keep: keep)
         layers = LayerStore(directory: directory, trust: trust, blobs: blobs)
         images = ImageStore(records: records, index: index, blobs: blobs)
@@ -74,7 +74,7 @@ struct Store {
         func blob(of layer: Digest) -> String? {
             (try? directory.layer(layer).indexDigest()).map { StoreDirectory.name(.init(blob: layer, index: $0)) }
         }
-        let kept: Set<Digest> = kept.filter { !trust.isFalse($0) }
+        let kept: Set<Digest> = kept.subtracting(trust.refused(among: Array(kept)))
         var unnamed: Set<String> = Set(parts.blobs)
         for layer in try index.read({ table in parts.layers.filter { table.byLayer[$0] == nil } })
         where !kept.contains(layer) {

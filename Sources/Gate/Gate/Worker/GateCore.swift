@@ -45,9 +45,10 @@ final class GateCore: Sendable {
             !KeptName.ofStart.contains($0.key) && !KeptName.isTree($0.key)
         }
         let root = options.stateDirectory + "/gate"
-        store = try Store(root: root, kept: kept, needsMarks: engine.needsMarks, hasTree: engine.hasFileSystem) {
-            name, file throws(SystemError) in try keeper.store(name, file)
-        }
+        store = try Store(
+            root: root, kept: kept, authorities: options.indexers, needsMarks: engine.needsMarks,
+            hasTree: engine.hasFileSystem
+        ) { name, file throws(SystemError) in try keeper.store(name, file) }
         kernel = context.kernel
         unsafeMounts = UnsafeMounts(store: store, kernel: kernel)
         epoch = Epoch.current(root: root) + (fresh ? 1 : 0)
@@ -62,8 +63,7 @@ final class GateCore: Sendable {
         fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, hashing: options.hashing, log: log)
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
-        layers = LayerAdmin(
-            images: images, authorities: options.indexers, syncer: syncer, counters: counters, outbox: outbox, log: log)
+        layers = LayerAdmin(images: images, syncer: syncer, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(keeper: keeper)
         snapshotLayers = SnapshotLayers(images: images, log: log)
         containerImages = ContainerImages(

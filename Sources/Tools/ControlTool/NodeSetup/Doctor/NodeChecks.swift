@@ -1,5 +1,6 @@
 import ControlAPI
 import Glibc
+import Integrity
 import LinuxSystem
 import PreContent
 import Settings
@@ -138,7 +139,11 @@ package enum NodeChecks {
         do throws(SystemError) {
             let pem = try File(path: path, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxAuthorityBytes)
             let lines = String(decoding: pem, as: UTF8.self).split(whereSeparator: \.isNewline)
-            if lines.isEmpty || lines.contains(where: { $0.hasPrefix("-----BEGIN CERT") }) { return nil }
+            if DistrustedKeys(pem: pem).keys == nil {
+                problem = DistrustedKeys.malformedLine
+            } else if lines.isEmpty || lines.contains(where: { $0.hasPrefix("-----BEGIN CERT") }) {
+                return nil
+            }
         } catch {
             if error.errno == ENOENT { return nil }
             problem = "\(error)"
