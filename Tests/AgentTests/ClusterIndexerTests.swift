@@ -34,7 +34,7 @@ final class IndexerRig: Sendable {
     let now: Monitor<ContinuousClock.Instant> = Monitor(.now)
     /// Delays of responses, which take no time here.
     let pauses = Monitor(0)
-    private let signer: IndexMaker.Signer
+    let signer: Monitor<IndexMaker.Signer?> = Monitor(nil)
     private let queue: WorkQueue
     private let work: WorkQueue
     private let current: Mutex<ClusterIndexer?> = Mutex(nil)
@@ -47,13 +47,19 @@ final class IndexerRig: Sendable {
         // With one thread, a request is answered after the layers before it have been indexed.
         queue = try WorkQueue("test", threads: 1)
         self.work = work ?? queue
-        signer = try await queue.run {
+        try await enroll(with: authority)
+        try restart(cacheBytes: cacheBytes)
+    }
+
+    /// Gives the indexer a signing certificate of this authority.
+    func enroll(with authority: TestAuthority) async throws {
+        let issued = try await queue.run {
             let files: DevelopmentAuthority.Files = try authority.authority.issue(
                 indexer: try TestAuthority.name("signer"), validity: .days(1))
             return try IndexMaker.Signer(
                 certificate: TestAuthority.read(files.certificate), key: TestAuthority.read(files.key))
         }
-        try restart(cacheBytes: cacheBytes)
+        signer.withLock { $0 = issued }
     }
 
     func restart(cacheBytes: UInt64 = 16 << 20) throws {
@@ -61,7 +67,10 @@ final class IndexerRig: Sendable {
             directory: directory, cacheBytes: cacheBytes,
             capacity: IndexerCapacity(cores: 4, memory: 1 << 30, cacheBytes: cacheBytes),
             ClusterIndexer.Dependencies(
-                signer: { [signer] in signer }, disk: queue, work: work, metrics: metrics,
+                signer: { [signer] in
+                    guard let signer = signer.withLock({ $0 }) else { throw LazyIndexError.cannotSign }
+                    return signer
+                }, disk: queue, work: work, metrics: metrics,
                 now: { [now] in now.withLock { $0 } }, pause: { [pauses] _ in pauses.withLock { $0 += 1 } },
                 report: { [events] event in events.withLock { $0.append(event) } }
             ))
@@ -162,6 +171,33 @@ struct ClusterIndexerTests {
             of: index, authorities: TestAuthority.read(rig.authority.authority.bundle)
         ) { part, _ in try await rig.read(part, layer, of: image) }
         #expect(check.isTrusted && check.layers == [layer.layer.archive])
+    }
+
+    @Test("after a change of the CA, cached indexes are signed again, once and without an upload")
+    func newAuthority() async throws {
+        let rig = try await IndexerRig()
+        let (layer, damaged) = (SampleLayer(seed: 1), SampleLayer(seed: 2))
+        try await rig.index(layer, of: image)
+        try await rig.index(damaged, of: other)
+        let old = try #require(try await rig.parts(layer, of: image))
+        let broken = try #require(try await rig.parts(damaged, of: other)).voucher.digest
+        // Another diff ID, in a voucher that is still well-formed.
+        try File(path: "\(rig.directory)/\(broken.hex)", flags: O_WRONLY).writeAll(Array("00000000".utf8), at: 23)
+        try rig.restart()
+        rig.signer.withLock { $0 = nil }
+        #expect(try await rig.parts(layer, of: image) == old)
+
+        let next = try await TestAuthority.make()
+        try await rig.enroll(with: next)
+        let index = try #require(try await rig.client().index(of: image, layers: [layer.layer]))
+        let check = try await IndexCheck(of: index, authorities: TestAuthority.read(next.authority.bundle)) { part, _ in
+            try await rig.read(part, layer, of: image)
+        }
+        #expect(check.isTrusted && check.layers == [layer.layer.archive])
+        try rig.restart()
+        #expect(try await rig.parts(layer, of: image) == index.layers[layer.layer.archive])
+        #expect(try await rig.parts(damaged, of: other) == nil)
+        try await rig.index(damaged, of: other)
     }
 
     @Test("a manifest that only names a layer gets nothing of its index; a node that has the layer proves it")

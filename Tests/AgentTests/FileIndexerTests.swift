@@ -2,6 +2,8 @@ import ChunkModel
 import Integrity
 import LinuxSystem
 import OCISpec
+import PKI
+import PeerTestSupport
 import RegistryClient
 import TestSupport
 import Testing
@@ -73,6 +75,13 @@ struct FileIndexerTests {
         #expect(voucher.claimedSigner != nil)
         let part = try #require(found.parts.chunks)
         #expect(try await rig.client().part(part, of: file.content.layerID, in: found.id, limit: 4096) == file.index)
+
+        let next = try await TestAuthority.make()
+        try await rig.enroll(with: next)
+        let text = try #require(try await rig.client().files([found.id]).first).voucher
+        let renewed = try #require(LayerVoucher(decoding: Array(text.utf8)))
+        #expect(renewed.statement == voucher.statement)
+        #expect(VoucherAuthorities(pem: TestAuthority.read(next.authority.bundle)).signer(of: renewed) != nil)
     }
 
     @Test("wrong bytes are not signed, and neither they nor a silent node keep others from uploading")

@@ -31,6 +31,7 @@ final class IndexerRuntime: Sendable {
     private let mode: Mode
     private let place: Reference?
     private let store: IdentityStore
+    private let signer: @Sendable () throws -> IndexMaker.Signer
     private let metrics = AgentMetrics()
     private let work: WorkQueue
     /// For certificate files, which must not wait until a layer has been read.
@@ -55,13 +56,14 @@ final class IndexerRuntime: Sendable {
         disk = try WorkQueue("disk", threads: 1)
         place = settings.indexer.repository.isEmpty ? nil : try Reference(settings.indexer.repository)
         let directory: String = settings.stateDirectory + "/agent"
+        let signer = Self.signer(settings.indexer, logger: logger)
+        self.signer = signer
         switch settings.indexer.store {
         case .registry:
             do throws(IdentityError) { _ = try store.require() } catch { throw AgentError(.cluster, error.message) }
             let registry: RegistryClient = RegistryClient(
                 configuration: configuration.registry, observer: metrics.observe)
-            let maker: IndexMaker = IndexMaker(
-                registry: registry, signer: try Self.signer(settings.indexer), work: work, directory: directory)
+            let maker = IndexMaker(registry: registry, signer: try signer(), work: work, directory: directory)
             mode = .registry(registry, maker, IndexerServer())
         case .cluster:
             // The certificates may arrive later. Until then connections are refused, and nodes retry.
@@ -74,16 +76,25 @@ final class IndexerRuntime: Sendable {
                 capacity: IndexerCapacity(
                     cores: Processors.usable, memory: IndexerMemory.limit(), cacheBytes: settings.indexer.cacheBytes),
                 ClusterIndexer.Dependencies(
-                    signer: { try Self.signer(configuration.settings.indexer) }, disk: disk, work: work,
-                    metrics: metrics, report: { Self.log($0, to: logger) }))
+                    signer: signer, disk: disk, work: work, metrics: metrics, report: { Self.log($0, to: logger) }))
             mode = .cluster(ClusterIndexerServer(indexer: indexer))
         }
     }
 
-    private static func signer(_ settings: AgentSettings.Indexer) throws -> IndexMaker.Signer {
-        try IndexMaker.Signer(
-            certificate: try File(path: settings.certFile, flags: O_RDONLY).contents(limit: maxFile),
-            key: try File(path: settings.keyFile, flags: O_RDONLY).contents(limit: maxFile))
+    /// Reads the signer at each call. Each new key is logged, so that an operator can distrust it when it is gone.
+    private static func signer(
+        _ settings: AgentSettings.Indexer, logger: Logger
+    ) -> @Sendable () throws -> IndexMaker.Signer {
+        let logged = Monitor<Set<Digest>>([])
+        return {
+            let signer = try IndexMaker.Signer(
+                certificate: try File(path: settings.certFile, flags: O_RDONLY).contents(limit: maxFile),
+                key: try File(path: settings.keyFile, flags: O_RDONLY).contents(limit: maxFile))
+            if logged.withLock({ $0.insert(signer.keyID).inserted }) {
+                logger.info("using a signing key", metadata: ["key": "\(signer.keyID)"])
+            }
+            return signer
+        }
     }
 
     private static func log(_ event: ClusterIndexer.Event, to logger: Logger) {
@@ -128,7 +139,11 @@ final class IndexerRuntime: Sendable {
             tasks.addTask { [self] in
                 while !Task.isCancelled {
                     try? await Task.sleep(for: Self.identityInterval)
-                    await disk.run { [store] in store.tick() }
+                    await disk.run { [store, signer] in
+                        store.tick()
+                        // A key can leak without having been used.
+                        _ = try? signer()
+                    }
                     server.tick()
                 }
             }

@@ -10,8 +10,10 @@ import RegistryClient
 /// Each can be evicted by itself; a layer that lacks one counts as not indexed.
 struct ClusterIndexStore: Sendable {
     struct Record: Codable, Sendable {
-        let parts: LazyIndex.Layer
+        var parts: LazyIndex.Layer
         let secret: LayerSecret
+        /// The SHA-256 of the voucher's certificate. Earlier releases did not record it.
+        var certificate: Digest?
     }
 
     private struct Link: Codable, Equatable {
@@ -59,7 +61,23 @@ struct ClusterIndexStore: Sendable {
             headers: try write(parts.headers, LazyIndex.headersType),
             chunks: try parts.chunks.map { try write($0, MediaTypes.chunkIndex) },
             places: try parts.places.map { try write($0, LayerPlaces.mediaType) })
-        try cache.write(try OCIJSON.encode(Record(parts: stored, secret: secret)), as: name)
+        let record = Record(parts: stored, secret: secret, certificate: SHA256.hash(signer.certificate))
+        try cache.write(try OCIJSON.encode(record), as: name)
+    }
+
+    /// Signs a record again that has another certificate, whose CA or key nodes may no longer trust. The statement comes
+    /// from the old voucher, so that damage on the disk is not signed. Nil if that voucher is damaged.
+    private mutating func renewed(_ old: Record, as name: Digest, signer: IndexMaker.Signer) throws -> Record? {
+        let certificate = SHA256.hash(signer.certificate)
+        guard old.certificate != certificate else { return old }
+        guard let voucher = voucher(of: old.parts).flatMap({ LayerVoucher(decoding: $0) }) else { return nil }
+        guard let signed = voucher.signed(by: signer.certificate, key: signer.key) else {
+            throw LazyIndexError.cannotSign
+        }
+        var record = old
+        (record.parts.voucher, record.certificate) = (try write(signed.encoded(), LayerVoucher.mediaType), certificate)
+        try cache.write(try OCIJSON.encode(record), as: name)
+        return record
     }
 
     /// Lets everyone who has the image's manifest read a layer's index.
@@ -68,9 +86,12 @@ struct ClusterIndexStore: Sendable {
         try cache.write(try OCIJSON.encode(Array(links.suffix(Self.maxLinks))), as: Self.name(ofImage: image))
     }
 
-    mutating func layers(of image: Digest) -> [IndexProtocol.IndexedLayer] {
-        links(of: image).compactMap { link in
-            record(link.record).map { IndexProtocol.IndexedLayer(layer: link.layer, parts: $0.parts) }
+    /// - Parameter signer: signs those that have another certificate. If that fails, they are left out.
+    mutating func layers(of image: Digest, signedBy signer: IndexMaker.Signer? = nil) -> [IndexProtocol.IndexedLayer] {
+        links(of: image).compactMap { link -> IndexProtocol.IndexedLayer? in
+            var found = record(link.record)
+            if let old = found, let signer { found = try? renewed(old, as: link.record, signer: signer) }
+            return found.map { IndexProtocol.IndexedLayer(layer: link.layer, parts: $0.parts) }
         }
     }
 

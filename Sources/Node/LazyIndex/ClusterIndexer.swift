@@ -125,7 +125,9 @@ package final class ClusterIndexer: Sendable {
         defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
         switch target {
         case IndexProtocol.lookupPath:
-            return try OCIJSON.encode(state.store.layers(of: try decoded(IndexProtocol.Lookup.self).image))
+            let image = try decoded(IndexProtocol.Lookup.self).image
+            // While the key is being replaced, the old signatures are better than none.
+            return try OCIJSON.encode(state.store.layers(of: image, signedBy: try? parts.signer()))
         case IndexProtocol.partPath:
             guard let piece = state.store.piece(try decoded(IndexProtocol.PartQuery.self)) else {
                 throw Refusal(status: 404)

@@ -34,10 +34,10 @@ struct FileIndexer: Sendable {
         _ lookup: FileIndexProtocol.Lookup, in store: inout ClusterIndexStore
     ) throws -> [FileIndexProtocol.IndexedFile] {
         guard lookup.ids.count <= FileIndexProtocol.maxLookupFiles else { throw Refusal(status: 400) }
+        let signer = try? parts.signer()
         return lookup.ids.compactMap { id in
-            guard let found = store.layers(of: id).last, let voucher = store.voucher(of: found.parts) else {
-                return nil
-            }
+            guard let found = store.layers(of: id, signedBy: signer).last, let voucher = store.voucher(of: found.parts)
+            else { return nil }
             return FileIndexProtocol.IndexedFile(
                 id: id, parts: found.parts, voucher: String(decoding: voucher, as: UTF8.self))
         }

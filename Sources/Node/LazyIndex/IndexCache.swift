@@ -75,11 +75,15 @@ struct IndexCache: Sendable {
         return bytes
     }
 
+    /// The file is not synced, since a lookup may write hundreds. What a power cut tears counts as missing or damaged.
     mutating func write(_ bytes: [UInt8], as name: Digest) throws(SystemError) {
         remove(name)
         makeRoom(for: UInt64(bytes.count) + Self.overhead)
-        do throws(SystemError) { try Directory.replaceFile(path(name), bytes) } catch {
-            unlink(path(name) + ".new")
+        do throws(SystemError) {
+            try File(path: path(name), flags: O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW, mode: 0o600)
+                .writeAll(bytes, at: 0)
+        } catch {
+            unlink(path(name))
             throw error
         }
         add(name, bytes: UInt64(bytes.count), isVerified: true)

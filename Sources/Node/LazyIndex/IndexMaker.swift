@@ -16,14 +16,17 @@ package struct IndexMaker: Sendable {
         let key: [UInt8]
         /// The `signerID` of its vouchers.
         let id: String
+        /// The `keyID` of its vouchers.
+        package let keyID: Digest
 
         /// Both in PEM. The first certificate is the indexer's own.
         package init(certificate: [UInt8], key: [UInt8]) throws(LazyIndexError) {
             guard let der = LayerVoucher.certificate(inPEM: certificate) else { throw .cannotSign }
             // An index that no node believes would take the place of a good one.
             let probe = LayerVoucher(archive: SHA256.hash([]), headers: SHA256.hash([]), index: nil)
-            guard let id = probe.signed(by: der, key: key)?.signerID else { throw .cannotSign }
-            self.id = id
+            guard let signed = probe.signed(by: der, key: key), let id = signed.signerID, let keyID = signed.keyID
+            else { throw .cannotSign }
+            (self.id, self.keyID) = (id, keyID)
             self.certificate = der
             self.key = key
         }
