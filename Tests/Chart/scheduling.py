@@ -68,6 +68,22 @@ def check_services() -> None:
     expect(("PodDisruptionBudget", "chunkd-indexer") not in objects, "the indexer's budget cannot be turned off")
 
 
+def check_persistence() -> None:
+    claim = ("PersistentVolumeClaim", "chunkd-indexer")
+    expect(claim not in render(None, CHART, *EVERYTHING), "a claim that nobody asked for")
+    for mode in ("issuer", "generated"):
+        objects = render(None, CHART, *EVERYTHING, "--set", f"indexer.persistence.enabled=true,certificates.mode={mode}")
+        expect(objects[claim]["spec"]["resources"]["requests"] == {"storage": "8Gi"}, "wrong size of the claim")
+        expect("storageClassName" not in objects[claim]["spec"], "the claim does not use the default class")
+        pod = pods(objects)["chunkd-indexer"]
+        (container,) = pod["containers"]
+        volumes = {volume["name"]: volume for volume in pod["volumes"]}
+        mounted = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
+        expect(mounted["/var/lib/chunkd"].get("persistentVolumeClaim") == {"claimName": claim[1]}, "the cache is not on the claim")
+        is_in_memory = mounted["/etc/chunkd/signer"]["emptyDir"]["medium"] == "Memory"
+        expect(is_in_memory and "--indexer-key-file=/etc/chunkd/signer/tls.key" in container["command"], "the key outlives the pod")
+
+
 def check_architectures(server: str) -> None:
     def expect_arm(objects: Objects, is_wanted: bool, when: str) -> None:
         found = running_on(objects, ARM)
@@ -121,6 +137,7 @@ def check_system_images() -> None:
 def main() -> None:
     check_startup_taints()
     check_services()
+    check_persistence()
     check_system_images()
     with api_server() as server:
         check_architectures(server)

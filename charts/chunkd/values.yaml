@@ -110,6 +110,11 @@ indexer:
     limits: {memory: 1Gi}
   # -- Size limit of the indexer's volume. If empty, twice `chunkd.indexer.cacheSize`.
   storageLimit: ""
+  persistence:
+    # -- Keep the indexer's cache on a PersistentVolumeClaim of `indexer.storageLimit`, so that it outlives the pod.
+    enabled: false
+    # -- Storage class of that claim. If empty, the cluster's default.
+    storageClassName: ""
   # -- Node selector of the indexer. If null, `nodeSelector`.
   nodeSelector: null
   # -- Affinity of the indexer.

@@ -1,3 +1,4 @@
-# The issuer and the indexer, scraped by the Prometheus Operator.
+# The issuer and an indexer with a persistent volume, scraped by the Prometheus Operator.
 containerd: {defaultSnapshotter: true}
+indexer: {persistence: {enabled: true, storageClassName: fast}}
 serviceMonitor: {enabled: true}

@@ -63,7 +63,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 
 {{/*
 The part of a pod's spec that the hooks and the Deployments share. Argument: root; and for a Deployment own (its section
-of the values), and further tolerations.
+of the values), further tolerations, and hasClaim if it has a persistent volume.
 */}}
 {{- define "chunkd.servicePod" -}}
 {{- $own := .own | default dict -}}
@@ -84,6 +84,9 @@ affinity: {{- include "chunkd.affinity" (dict "root" .root "affinity" $own.affin
 tolerations: {{- include "chunkd.tolerations" (dict "root" .root "tolerations" $tolerations) | nindent 2 }}
 securityContext:
   fsGroup: {{ $values.agent.gid | int64 }}
+  {{- if .hasClaim }}
+  fsGroupChangePolicy: OnRootMismatch
+  {{- end }}
   seccompProfile: {type: RuntimeDefault}
 {{- end -}}
 

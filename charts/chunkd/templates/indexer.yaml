@@ -2,7 +2,10 @@
 {{- if $is.indexer }}
 {{- $mode := $is.certificates }}
 {{- $labels := include "chunkd.roleLabels" (dict "root" . "role" "indexer") }}
-{{- $signer := ternary (printf "%s/agent/signer" (include "chunkd.stateDir" .)) "/etc/chunkd/signer" (eq $mode "issuer") }}
+{{- $persistence := .Values.indexer.persistence | default dict }}
+{{- /* The signing key must not outlive the pod. */}}
+{{- $isKeyInState := and (eq $mode "issuer") (not $persistence.enabled) }}
+{{- $signer := ternary (printf "%s/agent/signer" (include "chunkd.stateDir" .)) "/etc/chunkd/signer" $isKeyInState }}
 {{- $ownClass := printf "%s-indexer-%s" (include "chunkd.fullname" .) .Release.Namespace }}
 {{- $class := include "chunkd.priorityClass" (dict "root" . "own" .Values.indexer "usual" $ownClass) }}
 {{- if eq $class $ownClass }}
@@ -15,6 +18,22 @@ metadata:
 description: Workloads do not preempt chunkd's indexer, and it preempts none of them.
 value: 1000000000
 preemptionPolicy: Never
+---
+{{- end }}
+{{- if $persistence.enabled }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ include "chunkd.fullname" . }}-indexer
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "chunkd.labels" . | nindent 4 }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with $persistence.storageClassName }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ include "chunkd.indexerStorageLimit" . | quote }}}
 ---
 {{- end }}
 apiVersion: apps/v1
@@ -43,7 +62,7 @@ spec:
       {{- with $class }}
       priorityClassName: {{ quote . }}
       {{- end }}
-      {{- include "chunkd.servicePod" (dict "root" . "own" .Values.indexer) | nindent 6 }}
+      {{- include "chunkd.servicePod" (dict "root" . "own" .Values.indexer "hasClaim" $persistence.enabled) | nindent 6 }}
       {{- if eq $mode "generated" }}
       initContainers:
         {{- range $kind, $volume := dict "node" "tls" "indexer" "signer" }}
@@ -87,6 +106,9 @@ spec:
             - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
             {{- if eq $mode "issuer" }}
             {{- include "chunkd.issuerMounts" . | nindent 12 }}
+            {{- if not $isKeyInState }}
+            - {name: signer, mountPath: /etc/chunkd/signer}
+            {{- end }}
             {{- else }}
             - {name: tls, mountPath: /etc/chunkd/tls, readOnly: true}
             - {name: signer, mountPath: /etc/chunkd/signer, readOnly: true}
@@ -96,13 +118,20 @@ spec:
       volumes:
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
         # The cache of indexes. Layers that are being indexed are unlinked files, which the kubelet does not count.
+        {{- if $persistence.enabled }}
+        - {name: state, persistentVolumeClaim: {claimName: {{ include "chunkd.fullname" . }}-indexer}}
+        {{- else }}
         - {name: state, emptyDir: {sizeLimit: {{ include "chunkd.indexerStorageLimit" . | quote }}}}
+        {{- end }}
         {{- if eq $mode "generated" }}
         - {name: authority, secret: {secretName: {{ include "chunkd.fullname" . }}-ca, defaultMode: 0444}}
         - {name: tls, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: signer, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- else if eq $mode "issuer" }}
         {{- include "chunkd.issuerVolumes" . | nindent 8 }}
+        {{- if not $isKeyInState }}
+        - {name: signer, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- end }}
         {{- else }}
         - name: tls
           csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "node") | nindent 12 }}
