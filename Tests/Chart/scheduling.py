@@ -84,6 +84,20 @@ def check_persistence() -> None:
         expect(is_in_memory and "--indexer-key-file=/etc/chunkd/signer/tls.key" in container["command"], "the key outlives the pod")
 
 
+def check_distrusted_keys() -> None:
+    keys = ["sha256:" + digit * 64 for digit in "ab"]
+    before = render(None, CHART, *EVERYTHING)
+    after = render(None, CHART, *EVERYTHING, "--set", "indexer.distrustedKeys={" + ",".join(keys) + "}")
+    changed = {name for name in before if before[name] != after[name]}
+    expect(changed == {("ConfigMap", "chunkd"), ("Deployment", "chunkd-indexer")}, f"a distrusted key changes {changed}")
+    lines = after["ConfigMap", "chunkd"]["data"]["distrusted-keys"]
+    expect(lines == "".join(f"distrust {key}\n" for key in keys), f"wrong lines for chunkgate: {lines}")
+    agents = pods(after)["chunkd"]
+    for container in (agents["initContainers"][0], agents["containers"][0]):
+        mount = {"name": "config", "mountPath": "/run/chunkd-chart", "readOnly": True}
+        expect(mount in container["volumeMounts"], f"{container['name']} does not see the distrusted keys")
+
+
 def check_architectures(server: str) -> None:
     def expect_arm(objects: Objects, is_wanted: bool, when: str) -> None:
         found = running_on(objects, ARM)
@@ -138,6 +152,7 @@ def main() -> None:
     check_startup_taints()
     check_services()
     check_persistence()
+    check_distrusted_keys()
     check_system_images()
     with api_server() as server:
         check_architectures(server)

@@ -186,7 +186,8 @@ adopts() {
     restart "[$cri]" 'sandbox_image = "registry.test/preloaded-1:1"' "[$cri.registry.mirrors.\"docker.io\"]" 'endpoint = ["https://cache.test"]'
     import "${IMAGES:-12}"
     discard
-    on mkdir /run/chunkd-doctor /run/indexers
+    on mkdir /run/chunkd-doctor /run/indexers /run/chunkd-chart
+    on sh -c 'echo distrust KEY >/run/chunkd-chart/distrusted-keys'
     # A pull is under way.
     ctr leases create --id 123456789-pull >/dev/null
     installs
@@ -205,8 +206,9 @@ adopts() {
     on sh -c 'echo CERTIFICATE >/run/indexers/ca.crt'
     await on test -e /run/chunkd-doctor/installed
     grep -q CERTIFICATE "$root/opt/chunkd/indexers.pem" || fail "the gate lacks the indexers' CA"
+    grep -qx 'distrust KEY' "$root/opt/chunkd/indexers.pem" || fail "the gate lacks the distrusted keys"
     end_pod
-    on rm -r /run/chunkd-doctor /run/indexers
+    on rm -r /run/chunkd-doctor /run/indexers /run/chunkd-chart
     restarts 1 "the first installation"
     is_default || fail "chunkd is not the default"
     ! on grep -q cache.test /run/chunkd-containerd/config.toml || fail "the inline mirror was not dropped"

@@ -104,6 +104,9 @@ indexer:
   # -- Repository to push indexes to, as `HOST[:PORT]/NAME`. If empty, they are stored in the indexer's cache or next to
   # their images.
   repository: ""
+  # -- Leaked signing keys, as `sha256:HEX`, whose indexes nodes refuse. A change also gives the indexer a new key. See
+  # docs/use/indexes.md.
+  distrustedKeys: []
   # -- Resource requests and limits of the indexer.
   resources:
     requests: {cpu: 100m, memory: 256Mi}

@@ -152,6 +152,8 @@ resources: {{- toYaml .Values.gate.resources | nindent 2 }}
 volumeMounts:
   - {name: host, mountPath: /host, mountPropagation: HostToContainer}
   - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
+  # Without a subPath, distrusted keys arrive while the pod runs.
+  - {name: config, mountPath: /run/chunkd-chart, readOnly: true}
   - {name: run, mountPath: {{ include "chunkd.runDir" . | quote }}, readOnly: true}
   - {name: host-tmp, mountPath: /tmp}
   - {name: doctor, mountPath: /run/chunkd-doctor}

@@ -11,6 +11,12 @@ data:
   issuer.yaml: |
     {{- include "chunkd.issuerConfiguration" . | nindent 4 }}
   {{- end }}
+  {{- with (.Values.indexer | default dict).distrustedKeys }}
+  distrusted-keys: |
+    {{- range . }}
+    distrust {{ . }}
+    {{- end }}
+  {{- end }}
   {{- if include "chunkd.startupTaints" . }}
   controller.yaml: |
     {{- include "chunkd.controllerConfiguration" . | nindent 4 }}

@@ -52,6 +52,9 @@ spec:
       labels: {{- $labels | nindent 8 }}
       annotations:
         checksum/config: {{ include "chunkd.configuration" . | sha256sum }}
+        {{- with .Values.indexer.distrustedKeys }}
+        checksum/distrusted-keys: {{ toJson . | sha256sum }}
+        {{- end }}
         cluster-autoscaler.kubernetes.io/safe-to-evict: "true"
     spec:
       automountServiceAccountToken: false

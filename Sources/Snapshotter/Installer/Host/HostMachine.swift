@@ -14,6 +14,8 @@ final class HostMachine: Machine {
 
     /// The chart's volume with the CA of its indexers.
     static let indexerAuthority = "/run/indexers/ca.crt"
+    /// The chart's `distrust` lines, if it has any.
+    private static let distrustedKeys = "/run/chunkd-chart/distrusted-keys"
     /// Limit of waiting for another installer, which may be adopting images.
     private static let lockSeconds = 900
 
@@ -268,10 +270,11 @@ final class HostMachine: Machine {
         log.say("removed the records of images that overlayfs cannot unpack; running containers keep their files")
     }
 
-    /// The node's own list, and the chart's CA. The gate reads the file at each use.
+    /// The node's own list, and the chart's distrusted keys and CA. The gate reads the file at each use.
     private func trustIndexers() throws {
         let own = files.read("/etc/chunkd/indexers.pem").map { $0 + [UInt8(ascii: "\n")] } ?? []
-        try files.update(desired.paths.indexers, own + (NodeFiles(root: "").read(Self.indexerAuthority) ?? []))
+        let chart = [Self.distrustedKeys, Self.indexerAuthority].flatMap { NodeFiles(root: "").read($0) ?? [] }
+        try files.update(desired.paths.indexers, own + chart)
     }
 
     private func shareSettings() throws {
