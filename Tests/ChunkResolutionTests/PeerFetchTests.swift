@@ -184,6 +184,18 @@ import Testing
         #expect(scheduler.quarantined.isEmpty, "the registry did nothing wrong")
     }
 
+    @Test func anUndecodableFrameCountsAsWrongBytes() {
+        let outcomes = [
+            FetchScheduler.Event.undecodable(key(0), from: peer("liar")),
+            .filled(key(0), .mismatch, errno: 0, from: peer("liar")),
+        ].map { event in
+            var scheduler = scheduler()
+            _ = miss(&scheduler, 0, [peer("liar"), .registry])
+            return scheduler.handle(event, now: .zero)
+        }
+        #expect(outcomes[0] == outcomes[1] && outcomes[0].contains(.complain(Self.name("liar"), key(0))))
+    }
+
     @Test func aLiarLosesEverythingItWasToBring() {
         var scheduler = scheduler()
         scheduler.register(BlobID(2), Blobs.layout(chunks: 8, firstContent: 1000))

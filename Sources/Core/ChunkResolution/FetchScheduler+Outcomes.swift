@@ -171,8 +171,9 @@ extension FetchScheduler {
     }
 
     mutating func noteMismatch(_ key: ChunkKey, _ from: FetchSource?, _ isPastCaches: Bool, _ now: Duration) {
+        if let from, let peer = from.peer { return distrust(peer, key, from) }
         guard let key = waiting(from: key), let state = states[key] else { return }
-        // A registry sent the bytes, since only registries send compressed ones.
+        // Bytes of an unnamed source came from a registry.
         let registry = ([state.hedge?.source] + state.sources).first { $0?.origin != nil }
         judgeMismatch(key, state, from ?? registry ?? .registry, isPastCaches: isPastCaches, now)
     }
