@@ -171,7 +171,7 @@ let package = Package(
             "PeerNetwork",
             [
                 "CLinux", "CTLS", "ChunkModel", "Concurrency", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem",
-                http1, nioCore,
+                "Zstandard", http1, nioCore,
                 nioPosix, nioSSL, nioTLS, protobuf,
             ], exclude: ["GossipWire/Protos"]),
         ours("Kubernetes", ["Concurrency", "HTTPTransfer", "LinuxSystem"]),
@@ -322,8 +322,8 @@ let package = Package(
             name: "FuzzTests",
             dependencies: [
                 "AgentTelemetry", "ChartPrograms", "ChunkModel", "Concurrency", "Containerd", "ControlTool", "Deflate",
-                "Gossip", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror", "NodePlan",
-                "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter", "TOMLReading",
+                "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
+                "NodePlan", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter", "TOMLReading",
                 "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
@@ -364,7 +364,7 @@ let package = Package(
             "PeerExchangeTests",
             [
                 "ChunkModel", "Concurrency", "HTTPTransfer", "LinuxSystem", "PeerNetwork", "PeerTestSupport",
-                "TestSupport", nioCore,
+                "TestSupport", "Zstandard", nioCore,
                 nioPosix,
             ]),
         tests(

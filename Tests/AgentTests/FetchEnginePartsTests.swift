@@ -1,5 +1,5 @@
-import AgentTelemetry
 import ChunkModel
+import HTTPTransfer
 import Integrity
 import LinuxSystem
 import Logging
@@ -9,7 +9,9 @@ import Synchronization
 import Telemetry
 import TestSupport
 import Testing
+import Zstandard
 
+@testable import AgentTelemetry
 @testable import Catalogue
 @testable import ChunkResolution
 @testable import Fetching
@@ -28,6 +30,23 @@ import Testing
                 if isThrottled { request.throttled.increment() }
                 _ = bytes.withUnsafeBytes(sink)
                 return end
+            }
+        }
+    }
+
+    /// Sends chunks as a peer does. Those that are shorter than a chunk are frames.
+    private struct FramingSource: ChunkSource {
+        let chunks: [[UInt8]]
+        let client = TransferClient(limits: TransferLimits())
+
+        func begin(_ request: SourceRequest) -> SourceExchange? {
+            SourceExchange(framed: client.makeControl()) { sink in
+                for chunk in chunks {
+                    for half in [chunk.prefix(3), chunk.dropFirst(3)] {
+                        _ = half.withUnsafeBytes { sink($0, chunk.count < chunkSize ? chunk.count : nil) }
+                    }
+                }
+                return RangeEnd("peer")
             }
         }
     }
@@ -171,6 +190,51 @@ import Testing
         runner.slots.giveBack(slot, connection: 1)
         runner.restArena(isSchedulerIdle: true, now: try #require(runner.arenaRelease))
         #expect(runner.arenaRelease == nil && arena.slot(slot).allSatisfy { $0 == 0 })
+    }
+
+    @Test mutating func theFramesOfAPeerAreDecodedAndABadOneNeverReachesTheGate() throws {
+        let blob = try addBlob(1)
+        let description = try #require(book[blob].description)
+        let (mine, theirs) = try PacketSocket.pair()
+        try theirs.setReceiveTimeout(seconds: 30)
+        let results = FetchPipeline()
+        let arena = try Arena(slotSize: Self.chunkSize, slotCount: SlotPool.Limits().slots)
+        var runner = RangeRunner(
+            arena: arena, decoders: try DecodePool(threads: 1), results: results, metrics: metrics, logger: logger)
+        let plan = RangePlan(
+            id: 7, blob: blob, source: .peer(try #require(NodeName("a")), fetch: false), chunks: 0..<4,
+            stored: description.layout.storedRange(of: 0..<4), rank: .demand, bypassCaches: false, repair: false,
+            wait: .zero)
+        func frame(_ byte: UInt8, count: Int = Self.chunkSize) throws -> [UInt8] {
+            try [UInt8](repeating: byte, count: count).withUnsafeBytes { try FrameCompressor().compress($0) }
+        }
+        let source = FramingSource(chunks: [
+            try frame(10), [UInt8](repeating: 11, count: Self.chunkSize), try frame(12, count: 1 << 20), try frame(13),
+        ])
+        let request = SourceRequest(
+            plan: plan, blob: book[blob].key, description: description, reference: description.reference, trace: nil)
+        let gate = GateConnection(number: 1, socket: mine)
+        let isStarted = runner.start(request, from: source, to: gate, handle: 1, now: .zero)
+        try #require(isStarted)
+
+        var filled: Set<UInt32> = []
+        for _ in 0..<3 {
+            let message = try #require(try theirs.receive(limit: GateProtocol.maxFrameSize))
+            guard case (.fill(let at, let slot, _, _), _) = try GateProtocol.decodeRequest(message.bytes) else {
+                continue
+            }
+            #expect(arena.slot(slot).allSatisfy { $0 == 10 + at.chunk })
+            filled.insert(at.chunk)
+        }
+        #expect(filled == [0, 1, 3])
+        var events = results.take(until: .now.adding(milliseconds: 30_000))
+        if events.count < 2 { events += results.take(until: .now.adding(milliseconds: 30_000)) }
+        guard case .undecodable(ChunkKey(blob, 2), plan)? = events.first, case .rangeEnded(7, 4, _)? = events.last
+        else {
+            Issue.record("expected the bad frame, then the end of the range")
+            return
+        }
+        #expect(metrics.fetchedBytes["peer"].value == UInt64(4 * Self.chunkSize))
     }
 
     // MARK: - MissTracker

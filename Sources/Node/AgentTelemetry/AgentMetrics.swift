@@ -65,10 +65,13 @@ package final class AgentMetrics: Sendable {
         let reasons = MetricLabel("reason", upTo: 48)
         let host = MetricLabel("host", upTo: Self.maxHosts)
         downloadedBytes = registry.counters(
-            "chunkd_downloaded_bytes_total", "Bytes of chunks, layers and mirrored blobs, as transferred.",
+            "chunkd_downloaded_bytes_total",
+            "Bytes of chunks, layers and mirrored blobs, as transferred. Chunks from peers count uncompressed.",
             labels: [MetricLabel("source", values: ["peer", "registry", "store"])])
         fetchedBytes = registry.counters(
-            "chunkd_fetched_bytes_total", "Chunk bytes as transferred, by source.", labels: [source])
+            "chunkd_fetched_bytes_total",
+            "Chunk bytes as transferred, by source. Chunks from peers count uncompressed.",
+            labels: [source])
         fetchedChunks = registry.counters(
             "chunkd_fetched_chunks_total", "Chunks that became resident, by source.", labels: [source])
         fetchErrors = registry.counters(

@@ -12,6 +12,8 @@ package struct ClusterMetrics: Sendable {
     let served: MetricFamily<Counter>
     let servedBytes: Counter
     let servedChunkBytes: Counter
+    let sentWireBytes: Counter
+    let receivedWireBytes: Counter
     let ignoredTraces: Counter
     let complaints: Counter
     let quarantined: MetricFamily<Counter>
@@ -47,6 +49,10 @@ package struct ClusterMetrics: Sendable {
         servedBytes = registry.counter(
             "chunkd_peer_sent_bytes_total", "Image bytes served to peers: chunks, whole blobs and metadata.")
         servedChunkBytes = registry.counter("chunkd_peer_sent_chunk_bytes_total", "Chunk bytes served to peers.")
+        sentWireBytes = registry.counter(
+            "chunkd_peer_sent_wire_bytes_total", "Image bytes sent to peers, after compression.")
+        receivedWireBytes = registry.counter(
+            "chunkd_peer_received_wire_bytes_total", "Image bytes received from peers, before decompression.")
         ignoredTraces = registry.counter(
             "chunkd_trace_contexts_ignored_total", "Peer requests with a malformed trace context.")
         complaints = registry.counter(

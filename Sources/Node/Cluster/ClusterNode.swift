@@ -119,7 +119,8 @@ package final class ClusterNode: Sendable {
         advertised = Mutex(AdvertisedAddress(advertise, settings))
         zone = Mutex(settings.zone)
         port = ServedPort(.peers, listen, parts.metrics, parts.logger)
-        client = PeerClient(store: store, observer: observer)
+        let onReceived: @Sendable (UInt64) -> Void = { parts.clusterMetrics.receivedWireBytes.increment(by: $0) }
+        client = PeerClient(store: store, observer: observer, onReceived: onReceived)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
         guard
             let bare = NodeRecord(
@@ -139,7 +140,7 @@ package final class ClusterNode: Sendable {
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
         wholes = WholeSharing(
-            view, client: PeerClient(store: store, observer: observer), trackers: trackers)
+            view, client: PeerClient(store: store, observer: observer, onReceived: onReceived), trackers: trackers)
         files = FileSharing(view, client: wholes.client, trackers: trackers, blobs: blobs)
         images = ImageSharing(
             view, client: client, trackers: trackers, blobs: blobs, files: files, metadata: metadata, waiting: waiting)
@@ -239,7 +240,7 @@ package final class ClusterNode: Sendable {
             PeerExchangeServer.Dependencies(
                 chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder),
             uploads: uploads,
-            disk: disk, spanIDs: { [spans = parts.spans] in spans.spanID() },
+            disk: disk, compressor: try ChunkCompressor(), spanIDs: { [spans = parts.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })
         gossip.exchange.withLock { $0 = exchange }
         let limits = PeerServerLimits(descriptors: DescriptorLimit.current)

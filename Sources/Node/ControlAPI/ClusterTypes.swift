@@ -1,6 +1,7 @@
 import ChunkModel
 
-/// Where image data came from since chunkd started. Downloads count as transferred, and include the mirror's.
+/// Where image data came from since chunkd started, including the mirror's. Downloads count as transferred, but chunks
+/// from peers count uncompressed.
 package struct TrafficStat: Codable, Equatable, Sendable {
     package var registryBytes: UInt64 = 0
     package var peerBytes: UInt64 = 0

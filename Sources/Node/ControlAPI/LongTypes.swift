@@ -39,7 +39,7 @@ package struct PrefetchReply: Codable, Equatable, Sendable {
     package var chunks: UInt64
     /// Chunks that were fetched or copied for this request. The others were already resident.
     package var filledChunks: UInt64
-    /// Bytes that came from outside the node, as transferred: compressed data counts with its compressed size.
+    /// Bytes that came from outside the node, as transferred. Chunks from peers count uncompressed.
     package var fetchedBytes: UInt64
     package var seconds: Double
     /// The commit of a model from the Hub.

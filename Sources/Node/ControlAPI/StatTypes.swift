@@ -3,7 +3,7 @@ package struct SourceStat: Codable, Equatable, Sendable {
     /// The source's name; for registries with the host, as in `registry/docker.io`.
     package var source: String
     package var chunks: UInt64
-    /// Bytes as transferred: compressed data counts with its compressed size.
+    /// Bytes as transferred: compressed data counts with its compressed size, except for chunks from peers.
     package var bytes: UInt64
     package var errors: UInt64
     /// Durations of one request; nil before the first.

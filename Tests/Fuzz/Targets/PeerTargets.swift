@@ -1,12 +1,56 @@
 import ChunkModel
+import HTTPTransfer
 import PeerNetwork
+import Zstandard
 
 /// Bytes from peers, at the point where they are parsed.
 let peerFuzzTargets: [FuzzTarget] = [
+    FuzzTarget(name: "peer-records", run: fuzzPeerRecords),
     FuzzTarget(name: "peer-request", run: fuzzPeerRequest),
     FuzzTarget(name: "peer-residency", run: fuzzPeerResidency),
     FuzzTarget(name: "traceparent", run: fuzzTraceparent),
 ]
+
+/// The size of the pieces, then the body of an encoded response. Neither the pieces nor pauses may change the result.
+@Sendable private func fuzzPeerRecords(_ bytes: [UInt8]) {
+    guard let first = bytes.first, let decompressor = try? FrameDecompressor() else { return }
+    let (body, sizes) = (Array(bytes.dropFirst()), [64, 1, 4096, 8])
+    func read(step: Int, pauses: Bool) -> (payloads: [[UInt8]], frames: [Bool], rawBytes: UInt64?) {
+        var reader = RecordReader(sizes: sizes)
+        var (payloads, frames, left, hasPaused) = ([[UInt8]](), [Bool](), 0, false)
+        func take(_ piece: UnsafeRawBufferPointer, _ record: ChunkRecord) -> SinkDecision {
+            if left == 0 {
+                hasPaused.toggle()
+                if pauses, hasPaused { return .pause }
+                require(payloads.count < sizes.count && record.length <= sizes[payloads.count], "\(record) is too much")
+                left = record.length
+                payloads.append([])
+                frames.append(record.encoding == .zstd)
+            }
+            require((1...left).contains(piece.count), "\(piece.count) bytes, with \(left) left of the record")
+            payloads[payloads.count - 1] += piece
+            left -= piece.count
+            return .continue
+        }
+        var offset = 0
+        while offset < body.count {
+            let piece = body[offset..<min(offset + step, body.count)]
+            guard let decision = try? piece.withUnsafeBytes({ try reader.read($0, take) }) else {
+                return (payloads, frames, nil)
+            }
+            if decision == .continue { offset += step }
+        }
+        return (payloads, frames, reader.rawBytes)
+    }
+    let whole = read(step: bytes.count, pauses: false)
+    require(whole == read(step: Int(first) + 1, pauses: true), "pieces or pauses change the records")
+    for (number, payload) in whole.payloads.enumerated() where whole.frames[number] {
+        var chunk = [UInt8](repeating: 0, count: sizes[number])
+        payload.withUnsafeBytes { frame in
+            chunk.withUnsafeMutableBytes { try? decompressor.decompress(frame, into: $0) }
+        }
+    }
+}
 
 /// Lines: method, target, then `name: value` fields.
 @Sendable private func fuzzPeerRequest(_ bytes: [UInt8]) {

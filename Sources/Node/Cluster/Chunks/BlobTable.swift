@@ -77,9 +77,10 @@ struct BlobTable {
         switch desk.ask(peer, request.blob, segment: segment, rank: rank, now: now) {
         case .busy(let retryAfter, let holders): return .answer(.busy(retryAfter: retryAfter, holders: holders))
         case .serve(let ticket):
-            let bytes = swarm.layout.rawRange(of: swarm.run(from: request.at, limit: request.count))
-            return .serve(
-                ticket: ticket, ChunkBytes(file: file, range: bytes), residency: swarm.window(around: request.at))
+            let run: Range<Int> = swarm.run(from: request.at, limit: request.count)
+            let bytes = ChunkBytes(
+                file: file, range: swarm.layout.rawRange(of: run), sizes: run.map { swarm.layout.index[$0].size })
+            return .serve(ticket: ticket, bytes, residency: swarm.window(around: request.at))
         }
     }
 }

@@ -50,7 +50,7 @@ package final class PeerChunkSource: PeerFetcher {
 
     package func begin(_ request: SourceRequest) -> SourceExchange? {
         guard let handle = try? client.begin() else { return nil }
-        return SourceExchange(handle.control) { [self] sink in await fetch(request, handle, sink) }
+        return SourceExchange(framed: handle.control) { [self] sink in await fetch(request, handle, sink) }
     }
 
     /// A request, and the facts that are needed to learn from its result.
@@ -58,14 +58,16 @@ package final class PeerChunkSource: PeerFetcher {
         let request: ChunkRequest
         let endpoint: PeerEndpoint
         let segment: UInt64
-        let bytes: Int
+        let sizes: [Int]
+
+        var bytes: Int { sizes.reduce(0, +) }
     }
 
     /// The name of peers as a source in metrics.
     private static let source = "peer"
 
     private func fetch(
-        _ request: SourceRequest, _ handle: PeerHTTP.Handle, _ sink: @escaping SourceExchange.Sink
+        _ request: SourceRequest, _ handle: PeerHTTP.Handle, _ sink: @escaping SourceExchange.FramedSink
     ) async -> RangeEnd {
         let plan = request.plan
         guard case .peer(let name, let isFetch) = plan.source, let asking = asking(request, name, isFetch) else {
@@ -87,17 +89,18 @@ package final class PeerChunkSource: PeerFetcher {
                     now: time)
             }
         }
+        @Sendable func take(_ piece: UnsafeRawBufferPointer, frameSize: Int?) -> SinkDecision {
+            pace.withLock { $0.noteBytes(piece.count, now: now) }
+            let decision = sink(piece, frameSize)
+            if decision == .pause { pace.withLock { $0.wasPaused = true } }
+            return decision
+        }
         return await withTaskCancellationHandler {
             do throws(PeerError) {
                 let result = try await client.fetch(
                     asking.request, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: patience,
-                    handle: handle,
-                    sink: { [self] piece in
-                        pace.withLock { $0.noteBytes(piece.count, now: now) }
-                        let decision = sink(piece)
-                        if decision == .pause { pace.withLock { $0.wasPaused = true } }
-                        return decision
-                    })
+                    handle: handle, frames: FrameSink(sizes: asking.sizes) { take($0, frameSize: $1) },
+                    sink: { take($0, frameSize: nil) })
                 let (first, wasPaused) = pace.withLock { ($0.firstByte, $0.wasPaused) }
                 let (outcome, end) = learn(
                     result, asking, begun: begun, first: first, ended: wasPaused ? first ?? now : now)
@@ -106,9 +109,11 @@ package final class PeerChunkSource: PeerFetcher {
             } catch {
                 view.metrics.noteFetchError(Self.source, error.reason)
                 note(outcome(of: error, pace.withLock { $0 }))
-                return RangeEnd(
+                var end = RangeEnd(
                     Self.source, failure: .transient(retryAfter: nil), word: error.reason,
                     isError: error.code != .cancelled)
+                end.isDamaged = error.isCorrupt
+                return end
             }
         } onCancel: {
             // The reader's next miss comes before this request has ended, and must not wait for the same peer again.
@@ -119,6 +124,9 @@ package final class PeerChunkSource: PeerFetcher {
     private func asking(_ asked: SourceRequest, _ name: NodeName, _ isFetch: Bool) -> Asking? {
         let (plan, layout) = (asked.plan, asked.description.layout)
         guard let endpoint = view.endpoint(of: name) else { return nil }
+        let offer = CompressionOffer(
+            linkRate: client.linkRate(from: name), isOtherZone: isInOtherZone(name),
+            isReaderBlocked: plan.rank == .demand)
         return blobs.table.withLock { table in
             guard let swarm = table.swarms[asked.blob],
                 let chunk = swarm.name(of: plan.chunks.lowerBound, asker: view.own, holder: name)
@@ -133,9 +141,17 @@ package final class PeerChunkSource: PeerFetcher {
                 request: ChunkRequest(
                     chunk: chunk, blob: swarm.id, at: plan.chunks.lowerBound,
                     count: min(plan.chunks.count, PeerProtocol.maxCount), rank: rank, wait: plan.wait, fetch: isFetch,
-                    trace: asked.trace),
+                    trace: asked.trace, compression: offer),
                 endpoint: endpoint, segment: layout.segment(of: plan.chunks.lowerBound),
-                bytes: plan.chunks.reduce(0) { $0 + layout.index[$1].size })
+                sizes: plan.chunks.map { layout.index[$0].size })
+        }
+    }
+
+    /// False when the zone of either node is not known.
+    private func isInOtherZone(_ peer: NodeName) -> Bool {
+        view.state.withLock { state in
+            let (own, other) = (state.membership.own.zone, state.membership.member(peer)?.record.zone ?? "")
+            return !own.isEmpty && !other.isEmpty && own != other
         }
     }
 

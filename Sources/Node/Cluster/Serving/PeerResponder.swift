@@ -104,6 +104,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
             return
         }
         view.clusterMetrics.servedBytes.increment(by: served.bytes)
+        view.clusterMetrics.sentWireBytes.increment(by: served.wireBytes)
         if served.kind == .chunks { view.clusterMetrics.servedChunkBytes.increment(by: served.bytes) }
         given.withLock { $0[served.peer, default: PeerBytes()].add(served.bytes, of: served.kind) }
     }

@@ -18,17 +18,18 @@ final class RangeFetch: Sendable {
         /// The blob's handle on that connection.
         let handle: UInt32
         let layout: BlobLayout
-        /// Nil for a blob that is stored raw, and for bytes from peers.
-        let decoders: DecodePool?
+        let decoders: DecodePool
         let resume: SourceExchange.Resume
         let results: FetchPipeline
     }
 
     let plan: RangePlan
     private let parts: Dependencies
+    /// Whether the source sends the frames of the blob's seek table. Peers make their own.
+    private let hasStoredFrames: Bool
     private let state: Mutex<State>
     /// The arrival of the first byte in `Monotonic` nanoseconds, or 0, and the bytes since. They are apart from `state`,
-    /// so that the engine does not wait for a copy in order to read them.
+    /// so that the engine does not wait for a copy in order to read them. A peer's frame counts with its raw size.
     private let firstByte: Atomic<UInt64> = Atomic(0)
     private let received: Atomic<UInt64> = Atomic(0)
     /// `RangeSample.lag` in nanoseconds.
@@ -46,7 +47,7 @@ final class RangeFetch: Sendable {
         var slot: UInt32?
         /// Stored bytes of the current chunk that have come.
         var filled = 0
-        /// The current frame of a compressed blob.
+        /// The current chunk, if it is compressed.
         var frame: FrameBuffer?
         /// Bytes that were taken from a piece which was then refused. They will be offered again from its start.
         var taken = 0
@@ -62,7 +63,8 @@ final class RangeFetch: Sendable {
         self.parts = parts
         state = Mutex(State(rank: plan.rank))
         let rawBytes: Int = max(1, parts.layout.rawRange(of: plan.chunks).count)
-        wireRatio = parts.decoders == nil ? min(1, Double(plan.stored.count) / Double(rawBytes)) : 1
+        hasStoredFrames = parts.layout.hasFrames && plan.source.peer == nil
+        wireRatio = hasStoredFrames ? 1 : min(1, Double(plan.stored.count) / Double(rawBytes))
     }
 
     /// The range's progress; nil before its first byte.
@@ -84,8 +86,8 @@ final class RangeFetch: Sendable {
         parts.slots.wake(range: plan.id)
     }
 
-    /// Takes the next bytes of the range.
-    func take(_ piece: UnsafeRawBufferPointer) -> SinkDecision {
+    /// Takes the next bytes of the range: see `SourceExchange.FramedSink`.
+    func take(_ piece: UnsafeRawBufferPointer, frameSize peerFrame: Int?) -> SinkDecision {
         if firstByte.load(ordering: .relaxed) == 0 { firstByte.store(Monotonic.now.nanoseconds, ordering: .relaxed) }
         return state.withLock { state in
             let again = min(state.taken, piece.count)
@@ -93,46 +95,46 @@ final class RangeFetch: Sendable {
             var rest = piece.dropFirst(again)
             while !rest.isEmpty, state.delivered < plan.chunks.count {
                 let chunk = plan.chunks.lowerBound + state.delivered
-                let size = sizeOnTheWire(chunk)
-                guard let slot = slot(for: chunk, &state) else {
+                let rawSize: Int = parts.layout.index[chunk].size
+                let frameSize: Int? =
+                    hasStoredFrames ? parts.layout.storedRange(of: chunk..<chunk + 1).count : peerFrame
+                let size: Int = frameSize ?? rawSize
+                guard let slot = slot(rawSize, frameSize, &state) else {
                     // The bytes taken from this piece stay taken. libcurl offers all of it again.
                     state.taken += piece.count - rest.count
                     return .pause
                 }
                 let count = min(rest.count, size - state.filled)
-                copy(UnsafeRawBufferPointer(rebasing: rest.prefix(count)), slot, size, &state)
+                copy(UnsafeRawBufferPointer(rebasing: rest.prefix(count)), slot, frameSize, &state)
                 rest = rest.dropFirst(count)
                 state.filled += count
                 received.add(UInt64(count), ordering: .relaxed)
-                if state.filled == size { handOn(chunk, slot, &state) }
+                guard state.filled == size else { continue }
+                if !hasStoredFrames { received.add(UInt64(max(0, rawSize - size)), ordering: .relaxed) }
+                handOn(chunk, slot, &state)
             }
             return .continue
         }
     }
 
-    private func sizeOnTheWire(_ chunk: Int) -> Int {
-        parts.decoders == nil ? parts.layout.index[chunk].size : parts.layout.storedRange(of: chunk..<chunk + 1).count
-    }
-
-    private func slot(for chunk: Int, _ state: inout State) -> UInt32? {
+    private func slot(_ size: Int, _ frameSize: Int?, _ state: inout State) -> UInt32? {
         if let slot = state.slot { return slot }
         let request: SlotQueue.Request = SlotQueue.Request(
-            range: plan.id, size: parts.layout.index[chunk].size,
-            frameSize: parts.decoders == nil ? 0 : sizeOnTheWire(chunk), rank: state.rank, source: plan.source,
+            range: plan.id, size: size, frameSize: frameSize ?? 0, rank: state.rank, source: plan.source,
             yieldsToReaders: plan.yieldsToReaders)
         state.slot = parts.slots.take(request, resume: parts.resume)
         if let slot: UInt32 = state.slot { parts.arena.populate(slot: slot, size: request.size) }
         return state.slot
     }
 
-    private func copy(_ part: UnsafeRawBufferPointer, _ slot: UInt32, _ size: Int, _ state: inout State) {
+    private func copy(_ part: UnsafeRawBufferPointer, _ slot: UInt32, _ frameSize: Int?, _ state: inout State) {
         guard let source = part.baseAddress else { return }
-        if parts.decoders == nil {
-            parts.arena.slot(slot).baseAddress.map { _ = memcpy($0 + state.filled, source, part.count) }
-        } else {
-            let frame = state.frame ?? FrameBuffer(size: size)
+        if let frameSize {
+            let frame = state.frame ?? FrameBuffer(size: frameSize)
             state.frame = frame
             frame.write(source, part.count, at: state.filled)
+        } else {
+            parts.arena.slot(slot).baseAddress.map { _ = memcpy($0 + state.filled, source, part.count) }
         }
     }
 
@@ -141,11 +143,11 @@ final class RangeFetch: Sendable {
         state.delivered += 1
         state.filled = 0
         state.slot = nil
-        guard let decoders = parts.decoders, let frame = state.frame.take() else { return fill(chunk, slot, size) }
+        guard let frame = state.frame.take() else { return fill(chunk, slot, size) }
         state.decoding += 1
         parts.slots.markDecoding(slot)
         let output = UnsafeMutableRawBufferPointer(rebasing: parts.arena.slot(slot).prefix(size))
-        decoders.decode(frame, into: output) { isGood in
+        parts.decoders.decode(frame, into: output) { isGood in
             if isGood {
                 self.fill(chunk, slot, size)
             } else {

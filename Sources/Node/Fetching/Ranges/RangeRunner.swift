@@ -54,8 +54,7 @@ struct RangeRunner {
             plan: plan,
             RangeFetch.Dependencies(
                 arena: arena, slots: slots, gate: gate, handle: handle, layout: layout,
-                decoders: layout.hasFrames && plan.source.peer == nil ? decoders : nil, resume: exchange.resume,
-                results: results), now: now)
+                decoders: decoders, resume: exchange.resume, results: results), now: now)
         arenaUsed = now
         installments[plan.id] = payments
         throttled[plan.id] = request.throttled
@@ -70,7 +69,7 @@ struct RangeRunner {
         Task { [metrics, logger, results] in
             let begin = Monotonic.now
             range.noteRunning(at: begin)
-            let end = await exchange.run { range.take($0) }
+            let end = await exchange.runFramed { range.take($0, frameSize: $1) }
             if let message = end.message, let word = end.word, end.isError {
                 metrics.noteFetchError(end.source, word)
                 logger.warning(

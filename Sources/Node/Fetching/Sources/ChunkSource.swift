@@ -41,13 +41,20 @@ package struct SourceRequest: Sendable {
 /// One request to a source.
 package struct SourceExchange: Sendable {
     package typealias Sink = @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+    /// With a `frameSize`, the bytes belong to one zstd frame of that size, which stands for the next chunk.
+    package typealias FramedSink = @Sendable (UnsafeRawBufferPointer, _ frameSize: Int?) -> SinkDecision
     package typealias Resume = @Sendable () -> Void
 
     /// Called when a paused sink may take the same bytes again.
     package let resume: Resume
-    /// Streams the bytes in order. Peers send raw chunks, all others the blob as it is stored. The sink is called on a
-    /// transfer thread and must not block.
-    package let run: @Sendable (@escaping Sink) async -> RangeEnd
+    /// Streams the bytes in order. Peers send each chunk raw or as a frame, all others the blob as it is stored. The sink
+    /// is called on a transfer thread and must not block.
+    let runFramed: @Sendable (@escaping FramedSink) async -> RangeEnd
+
+    package init(framed control: TransferControl, _ run: @escaping @Sendable (@escaping FramedSink) async -> RangeEnd) {
+        resume = control.resume
+        runFramed = run
+    }
 
     package init(_ control: TransferControl, _ run: @escaping @Sendable (@escaping Sink) async -> RangeEnd) {
         self.init(resume: control.resume, run)
@@ -55,7 +62,12 @@ package struct SourceExchange: Sendable {
 
     package init(resume: @escaping Resume, _ run: @escaping @Sendable (@escaping Sink) async -> RangeEnd) {
         self.resume = resume
-        self.run = run
+        runFramed = { sink in await run { sink($0, nil) } }
+    }
+
+    /// Streams from a source that is not a peer.
+    package func run(_ sink: @escaping Sink) async -> RangeEnd {
+        await runFramed { piece, frameSize in frameSize == nil ? sink(piece) : .stop }
     }
 }
 

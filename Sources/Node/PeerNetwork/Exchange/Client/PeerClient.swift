@@ -5,8 +5,8 @@ import Synchronization
 
 /// The result of a chunk request. Value type.
 package enum ChunkFetchResult: Sendable, Equatable {
-    /// The number of body bytes that were handed to the sink: whole chunks, unless the sink stopped the transfer. They
-    /// are **not** verified.
+    /// The raw size of what was handed to the sinks: whole chunks, unless a sink stopped the transfer. They are **not**
+    /// verified.
     case delivered(bytes: UInt64, residency: PeerResidency?)
     /// The peer does not have the chunk. `residency` says which chunks it has.
     case absent(residency: PeerResidency?)
@@ -53,14 +53,21 @@ package final class PeerClient: Sendable {
     private let received: Mutex<[NodeName: PeerBytes]> = Mutex([:])
     /// Limit of peers in `receivedBytes`. A new one replaces the one that has sent the least.
     private static let maxCountedPeers: Int = 16_384
+    private let links: Mutex<[NodeName: PeerLink]> = Mutex([:])
+    /// Limit of peers whose links are remembered. Beyond it, all are measured anew.
+    private static let maxLinks: Int = 4096
+    private let onReceived: @Sendable (_ wireBytes: UInt64) -> Void
 
     /// Bytes of chunks and parts that each peer has delivered.
     package var receivedBytes: [NodeName: PeerBytes] { received.withLock { $0 } }
 
+    /// `onReceived` gets the body bytes of each response with chunks or a part, as they were sent. It must not block.
     package init(
-        store: IdentityStore, limits: Limits = Limits(), observer: @escaping PeerTransportObserver = { _ in }
+        store: IdentityStore, limits: Limits = Limits(), observer: @escaping PeerTransportObserver = { _ in },
+        onReceived: @escaping @Sendable (_ wireBytes: UInt64) -> Void = { _ in }
     ) {
         self.limits = limits
+        self.onReceived = onReceived
         bulk = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
         reports = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
         messages = PeerHTTP(
@@ -71,21 +78,34 @@ package final class PeerClient: Sendable {
             observer: observer)
     }
 
+    /// The bytes per second at which a peer's chunks have lately crossed the link; nil until that is known.
+    package func linkRate(from peer: NodeName) -> Int? { links.withLock { $0[peer] }?.rate }
+
+    private func link(from peer: NodeName) -> PeerLink {
+        links.withLock { links in
+            if let link: PeerLink = links[peer] { return link }
+            if links.count >= Self.maxLinks { links = [:] }
+            let link = PeerLink()
+            links[peer] = link
+            return link
+        }
+    }
+
     /// Begins a chunk request. The control of the handle resumes it after a `.pause`, or cancels it.
     package func begin() throws(PeerError) -> PeerHTTP.Handle { try bulk.begin() }
 
     /// Fetches consecutive chunks and streams their bytes into `sink`, on the transfer thread. `limit` is the total
     /// size of the requested chunks in bytes; an answer that announces more is `unexpected`. `firstByte` replaces the
-    /// client's own limit for the time to the first byte.
+    /// client's own limit for the time to the first byte. A request with `compression` needs `frames`.
     package func fetch(
         _ request: ChunkRequest, from peer: PeerEndpoint, limit: UInt64, firstByte: Duration? = nil,
-        handle: PeerHTTP.Handle,
+        handle: PeerHTTP.Handle, frames: FrameSink? = nil,
         sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     ) async throws(PeerError) -> ChunkFetchResult {
         try await stream(
             .chunks(request), priority: request.rank == .demand ? .onDemand : .prefetch,
             firstByte: firstByte ?? limits.firstByte + request.wait, from: peer, limit: limit, handle: handle,
-            sink: sink)
+            frames: frames, sink: sink)
     }
 
     /// Fetches a part of an image; `size` is its size in bytes. The bytes are **not** verified.
@@ -100,33 +120,41 @@ package final class PeerClient: Sendable {
 
     private func stream(
         _ call: PeerCall, priority: TransferPriority, firstByte: Duration, from peer: PeerEndpoint, limit: UInt64,
-        handle: PeerHTTP.Handle, sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+        handle: PeerHTTP.Handle, frames: FrameSink? = nil, sink: @escaping ChunkResponse.Sink
     ) async throws(PeerError) -> ChunkFetchResult {
         var http = PeerHTTP.Call(.get, call.target)
         http.headers = call.headers
         http.priority = priority
         http.bufferSize = .blob
         http.timeouts = PeerHTTP.timeouts(connect: limits.connect, firstByte: firstByte)
-        let result = try await bulk.perform(
-            http, to: peer, handle,
-            sink: TransferSink(
-                head: { head in
-                    guard head.status == 200 else { return .stop }
-                    // Without a length, a body that was cut off would look complete.
-                    guard let length = head.contentLength, length > 0, length <= limit else { return .stop }
-                    return .deliver(limit: length)
-                }, body: sink))
+        let response = ChunkResponse(
+            limit: limit, link: call.kind == .chunks ? link(from: peer.name) : nil, frames: frames, sink: sink)
+        defer { response.end() }
+        let result: TransferResult
+        do throws(PeerError) {
+            result = try await bulk.perform(
+                http, to: peer, handle, sink: TransferSink(head: { response.begin($0) }, body: { response.take($0) }))
+        } catch {
+            onReceived(error.bytesDelivered)
+            throw error
+        }
+        onReceived(result.bytesReceived)
         let head = result.head
         switch head.status {
         case 200:
-            guard let length = head.contentLength, length > 0, length <= limit else {
+            guard response.isAccepted else {
                 let found = head.contentLength.map(String.init) ?? "no"
                 throw PeerError(
                     .unexpected,
                     "\(peer.name): \(call.kind.rawValue) of \(limit) bytes at most, response of \(found) bytes")
             }
-            count(result.bytesReceived, of: call.kind, from: peer.name)
-            return .delivered(bytes: result.bytesReceived, residency: Self.residency(head))
+            guard let bytes: UInt64 = response.rawBytes(of: result) else {
+                var error = PeerError(.unexpected, "\(peer.name): malformed records of chunks")
+                error.isCorrupt = true
+                throw error
+            }
+            count(bytes, of: call.kind, from: peer.name)
+            return .delivered(bytes: bytes, residency: Self.residency(head))
         case 404: return .absent(residency: Self.residency(head))
         case 503: return .busy(retryAfter: Self.retryAfter(head), holders: Self.holders(head))
         case 403: return .refused(reason: Self.denial(head))

@@ -86,6 +86,7 @@ extension PeerCall {
         request.fetch = try fetch(header)
         // The field is optional, so a malformed one counts as none.
         request.trace = header(TraceContext.field).flatMap { TraceContext(traceparent: $0) }
+        request.compression = CompressionOffer(header: header)
         return request
     }
 
@@ -128,7 +129,7 @@ extension PeerCall {
         switch self {
         case .chunks(let request):
             [(PeerProtocol.rankField, request.rank.rawValue)] + Self.waitHeader(request.wait)
-                + Self.fetchHeader(request.fetch)
+                + Self.fetchHeader(request.fetch) + Self.compressionHeaders(request.compression)
                 + (request.trace.map { [(TraceContext.field, $0.traceparent)] } ?? [])
         case .part(let request):
             // In every version, a part without a rank is wanted on demand.
@@ -136,6 +137,10 @@ extension PeerCall {
                 + Self.waitHeader(request.wait) + Self.fetchHeader(request.fetch)
         case .residency, .gossip, .mount, .complaint, .report: []
         }
+    }
+
+    private static func compressionHeaders(_ offer: CompressionOffer?) -> [(name: String, value: String)] {
+        offer?.headers ?? []
     }
 
     private static func fetchHeader(_ fetch: Bool) -> [(name: String, value: String)] {

@@ -32,10 +32,12 @@ package struct ChunkRequest: Sendable, Equatable {
     package var fetch: Bool
     /// The trace of the request and the span that asks. Nil when there was none, or none that could be parsed.
     package var trace: TraceContext?
+    /// Nil when the asker takes only raw chunks, as older releases do.
+    package var compression: CompressionOffer?
 
     package init(
         chunk: WireID, blob: WireID, at: Int, count: Int = 1, rank: PeerRank = .demand, wait: Duration = .zero,
-        fetch: Bool = false, trace: TraceContext? = nil
+        fetch: Bool = false, trace: TraceContext? = nil, compression: CompressionOffer? = nil
     ) {
         self.chunk = chunk
         self.blob = blob
@@ -45,6 +47,7 @@ package struct ChunkRequest: Sendable, Equatable {
         self.wait = wait
         self.fetch = fetch
         self.trace = trace
+        self.compression = compression
     }
 }
 
@@ -147,6 +150,12 @@ package enum PeerProtocol {
     package static let rankField = "Chunkd-Rank"
     package static let waitField = "Chunkd-Wait"
     package static let fetchField = "Chunkd-Fetch"
+    package static let acceptField = "Chunkd-Accept"
+    package static let linkRateField = "Chunkd-Link-Rate"
+    package static let meteredField = "Chunkd-Metered"
+    package static let encodingField = "Chunkd-Encoding"
+    /// The value of `encodingField` for a body of `ChunkRecord`s.
+    package static let recordsEncoding = "records"
     package static let residencyField = "Chunkd-Residency"
     package static let holdersField = "Chunkd-Holders"
     package static let reasonField = "Chunkd-Reason"

@@ -32,6 +32,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
     package let uploads: UploadThrottle
     private let parts: Dependencies
     private let disk: WorkQueue
+    private let compressor: ChunkCompressor?
     private let observer: PeerServedObserver
     private let spanIDs: @Sendable () -> SpanID
     private let budget = Mutex(RequestBudget(RequestBudget.Limits()))
@@ -45,16 +46,17 @@ package final class PeerExchangeServer: PeerRequestHandler {
     /// Minimum time that an answer waits for a slot, whatever the request says.
     private static let slotPatience = Duration.seconds(2)
 
-    /// `disk` reads data that is not in the page cache.
+    /// `disk` reads data that is not in the page cache. Without a `compressor`, all chunks are sent raw.
     /// `spanIDs` makes the ids for the spans of answers within traces.
     package init(
-        _ parts: Dependencies, uploads: UploadThrottle, disk: WorkQueue,
+        _ parts: Dependencies, uploads: UploadThrottle, disk: WorkQueue, compressor: ChunkCompressor? = nil,
         spanIDs: @escaping @Sendable () -> SpanID = PeerExchangeServer.randomSpanID,
         observer: @escaping PeerServedObserver = { _ in }
     ) {
         self.parts = parts
         self.uploads = uploads
         self.disk = disk
+        self.compressor = compressor
         self.spanIDs = spanIDs
         self.observer = observer
     }
@@ -151,13 +153,12 @@ package final class PeerExchangeServer: PeerRequestHandler {
                 tell(asked, .busy, "slots")
                 return Self.busy(.seconds(1), [], reason: "slots")
             }
-            let stream = ChunkStream(found, gate: uploads, id: id, disk: disk) { [weak self] outcome, bytes in
+            var response = send(found, asked.call, slot: id) { [weak self] outcome, bytes, wireBytes in
                 ended(outcome == .sent)
-                self?.tell(asked, outcome, bytes: bytes)
+                self?.tell(asked, outcome, bytes: bytes, wireBytes: wireBytes)
             }
-            return PeerResponse(
-                200, headers: [("Content-Type", "application/octet-stream")] + Self.field(residency, chunk),
-                body: .source(stream, length: stream.length))
+            response.headers += [("Content-Type", "application/octet-stream")] + Self.field(residency, chunk)
+            return response
         case .absent(let residency):
             tell(asked, .absent)
             return PeerResponse(404, headers: Self.field(residency, chunk))
@@ -168,6 +169,24 @@ package final class PeerExchangeServer: PeerRequestHandler {
             tell(asked, .denied, denial.rawValue)
             return Self.refusal(403, denial.rawValue)
         }
+    }
+
+    /// Sends records if compression pays for this request, and otherwise the plain bytes.
+    private func send(
+        _ found: [ChunkBytes], _ call: PeerCall?, slot: UInt64, onClose: @escaping RecordStream.OnClose
+    ) -> PeerResponse {
+        if case .chunks(let request) = call, let compressor, compressor.pays(for: request) {
+            let chunks: [[ChunkBytes]] = found.compactMap(\.chunks)
+            if chunks.count == found.count {
+                let stream = RecordStream(
+                    Array(chunks.joined()), of: request, .init(gate: uploads, disk: disk, compressor: compressor),
+                    id: slot, onClose: onClose)
+                return PeerResponse(
+                    200, headers: [(PeerProtocol.encodingField, PeerProtocol.recordsEncoding)], body: .chunked(stream))
+            }
+        }
+        let stream = ChunkStream(found, gate: uploads, id: slot, disk: disk) { onClose($0, $1, $1) }
+        return PeerResponse(200, body: .source(stream, length: stream.length))
     }
 
     private func residency(_ blob: WireID, _ proof: WireID, _ asked: Asked) async -> PeerResponse {
@@ -231,13 +250,16 @@ package final class PeerExchangeServer: PeerRequestHandler {
         residency.map { [(PeerProtocol.residencyField, $0.window(around: chunk).headerValue)] } ?? []
     }
 
-    private func tell(_ asked: Asked, _ outcome: PeerServed.Outcome, _ detail: String = "", bytes: UInt64 = 0) {
+    private func tell(
+        _ asked: Asked, _ outcome: PeerServed.Outcome, _ detail: String = "", bytes: UInt64 = 0,
+        wireBytes: UInt64? = nil
+    ) {
         var request: ChunkRequest?
         if case .chunks(let wanted) = asked.call { request = wanted }
         observer(
             PeerServed(
                 peer: asked.peer, kind: asked.call?.kind ?? .unknown, request: request, parent: asked.parent,
                 isTraceIgnored: asked.isTraceIgnored, outcome: outcome, detail: detail, bytes: bytes,
-                elapsed: ContinuousClock.now - asked.began))
+                wireBytes: wireBytes ?? bytes, elapsed: ContinuousClock.now - asked.began))
     }
 }

@@ -7,10 +7,23 @@ package struct ChunkBytes: Sendable {
     /// (opened before the file was marked, or handed over by the gate).
     package let file: File
     package let range: Range<UInt64>
+    /// The sizes of the chunks that make up the range. Without them the bytes are never compressed.
+    package let sizes: [Int]
 
-    package init(file: File, range: Range<UInt64>) {
+    package init(file: File, range: Range<UInt64>, sizes: [Int] = []) {
         self.file = file
         self.range = range
+        self.sizes = sizes
+    }
+
+    /// Each chunk by itself; nil when the sizes are not known.
+    var chunks: [ChunkBytes]? {
+        guard sizes.reduce(0, +) == range.count else { return nil }
+        var end: UInt64 = range.lowerBound
+        return sizes.map { size in
+            end += UInt64(size)
+            return ChunkBytes(file: file, range: end - UInt64(size)..<end)
+        }
     }
 }
 
@@ -102,8 +115,10 @@ package struct PeerServed: Sendable {
     package let outcome: Outcome
     /// A further closed word: a denial, a parse error. Empty when there is nothing to add.
     package let detail: String
-    /// Body bytes handed to the socket.
+    /// Body bytes handed to the socket. Compressed chunks count with their raw size.
     package let bytes: UInt64
+    /// The same bytes as they were sent.
+    package let wireBytes: UInt64
     /// Time from the end of the request to the last byte handed to the socket.
     package let elapsed: Duration
 }

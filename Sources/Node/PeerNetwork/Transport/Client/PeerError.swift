@@ -39,6 +39,8 @@ package struct PeerError: Error, Sendable, CustomStringConvertible {
     package let status: Int?
     /// Whether the call opened a new connection and accepted the other side's certificate before it failed.
     package private(set) var isAfterHandshake: Bool = false
+    /// Whether the body of an `unexpected` answer could not be decoded, which counts as wrong bytes.
+    package internal(set) var isCorrupt: Bool = false
 
     package init(
         _ code: Code, _ message: String, refusal: PeerRefusalReason? = nil, bytesDelivered: UInt64 = 0,

@@ -29,7 +29,8 @@ final class PeerConnectionHandler: ChannelInboundHandler {
     /// A body that is being sent.
     private struct Sending {
         let source: any PeerBodySource
-        var left: UInt64
+        /// Nil for a chunked body.
+        var left: UInt64?
         let isLast: Bool
         /// The source has said `wait`.
         var isWaiting = false
@@ -186,17 +187,19 @@ final class PeerConnectionHandler: ChannelInboundHandler {
 
     private func respond(_ response: PeerResponse, _ answer: UInt64) {
         guard answer == number, case .answering(_, let asksLast) = state, let context else {
-            if case .source(let source, _) = response.body { source.close(isComplete: false) }
+            response.body.source?.close(isComplete: false)
             return
         }
         let isLast = asksLast || isDraining
-        let length: UInt64 =
+        let length: UInt64? =
             switch response.body {
             case .bytes(let bytes): UInt64(bytes.count)
             case .source(_, let length): length
+            case .chunked: nil
             }
         var headers = HTTPHeaders(response.headers.map { ($0.name, $0.value) })
-        headers.add(name: "Content-Length", value: String(length))
+        // Without a length, NIO announces the chunked coding.
+        if let length { headers.add(name: "Content-Length", value: String(length)) }
         if isLast { headers.add(name: "Connection", value: "close") }
         let head = HTTPResponseHead(
             version: .http1_1, status: HTTPResponseStatus(statusCode: response.status), headers: headers)
@@ -208,7 +211,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
                 context.write(wrapOutboundOut(.body(.byteBuffer(buffer))), promise: nil)
             }
             finish(isLast: isLast, idleTimeout: response.idleTimeout)
-        case .source(let source, let length):
+        case .source(let source, _), .chunked(let source):
             state = .sending(Sending(source: source, left: length, isLast: isLast))
             cancelDeadline()
             pump()
@@ -225,7 +228,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
         defer { isPumping = false }
         var slices = 0
         while case .sending(var sending) = state, !sending.isWaiting {
-            guard sending.left > 0 else {
+            guard sending.left != 0 else {
                 sending.source.close(isComplete: true)
                 return finish(isLast: sending.isLast, lastSlice: sending.lastSlice)
             }
@@ -238,8 +241,12 @@ final class PeerConnectionHandler: ChannelInboundHandler {
             slices += 1
             switch step(sending, context) {
             case .slice(let buffer):
-                guard UInt64(buffer.readableBytes) <= sending.left, buffer.readableBytes > 0 else { return close() }
-                sending.left -= UInt64(buffer.readableBytes)
+                guard let left: UInt64 = sending.left else {
+                    writeCoded(buffer, context)
+                    continue
+                }
+                guard UInt64(buffer.readableBytes) <= left, buffer.readableBytes > 0 else { return close() }
+                sending.left = left - UInt64(buffer.readableBytes)
                 let written = sending.left == 0 ? context.eventLoop.makePromise(of: Void.self) : nil
                 sending.lastSlice = written?.futureResult
                 state = .sending(sending)
@@ -247,9 +254,21 @@ final class PeerConnectionHandler: ChannelInboundHandler {
             case .wait:
                 sending.isWaiting = true
                 state = .sending(sending)
+            case .end:
+                guard sending.left == nil else { return close() }
+                sending.left = 0
+                state = .sending(sending)
             case .failed: return close()
             }
         }
+    }
+
+    /// Writes a slice of a chunked body past the encoder, which would code it again.
+    private func writeCoded(_ slice: ByteBuffer, _ context: ChannelHandlerContext) {
+        guard let encoder = try? context.pipeline.syncOperations.context(handlerType: HTTPResponseEncoder.self) else {
+            return close()
+        }
+        encoder.writeAndFlush(NIOAny(slice), promise: nil)
     }
 
     private func step(_ sending: Sending, _ context: ChannelHandlerContext) -> PeerBodyStep {
@@ -275,7 +294,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
         context.fireChannelWritabilityChanged()
     }
 
-    /// `lastSlice` is set for a streamed answer, and shows when the answer is sent. The empty end does not show it,
+    /// `lastSlice` is set for a streamed answer of known length, and shows when the answer is sent. The empty end does not show it,
     /// since TLS reports the end as written while earlier bytes still wait.
     private func finish(isLast: Bool, lastSlice: EventLoopFuture<Void>? = nil, idleTimeout: TimeAmount? = nil) {
         guard let context else { return }

@@ -26,6 +26,16 @@ package struct PeerResponse: Sendable {
         case bytes([UInt8])
         /// Exactly `length` bytes from a source.
         case source(any PeerBodySource, length: UInt64)
+        /// A body of unknown length. The source applies the chunked coding (RFC 9112 section 7.1) itself, except for
+        /// the last chunk: NIO would add two TLS records to every slice.
+        case chunked(any PeerBodySource)
+
+        var source: (any PeerBodySource)? {
+            switch self {
+            case .bytes: nil
+            case .source(let source, _), .chunked(let source): source
+            }
+        }
     }
 
     package var status: Int
@@ -54,6 +64,8 @@ package protocol PeerBodySource: AnyObject, Sendable {
 package enum PeerBodyStep: Sendable {
     case slice(ByteBuffer)
     case wait
+    /// A chunked body is complete.
+    case end
     /// The body cannot be completed. The connection is closed, so that the client sees a body that is too short.
     case failed
 }
