@@ -94,6 +94,20 @@ import Testing
         #expect(attempts >= 3 && now == .seconds(3))
     }
 
+    @Test func theLastRoundAsksAPeerInBackoffAfterAllOthersButNoneInQuarantine() {
+        var selector = PeerSelector(own: order[2])
+        selector.quarantine(order[0], reason: "wrong_bytes", now: .zero)
+        selector.noteEnded(order[1], bytes: 0, of: id, segment: 0, fetch: false, .failed, now: .zero)
+        #expect(!selector.isUsable(order[1], now: .zero))
+        var search = PeerSearch(.piece, .last, in: id)
+        var asked: [NodeName] = []
+        while case .ask(let request)? = search.next(selector, index, now: .zero) {
+            asked.append(request.peer)
+            search.note(.answered, of: request, now: .zero)
+        }
+        #expect(asked.last == order[1] && !asked.contains(order[0]))
+    }
+
     @Test func quarantinedAndAvoidedPeersAreSkipped() {
         var search = PeerSearch(.blob, .first, in: id)
         var selector = PeerSelector(own: order[2])

@@ -141,10 +141,10 @@ package struct PeerSearch: Sendable {
     private func choose(
         _ selector: PeerSelector, _ index: ContentIndex, _ now: Duration, _ avoided: Set<NodeName>
     ) -> (NodeName, Role)? {
-        func isOpen(_ peer: NodeName) -> Bool {
+        func isLeft(_ peer: NodeName) -> Bool {
             peer != selector.own && resting[peer] != Self.forever && !avoided.contains(peer)
-                && selector.isUsable(peer, now: now)
         }
+        func isOpen(_ peer: NodeName) -> Bool { isLeft(peer) && selector.isUsable(peer, now: now) }
         func isFree(_ peer: NodeName) -> Bool { isOpen(peer) && resting[peer] ?? .zero <= now }
         let least: Double = kind.isRelayed ? selector.limits.certain : 0
         func holder(where isAllowed: (NodeName) -> Bool) -> NodeName? {
@@ -163,7 +163,11 @@ package struct PeerSearch: Sendable {
         guard round == .last || kind == .document else { return nil }
         // Records lag, so any interested node may have the object. The order differs between searches.
         let anyone: UInt64 = selector.ownHash ^ UInt64(truncatingIfNeeded: now.components.attoseconds)
-        return index.rendezvous(item.blob, segment: anyone, where: isOpen).first.map { ($0, .holder) }
+        if let peer = index.rendezvous(item.blob, segment: anyone, where: isOpen).first { return (peer, .holder) }
+        // A peer in backoff is better than a failed pull.
+        guard round == .last, kind.isRelayed else { return nil }
+        return index.rendezvous(item.blob, segment: anyone) { isLeft($0) && !selector.isQuarantined($0, now: now) }
+            .first.map { ($0, .holder) }
     }
 
     /// Records do not list parts. Ancestors are waited for only if no node is known to have mounted the image.

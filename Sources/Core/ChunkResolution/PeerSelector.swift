@@ -309,6 +309,8 @@ package struct PeerSelector: Sendable {
         !troubled.contains(peer) || (peers[peer]?.isUsable(now) ?? true)
     }
 
+    func isQuarantined(_ peer: NodeName, now: Duration) -> Bool { peers[peer]?.isQuarantined(now) ?? false }
+
     private mutating func backOff(_ peer: NodeName, from first: Duration, _ now: Duration) {
         let longest = limits.maxBackOff
         change(peer, now) { record in
