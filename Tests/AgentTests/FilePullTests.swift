@@ -29,7 +29,7 @@ import Testing
     }
 
     private static func pull(_ jobs: [FilePuller.Job], from origin: Reference, on node: PullRig) async throws {
-        try await node.files.pull(jobs, from: origin, peers: node.cluster.files)
+        try await node.files.pull(jobs, from: node.source(origin))
         #expect(node.gate.layers.isSuperset(of: jobs.map(\.layer)))
     }
 
@@ -72,10 +72,7 @@ import Testing
                     return path[..<count].map { UInt8(bitPattern: $0) }.starts(with: "\(node.directory)/pieces.".utf8)
                 }
             }
-            let source = FilePieces.Source(
-                origin: image.repository, fetcher: node.puller.fetcher, peers: nil, work: node.puller.work,
-                scratchDirectory: node.directory, relays: SharedAllowance(1))
-            let pieces = FilePieces(file, from: source)
+            let pieces = node.files.pieces(of: file, from: node.puller.source(image.repository, peers: nil))
             func served(_ number: Int, mayFetch: Bool) async throws -> Bool {
                 let answer = await pieces.piece(number, mayFetch: mayFetch, wait: .seconds(60))
                 guard case .here(let bytes, let offset, _) = answer else { return false }
@@ -88,11 +85,10 @@ import Testing
 
             let gate = node.puller.gate
             try #require(await gate.isBack(within: .seconds(30)))
-            pieces.start(draft: try #require(try await gate.beginFile(file.content)))
-            let writer = FileWriter(gate: gate, priority: node.puller.priority, extraPieces: SharedAllowance(0))
-            try await writer.write(pieces) { _ in }
+            let draft = try #require(try await gate.beginFile(file.content))
+            try await node.files.write(pieces, to: draft)
             try await gate.endLayer(file.layer)
-            pieces.noteVerified()
+            pieces.enter(.verified)
             #expect(await Wait.eventually(.seconds(30)) { scratchFiles() == 0 })
             for number in 0..<3 { #expect(try await served(number, mayFetch: false)) }
             #expect(node.bytes(from: origin) == 9_000_000)
@@ -131,10 +127,12 @@ import Testing
 
             let (holder, asker) = (nodes[0].cluster.own, nodes[1].cluster.own)
             let shared = SharedFile(job.file.content, key: job.access.key)
-            var guessed = SharedFile(job.file.content, key: nil).request(0, asker: asker, holder: holder)
+            var guessed = SharedFile(job.file.content, key: nil).part(0).request(asker: asker, holder: holder)
             guessed.blob = shared.id
-            let replayed = shared.request(0, asker: holder, holder: asker)
-            for request in [guessed, replayed, shared.request(2, asker: asker, holder: holder)] {
+            let replayed = shared.part(0).request(asker: holder, holder: asker)
+            var beyond = shared.part(1).request(asker: asker, holder: holder)
+            beyond.at = 2
+            for request in [guessed, replayed, beyond] {
                 if case .absent? = await nodes[0].cluster.files.answer(request, for: asker) { continue }
                 Issue.record("\(request) was not refused")
             }

@@ -55,7 +55,7 @@ import Testing
             await nodes[0].holdAnnouncements()
             await nodes[0].cluster.files.join(downloads)
             for download in downloads { download.isVerified.store(true, ordering: .releasing) }
-            try await nodes[1].files.pull(jobs, from: image.repository, peers: nodes[1].cluster.files)
+            try await nodes[1].files.pull(jobs, from: nodes[1].source(image.repository))
             #expect(nodes[1].bytes(from: "registry/\(registry.host)") == 0)
             #expect(nodes[1].bytes(from: "peer") == jobs.reduce(0) { $0 + $1.file.size })
         }

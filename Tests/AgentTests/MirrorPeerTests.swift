@@ -27,6 +27,8 @@ import Testing
     private struct Liar: WholeSupplier {
         let file: File
 
+        func verify(_ blob: Descriptor) {}
+
         func whole(_ blob: Descriptor, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
             .here(file) { _ in }
         }
@@ -171,7 +173,7 @@ import Testing
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
             let whole = try #require(nodes[0].cluster?.wholes.state.withLock { $0.wholes.values.first })
             let (holder, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
-            let right = whole.request(1, asker: asker, holder: holder)
+            let right = whole.part(1).request(asker: asker, holder: holder)
             func number(_ request: PartRequest, for asker: NodeName) -> Int? {
                 request.number(among: whole.digests, key: whole.key, asker: asker, holder: holder)
             }

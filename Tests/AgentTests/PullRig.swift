@@ -142,8 +142,7 @@ final class PullRig: Sendable {
                 clusterMetrics: ClusterMetrics(metrics.registry), logger: logger, disk: work, spans: SpanRecorder()),
             advertise: try #require(PeerAddress("127.0.0.1:\(port)")))
         self.cluster = cluster
-        exchange = LayerExchange(
-            cluster: cluster, registry: registry, directory: directory, work: work, metrics: metrics, logger: logger)
+        exchange = LayerExchange(cluster: cluster, directory: directory, work: work, logger: logger)
         puller = LayerPuller(
             registry: registry, gate: client,
             layers: KnownLayers(
@@ -183,10 +182,10 @@ final class PullRig: Sendable {
         }
         let shared = await exchange.join(
             image.manifest, layers.map(\.descriptor), missing: image.digests.dropFirst().map(\.self),
-            of: image.repository, key: key)
+            from: source(image.pulled), key: key)
         defer { shared?.end() }
         try await puller.pull(
-            layers, of: [ImageOrigin(reference: image.repository, provenAt: 0)], with: shared, progress: { _ in })
+            layers, of: [source(image.repository)], with: shared, progress: { _ in })
         #expect(gate.layers.isSuperset(of: layers.map(\.archive)))
     }
 
@@ -197,9 +196,11 @@ final class PullRig: Sendable {
         }
         let pieces = try #require(LayerPieces(layers, limit: 1 << 30))
         return SharedPull(
-            WholeImage(image.manifest, pieces, key: nil), pieces, in: file, of: image.repository,
-            SharedPull.Dependencies(cluster: cluster, fetcher: LayerFetcher(registry), work: work))
+            WholeImage(image.manifest, pieces, key: nil), pieces, in: file, from: source(image.repository),
+            cluster.wholes)
     }
+
+    func source(_ origin: Reference) -> PieceSource { puller.source(origin, peers: cluster) }
 
     func bytes(from source: String) -> UInt64 { metrics.fetchedBytes[source].value }
 }

@@ -63,7 +63,7 @@ import Testing
         }
     }
 
-    private static func isKnown(_ node: PullRig, to other: PullRig) async -> Bool {
+    static func isKnown(_ node: PullRig, to other: PullRig) async -> Bool {
         await off {
             Wait.until(.seconds(20)) {
                 other.cluster.view.state.withLock { state in
@@ -144,6 +144,8 @@ import Testing
     private struct Liar: PieceSupplier {
         let file: File?
 
+        func withdraw(_ number: Int, of image: WireID) {}
+
         func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
             if let file { return .here(file) { _ in } }
             // The request is cancelled when the asker has given up.
@@ -152,7 +154,7 @@ import Testing
         }
     }
 
-    @Test("wrong pieces of a peer cost one more transfer of them, and the peer is not asked for that image any more")
+    @Test("wrong pieces of a peer cost one more transfer of them, and the peer is not asked for that repository")
     func liar() async throws {
         let registry = try RegistryFixture.start()
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
@@ -174,9 +176,25 @@ import Testing
         }
     }
 
+    @Test("a node stops serving a damaged piece when a peer complains, and keeps the others")
+    func complaint() async throws {
+        let registry = try RegistryFixture.start()
+        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
+        try await with(2, registry) { nodes in
+            try await nodes[0].pull(image)
+            let table = try #require(nodes[0].exchange.keep(image.manifest)?.tables[image.digests[1]])
+            try #require(table.held[1]).file.writeAll([~image.blobs[1][5_000_000]], at: 5_000_000)
+            try #require(await Self.isKnown(nodes[0], to: nodes[1]))
+            try await nodes[1].pull(image)
+            #expect(await Wait.eventually(.seconds(30)) { table.held.keys.sorted() == [0, 2] })
+        }
+    }
+
     /// Gives the first piece alone.
     private struct Beginning: PieceSupplier {
         let exchange: LayerExchange
+
+        func withdraw(_ number: Int, of image: WireID) {}
 
         func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
             number == 0 ? await exchange.piece(0, of: image, mayFetch: false, wait: wait) : .absent
@@ -199,9 +217,9 @@ import Testing
             await #expect(throws: AgentError.self) { try await nodes[1].pull(image) }
             #expect(!nodes[1].gate.isWriting)
             #expect(nodes[1].bytes(from: "peer") == LayerPieces.size)
-            #expect(nodes[1].cluster.wholes.state.withLock { $0.wrongPieces.isEmpty })
             for place in [0, 5_000_000] { try data.writeAll([image.blobs[1][place]], at: UInt64(place)) }
             try await nodes[1].pull(image)
+            #expect(nodes[1].metrics.fetchErrors["peer", "wrong_bytes"].value == 0)
         }
     }
 
@@ -214,8 +232,9 @@ import Testing
             let layer = image.digests[1]
             let pull = try nodes[0].share(image, in: file)
             pull.begin([layer])
-            #expect(try await pull.bytes(of: layer, at: 0, from: image.repository) == nil)
-            #expect(pull.isBroken && pull.size == 0)
+            let download = PieceDownload(table: try #require(pull.tables[layer]), store: pull, source: pull.source)
+            #expect(SHA256.hash(try await download.bytes(of: 0)) == SHA256.hash(Array(image.blobs[1].prefix(4 << 20))))
+            #expect(pull.isLost && pull.size == 0)
             guard case .absent = await pull.piece(1, mayFetch: true, wait: .zero) else {
                 Issue.record("a piece is fetched for peers")
                 return
@@ -325,7 +344,7 @@ import Testing
             func isGiven(_ request: PartRequest, to asker: NodeName) async -> Bool {
                 if case .found = await holder.responder.part(request, for: asker) { true } else { false }
             }
-            let right = whole.request(1, asker: asker, holder: holder.own)
+            let right = whole.part(1).request(asker: asker, holder: holder.own)
             #expect(await isGiven(right, to: asker))
             #expect(await !isGiven(right, to: try TestAuthority.name("node-2")), "a name is for one asker")
             var bare = right

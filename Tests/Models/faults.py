@@ -117,11 +117,14 @@ def killed_download(bed: Testbed) -> None:
 
 @scenario
 def corrupt_peer(bed: Testbed) -> None:
-    """a peer's damaged copy never reaches a reader"""
+    """a peer's damaged copy never reaches a reader, and the peer repairs it"""
     bed.is_reusable = False
     files, second = bed.model(9), bed.nodes[1]
     bed.publish(files)
-    bed.node.mount(bed.reference)
+    mounted = bed.node.mount(bed.reference)
     invert_bytes(bed.node.blobs(len(files[WEIGHTS]))[0], 5 * MIB)
     expect_files(second.mount(bed.reference), files)
     assert "a peer sent a corrupt segment" in (second.directory / "agent.log").read_text()
+    log = bed.node.directory / "agent.log"
+    rig.until(TIMEOUT, "the peer has found the damage", lambda: "a peer's report is confirmed" in log.read_text())
+    expect_files(mounted, files)

@@ -128,13 +128,12 @@ package final class AgentRuntime: Sendable {
             indexer == nil
             ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
         self.indexRequests = indexRequests
-        let exchange = cluster.map { [registry] in
-            LayerExchange(
-                cluster: $0, registry: registry, directory: directory, work: layerWork, metrics: metrics,
-                logger: logger, pipeline: pipeline, keepsAll: indexer != nil)
+        let exchange = cluster.map {
+            LayerExchange(cluster: $0, directory: directory, work: layerWork, logger: logger, keepsAll: indexer != nil)
         }
         let puller: LayerPuller = LayerPuller(
-            registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, pipeline: pipeline)
+            registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, pipeline: pipeline,
+            logger: logger)
         let parts: ImageDependencies = ImageDependencies(
             registry: registry, gate: gate, pipeline: pipeline, catalogue: catalogue, content: content, disk: disk,
             metrics: metrics, logger: logger, cluster: cluster)

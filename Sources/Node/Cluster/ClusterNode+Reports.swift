@@ -40,7 +40,7 @@ extension ClusterNode {
         summary.commit = member.record.commit.isEmpty ? nil : member.record.commit
         summary.roundTripSeconds = member.roundTrip.map { $0 / .seconds(1) }
         let sent: PeerBytes = responder.given.withLock { $0[name] } ?? PeerBytes()
-        let received: [PeerBytes] = [client, wholes.client].compactMap { $0.receivedBytes[name] }
+        let received: [PeerBytes] = [client, transfers.client].compactMap { $0.receivedBytes[name] }
         (summary.sentBytes, summary.sentChunkBytes) = (sent.all, sent.chunks)
         summary.receivedBytes = received.reduce(0) { $0 + $1.all }
         summary.receivedChunkBytes = received.reduce(UInt64(0)) { $0 + $1.chunks }

@@ -80,6 +80,7 @@ package final class ClusterNode: Sendable {
     package let chunks: PeerChunkSource
     package let images: ImageSharing
     package let metadata: MetadataSharing
+    package let transfers: PartTransfers
     package let wholes: WholeSharing
     package let files: FileSharing
     let view: ClusterView
@@ -139,9 +140,9 @@ package final class ClusterNode: Sendable {
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
-        wholes = WholeSharing(
-            view, client: PeerClient(store: store, observer: observer, onReceived: onReceived), trackers: trackers)
-        files = FileSharing(view, client: wholes.client, trackers: trackers, blobs: blobs)
+        transfers = PartTransfers(view, client: PeerClient(store: store, observer: observer, onReceived: onReceived))
+        wholes = WholeSharing(view, trackers: trackers)
+        files = FileSharing(view, trackers: trackers, blobs: blobs)
         images = ImageSharing(
             view, client: client, trackers: trackers, blobs: blobs, files: files, metadata: metadata, waiting: waiting)
         responder = PeerResponder(
@@ -352,6 +353,6 @@ package final class ClusterNode: Sendable {
         gossip.stop()
         seeds.stop()
         await client.shutDown()
-        await wholes.client.shutDown()
+        await transfers.client.shutDown()
     }
 }

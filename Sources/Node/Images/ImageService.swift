@@ -105,11 +105,10 @@ package struct ImageService: Sendable {
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             exchange: exchange, offers: offers)
-        stalls = StalledDownloads(logger: parts.logger)
+        stalls = puller.stalls
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: parts.content, disk: parts.disk),
-            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2,
-            stalls: stalls)
+            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
         auditor = IndexAuditor(parts, files)
         let models: ModelPuller = ModelPuller(
             parts: parts, table: table, recorder: recorder, images: images, files: files)

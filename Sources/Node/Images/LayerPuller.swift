@@ -8,14 +8,13 @@ import Glibc
 import ImageFormat
 import LazyIndex
 import LinuxSystem
+import Logging
 import OCISpec
 import RegistryClient
 
 /// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
 /// files and checked there.
 package struct LayerPuller: Sendable {
-    /// Compressed bytes per request. `PieceWindow` decides how many are under way per layer.
-    private static let rangeSize = LayerPieces.size
     /// Requests beyond the smallest window of each layer, all layers together: 96 MiB of memory.
     private static let maxExtraRanges: Int = 24
     /// Layers that are fetched at once: of one image, of one registry, and of all. A layer keeps two CPUs busy, one here
@@ -24,6 +23,8 @@ package struct LayerPuller: Sendable {
     private static let (layersPerRegistry, allLayersAtOnce) = (layersAtOnce + 1, 16)
     /// Layers of one background pull at once. Two such pulls leave ten of all turns to others.
     private static let backgroundLayersAtOnce: Int = 3
+    /// How long a layer waits for its last repository to recover. It is short, since containerd may have other mirrors.
+    private static let patience: Duration = .seconds(15)
     /// Files with decompressed bytes per layer. While the gate reads one, the next is filled.
     private static let files = 2
     /// Bytes in one file, about. The gate takes at most 16 MiB.
@@ -44,25 +45,31 @@ package struct LayerPuller: Sendable {
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
     let priority: PullPriority
+    let stalls: StalledDownloads
     private let extraRanges: SharedAllowance = SharedAllowance(Self.maxExtraRanges)
 
     package init(
         registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics,
-        pipeline: FetchPipeline? = nil
+        pipeline: FetchPipeline? = nil, logger: Logger? = nil
     ) {
         fetcher = LayerFetcher(registry, metrics: metrics, pipeline: pipeline)
         priority = PullPriority { await pipeline?.hasWaitingReaders() ?? false }
+        stalls = StalledDownloads(logger: logger)
         self.gate = gate
         self.layers = layers
         self.work = work
         self.metrics = metrics
     }
 
+    func source(_ origin: Reference, peers: ClusterNode?) -> PieceSource {
+        PieceSource(origin: origin, fetcher: fetcher, peers: peers, priority: priority, stalls: stalls, work: work)
+    }
+
     /// Brings layers that the gate does not have. `progress` gets the number of compressed bytes that have come, each
     /// time.
     /// - Parameter shared: divides the work with peers; nil when only the registry is asked.
     func pull(
-        _ layers: [OrdinaryImage.Layer], of origins: [ImageOrigin], with shared: SharedPull?,
+        _ layers: [OrdinaryImage.Layer], of origins: [PieceSource], with shared: SharedPull?,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let width: Int = PullPriority.background == nil ? Self.layersAtOnce : Self.backgroundLayersAtOnce
@@ -74,7 +81,7 @@ package struct LayerPuller: Sendable {
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
     /// so that a command that is repeated finds more of it here.
     private func pull(
-        _ layer: OrdinaryImage.Layer, of origins: [ImageOrigin], _ shared: SharedPull?,
+        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ shared: SharedPull?,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         // The gate takes one copy of an archive at a time.
@@ -83,7 +90,7 @@ package struct LayerPuller: Sendable {
             shared?.begin([layer.descriptor.digest])
             defer { shared?.end() }
             // A background pull has its own queue, so that no pod waits for the end of its layers.
-            let source: Reference? = origins.first?.reference
+            let source: Reference? = origins.first?.origin
             let queue: String? = PullPriority.background == nil ? source?.registry : source?.description
             try await turns.run(queue ?? "") {
                 try await fetch(layer, of: origins, shared, progress)
@@ -99,14 +106,17 @@ package struct LayerPuller: Sendable {
     }
 
     private func fetch(
-        _ layer: OrdinaryImage.Layer, of origins: [ImageOrigin], _ shared: SharedPull?,
+        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ shared: SharedPull?,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         var first: (any Error)?
-        for origin in origins where !Task.isCancelled {
-            var isPastCaches = false
+        for (number, var source) in origins.enumerated() where !Task.isCancelled {
+            if number == origins.count - 1 { source.patience = Self.patience }
+            let download = PieceDownload(
+                table: shared?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor), store: shared,
+                source: source)
             while true {
-                do { return try await fetch(layer, from: origin.reference, shared, isPastCaches, progress) } catch {
+                do { return try await fetch(layer, download, progress) } catch {
                     // Another repository helps only if this one did not give the layer.
                     if error is RegistryError {
                         first = first ?? error
@@ -114,17 +124,10 @@ package struct LayerPuller: Sendable {
                     }
                     // Wrong bytes of a peer may also be what has filled the disk.
                     let isFull = (error as? AgentError)?.refusal?.isFull == true
-                    guard Self.isOfBytes(error) || isFull && shared?.isFromPeers(layer.descriptor.digest) == true else {
-                        throw error
-                    }
-                    // If peers have given wrong bytes, the registry gives the right ones.
-                    if shared?.doubt(layer.descriptor.digest) == true { continue }
-                    // If a cache on the way has given them, the registry itself is asked, once.
-                    guard !isPastCaches else {
-                        if error is AgentError { throw error }
-                        throw AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
-                    }
-                    isPastCaches = true
+                    guard Self.isOfBytes(error) || isFull && download.table.isFromPeers else { throw error }
+                    if await download.doubt() { continue }
+                    if error is AgentError { throw error }
+                    throw AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
                 }
             }
         }
@@ -141,13 +144,13 @@ package struct LayerPuller: Sendable {
     }
 
     private func fetch(
-        _ layer: OrdinaryImage.Layer, from reference: Reference, _ shared: SharedPull?, _ isPastCaches: Bool,
+        _ layer: OrdinaryImage.Layer, _ download: PieceDownload,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         guard try await gate.beginLayer(layer.archive) else { return progress(layer.descriptor.size) }
         var sending: [Task<Void, any Error>] = []
         let notes: LayerPlaces.Notes?
-        do { notes = try await write(layer, from: reference, shared, isPastCaches, &sending, progress) } catch {
+        do { notes = try await write(layer, download, &sending, progress) } catch {
             // A piece that is under way would go into the next try.
             for send in sending { _ = await send.result }
             await gate.giveUpLayer(layer.archive)
@@ -156,39 +159,36 @@ package struct LayerPuller: Sendable {
         try await gate.endLayer(layer.archive)
         layers.noteObtained(layer.pair)
         layers.forget(layer.archive)
-        shared?.confirm(layer.descriptor.digest)
+        download.confirm()
         // Without places, chunks that are removed later are only reached from the layer's beginning.
         if let notes { try? await layers.keep(notes, of: layer) }
     }
 
     /// Gives the gate a whole layer. Returns the places where it can be entered.
     private func write(
-        _ layer: OrdinaryImage.Layer, from reference: Reference, _ shared: SharedPull?, _ isPastCaches: Bool,
+        _ layer: OrdinaryImage.Layer, _ download: PieceDownload,
         _ sending: inout [Task<Void, any Error>], _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> LayerPlaces.Notes? {
         let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing))
         let size = layer.descriptor.size
-        let range: @Sendable (Int) -> Range<UInt64> = { number in
-            let start: UInt64 = UInt64(number) * Self.rangeSize
-            return start..<min(size, start + Self.rangeSize)
+        let table: PieceTable = download.table
+        var pieces: OrderedDownload<[UInt8]> = download.pieces(
+            of: layer.archive, guaranteed: PieceWindow.bounds.lowerBound, extra: extraRanges, download.bytes)
+        defer {
+            pieces.close()
+            table.freeBuffers()
         }
-        var download: OrderedDownload<[UInt8]> = OrderedDownload(
-            count: size == 0 ? 0 : Int((size - 1) / Self.rangeSize) + 1, guaranteed: PieceWindow.bounds.lowerBound,
-            extra: extraRanges, admit: { try await priority.admit(UInt64(range($0).count), of: layer.archive) },
-            fetch: { try await fetch(layer, range($0), reference, shared, isPastCaches) })
-        defer { download.close() }
         var window: PieceWindow = PieceWindow()
         let files = try (0..<Self.files).map { _ in try File.memory(name: "layer") }
         var (turn, written) = (0, UInt64(0))
-        while let piece = try await download.next(window: window.pieces) {
+        while let piece = try await pieces.next(window: window.pieces) {
             window.note(piece.elapsed, wasAwaited: piece.wasAwaited)
             let bytes: [UInt8] = piece.value
             progress(UInt64(bytes.count))
             // A mislabelled layer is decoded as what its bytes say, so a peer's garbage would pass for a plain archive.
-            if piece.number == 0, layer.compression.corrected(by: bytes) != layer.compression,
-                shared?.isFromPeers(layer.descriptor.digest) == true
-            {
-                let start: [UInt8] = try await fetch(layer, 0..<min(size, 512), reference, nil, isPastCaches)
+            if piece.number == 0, layer.compression.corrected(by: bytes) != layer.compression, table.isFromPeers {
+                let start: [UInt8] = try await download.source.fetcher
+                    .piece(0..<min(size, 512), of: layer.descriptor, in: download.source.origin)
                 guard bytes.starts(with: start) else { throw WrongStart() }
             }
             decoder.add(bytes)
@@ -207,9 +207,7 @@ package struct LayerPuller: Sendable {
                 if count == 0 { break }
                 turn += 1
                 written += UInt64(count)
-                if written > Self.limitForPeers(size), shared?.isFromPeers(layer.descriptor.digest) == true {
-                    throw TooLong()
-                }
+                if written > Self.limitForPeers(size), table.isFromPeers { throw TooLong() }
                 let previous = sending.last
                 sending.append(
                     Task { [gate] in
@@ -221,14 +219,5 @@ package struct LayerPuller: Sendable {
         }
         for send in sending { try await send.value }
         return try await work.run { try decoder.finishNotes() }
-    }
-
-    private func fetch(
-        _ layer: OrdinaryImage.Layer, _ range: Range<UInt64>, _ reference: Reference, _ shared: SharedPull?,
-        _ isPastCaches: Bool
-    ) async throws -> [UInt8] {
-        let digest = layer.descriptor.digest
-        if let bytes = try await shared?.bytes(of: digest, at: range.lowerBound, from: reference) { return bytes }
-        return try await fetcher.piece(range, of: layer.descriptor, in: reference, bypassingCaches: isPastCaches)
     }
 }

@@ -96,6 +96,14 @@ final class MirrorDownloads: Sendable {
 
 // MARK: - Downloading
 
+private struct BlobPeers: LayerPeers {
+    let ask: @Sendable (_ timeout: Duration, _ isLastResort: Bool) async throws -> NodeName?
+
+    func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
+        try await ask(timeout, isLastResort)
+    }
+}
+
 extension MirrorService {
     /// Joins the download of a blob, or starts one with this access.
     func download(
@@ -116,15 +124,13 @@ extension MirrorService {
             download.add(try await disk.run { try cache.begin(blob.digest, size: blob.size) })
         }
         try await addDraft()
-        var peers: ClusterLayerPeers?
-        if let cluster = parts.cluster, let id = image?.id,
-            let number = image?.blobs.firstIndex(where: { $0.digest == blob.digest })
-        {
-            peers = ClusterLayerPeers(cluster.wholes, image: id, number: number) { isLastResort in
-                // Clients may be reading the registry's bytes in the first file.
-                if isLastResort { try await addDraft() }
-                return download.draft.file
-            }
+        let number: Int? = image?.blobs.firstIndex { $0.digest == blob.digest }
+        let peers = BlobPeers { [cluster = parts.cluster, id = image?.id] timeout, isLastResort in
+            guard let cluster, let id, let number, let part = cluster.wholes.part(number, of: id) else { return nil }
+            // Clients may be reading the registry's bytes in the first file.
+            if isLastResort { try await addDraft() }
+            return try await cluster.transfers.fetch(
+                part, of: reference.name, into: download.draft.file, within: timeout, isLastResort: isLastResort)
         }
         let peer: NodeName? = try await LayerFetcher(access.client)
             .fetch(blob, of: reference, peers: peers, into: download)
@@ -185,6 +191,8 @@ extension MirrorService: WholeSupplier {
             return error is CancellationError ? .coming : .absent
         }
     }
+
+    package func verify(_ blob: Descriptor) async { _ = await open(blob.digest, size: blob.size, trust: .zero) }
 
     private func here(_ lease: BlobCache.Lease) -> WholeAnswer {
         let sent = parts.mirrorMetrics.sentToPeers

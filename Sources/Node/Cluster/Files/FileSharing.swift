@@ -1,15 +1,13 @@
-import AgentTelemetry
+import Catalogue
 import ChunkModel
 import ChunkResolution
 import Concurrency
 import Gossip
-import HTTPTransfer
 import LinuxSystem
-import Logging
 import PeerNetwork
 import Synchronization
 
-/// The pieces of models' files, from peers and for them: docs/internals/formats/peer-protocol.md, "Files of models".
+/// The pieces of models' files, as they are announced and served to peers: docs/internals/formats/peer-protocol.md, "Files of models".
 /// A piece is served from a running download, or from the stored blob. Thread-safe.
 package final class FileSharing: Sendable {
     private struct Entry {
@@ -22,19 +20,16 @@ package final class FileSharing: Sendable {
         var download: (any FileSupplier)? { downloads.max { $0.phase < $1.phase } }
     }
 
-    /// Time for one piece from all peers. It includes the wait for a connection behind the other pieces.
-    private static let pieceTime: Duration = .seconds(60)
     /// Limit of the time between the end of a pull and the opening of its model, in which its downloads still serve.
     private static let handoverTime: Duration = .seconds(10)
 
     private let entries: Mutex<[WireID: Entry]> = Mutex([:])
     private let view: ClusterView
-    private let client: PeerClient
     private let trackers: Trackers
     private let blobs: SharedBlobs
 
-    init(_ view: ClusterView, client: PeerClient, trackers: Trackers, blobs: SharedBlobs) {
-        (self.view, self.client, self.trackers, self.blobs) = (view, client, trackers, blobs)
+    init(_ view: ClusterView, trackers: Trackers, blobs: SharedBlobs) {
+        (self.view, self.trackers, self.blobs) = (view, trackers, blobs)
     }
 
     // MARK: - Announcing
@@ -103,55 +98,6 @@ package final class FileSharing: Sendable {
         blobs.table.withLock { table in entry.blob.flatMap { table.byID[$0] }.flatMap { table.swarms[$0] } }
     }
 
-    // MARK: - From peers
-
-    /// Fetches a piece to the start of `buffer`, unverified. Returns the peer that sent it, or nil if none did.
-    package func fetch(
-        _ piece: Int, of file: SharedFile, into buffer: File, _ round: PeerSearch.Round, _ reputation: PeerReputation
-    ) async throws(SystemError) -> NodeName? {
-        let size: Int = file.range(of: piece).count
-        let deadline: Duration = view.now + Self.pieceTime
-        var download: PartDownload = .init(view: view, client: client, digest: nil, size: UInt64(size), file: buffer)
-        var search: PeerSearch = PeerSearch(
-            .piece, round, number: piece, of: file.pieceCount, in: file.id, bytes: size, within: Self.pieceTime,
-            segment: file.tree(of: piece))
-        var last: NodeName?
-        while let (asked, peer) = await view.next(in: &search, avoiding: reputation.avoided(now: view.now)) {
-            var request: PartRequest = file.request(piece, asker: view.own, holder: peer.name)
-            (request.fetch, request.wait, last) = (asked.fetch, asked.wait, peer.name)
-            // A parent asks its children before it responds. If both kinds of request shared their connections, two
-            // nodes could each wait for a request that is queued behind their own.
-            download.priority = asked.fetch ? .prefetch : .onDemand
-            do {
-                let time: Duration = max(asked.timeout, deadline - view.now)
-                guard let outcome = try await download.attempt(request, to: peer, within: time) else {
-                    reputation.noteSuccess(of: peer.name)
-                    return peer.name
-                }
-                search.note(outcome, of: asked, now: view.now)
-            } catch let error as SystemError { throw error } catch {
-                if Task.isCancelled { return nil }
-                if let error = error as? PeerError { view.metrics.noteFetchError("peer", error.reason) }
-                view.logger.info(
-                    "a piece of a file could not be fetched from a peer",
-                    metadata: ["peer": "\(peer.name)", "file": "\(file.content.digest)", "error": "\(error)"])
-                search.note(.failed, of: asked, now: view.now)
-                reputation.noteFailure(of: peer.name, hasStalled: view.now >= deadline, now: view.now)
-            }
-        }
-        if let last, view.now >= deadline { reputation.noteFailure(of: last, hasStalled: true, now: view.now) }
-        return nil
-    }
-
-    /// Reports a peer whose piece differed from the verified file.
-    package func noteWrongPiece(from peer: NodeName, of file: SharedFile, _ reputation: PeerReputation) {
-        reputation.noteLie(of: peer)
-        view.metrics.noteFetchError("peer", "wrong_bytes")
-        view.logger.warning(
-            "a peer sent a corrupt segment of a file",
-            metadata: ["peer": "\(peer)", "file": "\(file.content.digest)", "advice": "run chunkctl verify on it"])
-    }
-
     // MARK: - For peers
 
     /// Nil when no file with the request's id is shared here.
@@ -159,21 +105,25 @@ package final class FileSharing: Sendable {
         guard let entry = entries.withLock({ $0[request.blob] }) else { return nil }
         guard let piece = entry.file.piece(in: request, asker: peer, holder: view.own) else { return .absent(nil) }
         let range: Range<UInt64> = entry.file.range(of: piece)
-        let chunks: ClosedRange<Int> =
-            Int(range.lowerBound) / FileContent.chunkSize...Int(range.upperBound - 1) / FileContent.chunkSize
-        if let swarm = swarm(of: entry), let stored = swarm.file, chunks.allSatisfy(swarm.isResident) {
+        if let swarm = swarm(of: entry), let stored = swarm.file,
+            entry.file.chunks(of: piece).allSatisfy(swarm.isResident)
+        {
             return .found([ChunkBytes(file: stored, range: range)], residency: nil)
         }
         // Only nodes below may ask, so that nodes never wait for each other in a circle.
         let mayFetch: Bool =
             request.fetch && ContentIndex.mayAsk(peer, view.own, request.blob, segment: entry.file.tree(of: piece))
         let wait: Duration = min(request.wait, PeerProtocol.maxWait)
-        switch await entry.download?.piece(piece, mayFetch: mayFetch, wait: wait) ?? .absent {
-        case .here(let file, let offset, let ended):
-            let bytes: ChunkBytes = ChunkBytes(file: file, range: offset..<offset + UInt64(range.count))
-            return .found([bytes], residency: nil, ended: ended)
-        case .coming: return .busy(retryAfter: .zero, holders: [])
-        case .absent: return .absent(nil)
-        }
+        return await (entry.download?.piece(piece, mayFetch: mayFetch, wait: wait) ?? .absent)
+            .response(size: UInt64(range.count))
+    }
+
+    /// The chunks of a stored file that a complaint about a piece covers.
+    func chunks(in complaint: PeerComplaint, from peer: NodeName) -> (blob: BlobKey, chunks: ClosedRange<Int>)? {
+        guard let entry = entries.withLock({ $0[complaint.blob] }),
+            let piece = entry.file.piece(in: PartRequest(complaint), asker: peer, holder: view.own),
+            let blob = blobs.table.withLock({ table in entry.blob.flatMap { table.byID[$0] } })
+        else { return nil }
+        return (blob, entry.file.chunks(of: piece))
     }
 }

@@ -7,6 +7,8 @@ package struct SharedFile: Sendable {
     /// Number of fetch trees per file. Only their roots contact the origin, which bounds the requests that count
     /// toward the Hub's rate limit, whatever the cluster's size.
     private static let trees: Int = 16
+    /// Time for one piece from all peers. It includes the wait for a connection behind the other pieces.
+    private static let pieceTime: Duration = .seconds(60)
 
     package let content: FileContent
     package let layer: Digest
@@ -20,23 +22,27 @@ package struct SharedFile: Sendable {
         id = WireID.layers(layer, key: key)
     }
 
-    package var pieceCount: Int { Int((content.size + LayerPieces.size - 1) / LayerPieces.size) }
+    package var pieceCount: Int { LayerPieces.count(in: content.size) }
 
-    package func range(of piece: Int) -> Range<UInt64> {
-        UInt64(piece) * LayerPieces.size..<min(content.size, UInt64(piece + 1) * LayerPieces.size)
+    package func range(of piece: Int) -> Range<UInt64> { LayerPieces.range(of: piece, in: content.size) }
+
+    func chunks(of piece: Int) -> ClosedRange<Int> {
+        let range: Range<UInt64> = range(of: piece)
+        return Int(range.lowerBound) / FileContent.chunkSize...Int(range.upperBound - 1) / FileContent.chunkSize
     }
 
     func tree(of piece: Int) -> UInt64 { UInt64(piece % Self.trees) }
 
-    func request(_ piece: Int, asker: NodeName, holder: NodeName) -> PartRequest {
-        let name: WireID = .name(of: WireID.piece(UInt32(piece), of: layer), key: key, asker: asker, holder: holder)
-        return PartRequest(part: name, at: piece, blob: id, rank: .ahead)
+    package func part(_ piece: Int) -> PeerPart {
+        PeerPart(
+            id: id, number: piece, count: pieceCount, key: key, digest: WireID.piece(UInt32(piece), of: layer),
+            size: UInt64(range(of: piece).count), isPiece: true, tree: tree(of: piece), timeLimit: Self.pieceTime)
     }
 
     /// The piece that a request names; nil if the name is not valid between these two nodes.
     func piece(in asked: PartRequest, asker: NodeName, holder: NodeName) -> Int? {
         guard let piece = asked.at, (0..<pieceCount).contains(piece) else { return nil }
-        return request(piece, asker: asker, holder: holder).part == asked.part ? piece : nil
+        return part(piece).request(asker: asker, holder: holder).part == asked.part ? piece : nil
     }
 }
 

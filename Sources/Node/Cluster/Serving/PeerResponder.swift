@@ -148,22 +148,23 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
             else { return nil }
             return key
         }
-        guard let key, let handle = await parts.pipeline.handle(of: key),
-            let checked = try? await parts.gate.verify(handle, first: complaint.at, count: 1)
+        await wholes.check(complaint, from: peer)
+        let suspect =
+            key.map { (blob: $0, chunks: complaint.at...complaint.at) } ?? files.chunks(in: complaint, from: peer)
+        guard let (key, chunks) = suspect, let handle = await parts.pipeline.handle(of: key),
+            let checked = try? await parts.gate.verify(handle, first: chunks.lowerBound, count: chunks.count)
         else { return }
-        let isDamaged = checked.bad.contains(complaint.at)
+        let (isDamaged, chunk) = (!checked.bad.isEmpty, checked.bad.first ?? chunks.lowerBound)
         view.metrics.events.note(
             .complaint, "\(peer)",
-            "chunk \(complaint.at) of \(key.blob) is " + (isDamaged ? "damaged on this disk" : "intact on this node"))
+            "chunk \(chunk) of \(key.blob) is " + (isDamaged ? "damaged on this disk" : "intact on this node"))
         view.logger.warning(
             isDamaged
                 ? "a peer's report is confirmed: a chunk on disk is damaged"
                 : "a peer reported a chunk that is intact on this node",
-            metadata: ["peer": "\(peer)", "blob": "\(key.blob)", "chunk": "\(complaint.at)"])
+            metadata: ["peer": "\(peer)", "blob": "\(key.blob)", "chunk": "\(chunk)"])
         guard isDamaged else { return }
-        blobs.table.withLock { $0.swarms[key]?.clear(complaint.at) }
-        if await parts.pipeline.repair(key, [complaint.at]).contains(complaint.at) {
-            blobs.end(complaint.at, of: key, isResident: true)
-        }
+        blobs.table.withLock { for chunk in checked.bad { $0.swarms[key]?.clear(chunk) } }
+        for chunk in await parts.pipeline.repair(key, checked.bad) { blobs.end(chunk, of: key, isResident: true) }
     }
 }

@@ -56,7 +56,7 @@ final class NodeReporter: Sendable {
         var peers: [String: UInt64] = [:]
         var zones: [String: UInt64] = [:]
         for (peer, bytes) in cluster.client.receivedBytes.mapValues(\.all).merging(
-            cluster.wholes.client.receivedBytes.mapValues(\.all), uniquingKeysWith: +)
+            cluster.transfers.client.receivedBytes.mapValues(\.all), uniquingKeysWith: +)
         {
             peers[peer.text] = bytes
             if let zone = membership.member(peer)?.record.zone { zones[zone, default: 0] += bytes }

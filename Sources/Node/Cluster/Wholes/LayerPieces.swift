@@ -11,13 +11,22 @@ package struct LayerPieces: Sendable {
     package struct Piece: Sendable {
         /// The digest of the compressed layer.
         package let layer: Digest
-        package let layerSize: UInt64
-        /// Its place in the layer.
+        /// Its number and its place in the layer.
+        package let number: Int
         package let range: Range<UInt64>
         /// Its place in a file that has all layers, one after the other.
         package let offset: UInt64
     }
 
+    package static func count(in bytes: UInt64) -> Int { Int(bytes / size + min(1, bytes % size)) }
+
+    package static func range(of number: Int, in bytes: UInt64) -> Range<UInt64> {
+        let start: UInt64 = UInt64(number) * size
+        return start..<start + min(size, bytes - start)
+    }
+
+    /// Each digest once.
+    package private(set) var layers: [Descriptor] = []
     package let all: [Piece]
     /// The size of all layers in bytes.
     package let totalSize: UInt64
@@ -31,29 +40,24 @@ package struct LayerPieces: Sendable {
         for layer in layers where first[layer.digest] == nil {
             guard layer.size <= limit - offset else { return nil }
             first[layer.digest] = all.count
-            for begin in stride(from: 0, to: layer.size, by: Int(Self.size)) {
-                let range = begin..<min(layer.size, begin + Self.size)
-                all.append(Piece(layer: layer.digest, layerSize: layer.size, range: range, offset: offset))
+            self.layers.append(layer)
+            for number in 0..<Self.count(in: layer.size) {
+                let range = Self.range(of: number, in: layer.size)
+                all.append(Piece(layer: layer.digest, number: number, range: range, offset: offset))
                 offset += UInt64(range.count)
             }
         }
         (self.all, self.first, totalSize) = (all, first, offset)
     }
 
-    /// The number of the piece that begins at this place of a layer.
-    package func number(of layer: Digest, at begin: UInt64) -> Int? {
-        guard let first = first[layer] else { return nil }
-        let number = first + Int(begin / Self.size)
-        guard all.indices.contains(number), all[number].layer == layer else { return nil }
-        return number
-    }
+    /// The number that a piece of a layer has in the image.
+    package func number(_ piece: Int, of layer: Digest) -> Int? { first[layer].map { $0 + piece } }
 
     /// The pieces as peers ask for them. Their digests say which pieces they are, and nothing of their bytes.
     var descriptors: [Descriptor] {
-        all.map { piece in
-            let number = UInt32(truncatingIfNeeded: piece.range.lowerBound / Self.size)
-            return Descriptor(
-                mediaType: "", digest: WireID.piece(number, of: piece.layer), size: UInt64(piece.range.count))
+        all.map {
+            Descriptor(
+                mediaType: "", digest: WireID.piece(UInt32($0.number), of: $0.layer), size: UInt64($0.range.count))
         }
     }
 }

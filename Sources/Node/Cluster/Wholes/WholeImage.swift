@@ -26,10 +26,6 @@ package struct WholeImage: Sendable {
     var pulled: Duration?
     /// Whether its blobs are pieces of layers. A piece can only be checked when the whole layer is here.
     let isInPieces: Bool
-    /// Failures of nodes since they last gave a piece. A silent or slow one counts twice.
-    private var failures: [NodeName: Int] = [:]
-    /// Number of failures after which a node is not asked for pieces any more.
-    private static let maxFailures = 3
 
     /// Longest assumed duration of a pull.
     static let pullFor = Duration.seconds(600)
@@ -52,10 +48,11 @@ package struct WholeImage: Sendable {
         residency = [UInt8](repeating: 0, count: (blobs.count + 7) / 8)
     }
 
-    /// The request for blob `number` from `asker` to `holder`.
-    func request(_ number: Int, asker: NodeName, holder: NodeName) -> PartRequest {
-        let name = WireID.name(of: blobs[number].digest, key: key, asker: asker, holder: holder)
-        return PartRequest(part: name, at: number, blob: id, rank: .ahead)
+    package func part(_ number: Int) -> PeerPart {
+        PeerPart(
+            id: id, number: number, count: blobs.count, key: key, digest: blobs[number].digest,
+            size: blobs[number].size,
+            isPiece: isInPieces)
     }
 
     /// Notes that a blob has come or gone.
@@ -68,13 +65,6 @@ package struct WholeImage: Sendable {
         let bit = UInt8(1) << UInt8(number % 8)
         if isHere { residency[number / 8] |= bit } else { residency[number / 8] &= ~bit }
     }
-
-    mutating func noteFailure(of peer: NodeName, isSlow: Bool) { failures[peer, default: 0] += isSlow ? 2 : 1 }
-
-    mutating func noteSuccess(of peer: NodeName) { failures[peer] = nil }
-
-    /// The peers that have failed too often to be asked for pieces.
-    var avoided: Set<NodeName> { isInPieces ? Set(failures.filter { $0.value >= Self.maxFailures }.keys) : [] }
 
     /// Whether its blobs are being fetched.
     func isFetching(_ now: Duration) -> Bool {
@@ -95,6 +85,15 @@ package enum WholeAnswer: Sendable {
     /// This node is fetching it.
     case coming
     case absent
+
+    func response(size: UInt64) -> ChunkAnswer {
+        switch self {
+        case .here(let file, let offset, let ended):
+            .found([ChunkBytes(file: file, range: offset..<offset + size)], residency: nil, ended: ended)
+        case .coming: .busy(retryAfter: .zero, holders: [])
+        case .absent: .absent(nil)
+        }
+    }
 }
 
 /// Gives access to the blobs of ordinary images. Thread-safe; must not block.
@@ -102,10 +101,14 @@ package protocol WholeSupplier: Sendable {
     /// Finds a blob of an image that peers know. `mayFetch`: the rendezvous names this node, so it should fetch the
     /// blob if it can. Waits up to `wait` for one that is coming.
     func whole(_ blob: Descriptor, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer
+    /// Verifies a blob that a peer found wrong, and removes it if it is.
+    func verify(_ blob: Descriptor) async
 }
 
 /// Gives access to pieces of layers that this node pulls whole. Thread-safe; must not block.
 package protocol PieceSupplier: Sendable {
     /// Finds a piece of an image. The arguments are those of `WholeSupplier`.
     func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer
+    /// Stops serving a piece that a peer found wrong.
+    func withdraw(_ number: Int, of image: WireID)
 }

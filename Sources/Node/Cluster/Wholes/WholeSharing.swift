@@ -1,8 +1,6 @@
-import AgentTelemetry
 import ChunkModel
 import ChunkResolution
 import Gossip
-import LinuxSystem
 import Logging
 import OCISpec
 import PeerNetwork
@@ -11,14 +9,9 @@ import Synchronization
 /// The whole blobs of ordinary images, from peers and for them: docs/internals/formats/mirror.md, "Among peers". Requests and
 /// answers are those for the parts of chunkd images. Since blobs are larger, they go to a disk and may take longer.
 package final class WholeSharing: Sendable {
-    /// Time for which a peer that gave a wrong piece is not asked for any of that image.
-    static let wrongPieceTime = Duration.seconds(600)
-
     struct State {
         /// Ordinary images that went through the mirror, or whose layers are pulled whole, by their names on the wire.
         var wholes: [WireID: WholeImage] = [:]
-        /// Nodes that gave wrong pieces of an image's layers, and the time until which they are not asked for any of them.
-        var wrongPieces: [(peer: NodeName, image: WireID, until: Duration)] = []
     }
 
     let state: Mutex<State> = Mutex(State())
@@ -27,12 +20,8 @@ package final class WholeSharing: Sendable {
     package let pieceSupplier = Mutex<(any PieceSupplier)?>(nil)
     private let view: ClusterView
     private let trackers: Trackers
-    /// A client of its own: whole blobs are written to a disk, and no chunk may wait behind them.
-    let client: PeerClient
 
-    init(_ view: ClusterView, client: PeerClient, trackers: Trackers) {
-        (self.view, self.client, self.trackers) = (view, client, trackers)
-    }
+    init(_ view: ClusterView, trackers: Trackers) { (self.view, self.trackers) = (view, trackers) }
 
     // MARK: - Joining
 
@@ -99,68 +88,8 @@ package final class WholeSharing: Sendable {
         view.noteOwn(id, image.record, isRemembered: image.pulled == nil)
     }
 
-    // MARK: - From peers
-
-    /// Fetches blob `number` of an image into a file, from `offset` on, within `time`. Returns the peer that gave it, or
-    /// nil when none did; the file's contents are of no use then. Throws when the file cannot be written. The bytes of
-    /// a piece are not verified.
-    package func fetchWhole(
-        _ id: WireID, _ number: Int, into file: File, at offset: UInt64 = 0, within time: Duration,
-        _ round: PeerSearch.Round
-    ) async throws(SystemError) -> NodeName? {
-        guard let image = state.withLock({ $0.wholes[id] }) else { return nil }
-        let blob = image.blobs[number]
-        let download: PartDownload = PartDownload(
-            view: view, client: client, digest: image.isInPieces ? nil : blob.digest, size: blob.size, file: file,
-            offset: offset)
-        var search: PeerSearch = PeerSearch(
-            image.isInPieces ? .piece : .blob, round, number: number, of: image.blobs.count, in: id,
-            bytes: Int(clamping: min(blob.size, LayerPieces.size)), within: time)
-        while let avoided = avoided(for: id), let (asked, peer) = await view.next(in: &search, avoiding: avoided) {
-            var request: PartRequest = image.request(number, asker: view.own, holder: peer.name)
-            (request.fetch, request.wait) = (asked.fetch, asked.wait)
-            do {
-                guard let outcome = try await download.attempt(request, to: peer, within: asked.timeout) else {
-                    state.withLock { $0.wholes[id]?.noteSuccess(of: peer.name) }
-                    return peer.name
-                }
-                search.note(outcome, of: asked, now: view.now)
-            } catch let error as SystemError { throw error } catch {
-                if Task.isCancelled { return nil }
-                note(error, of: peer.name, blob.digest)
-                search.note(.failed, of: asked, now: view.now)
-                let isSlow = (error as? PeerError)?.code == .timeout
-                state.withLock { $0.wholes[id]?.noteFailure(of: peer.name, isSlow: isSlow) }
-            }
-        }
-        return nil
-    }
-
-    /// The peers that are not asked for an image; nil when the image is not shared.
-    private func avoided(for id: WireID) -> Set<NodeName>? {
-        state.withLock { [now = view.now] state in
-            state.wholes[id]?.avoided.union(state.wrongPieces.filter { $0.image == id && now < $0.until }.map(\.peer))
-        }
-    }
-
-    /// Notes that a peer gave a wrong piece of an image. Other images are still taken from it: it may have the piece from a
-    /// registry that gives different bytes each time.
-    package func noteWrongPiece(of peer: NodeName, in image: WireID) {
-        let time = view.now
-        state.withLock { state in
-            state.wrongPieces.removeAll { $0.until <= time || ($0.peer, $0.image) == (peer, image) }
-            state.wrongPieces.append((peer, image, time + Self.wrongPieceTime))
-        }
-        view.metrics.noteFetchError("peer", "wrong_bytes")
-        view.logger.warning("a peer sent a corrupt segment of a layer", metadata: ["peer": "\(peer)"])
-    }
-
-    private func note(_ error: any Error, of peer: NodeName, _ digest: Digest) {
-        if let error = error as? PeerError { view.metrics.noteFetchError("peer", error.reason) }
-        view.logger.info(
-            "a blob could not be fetched from a peer",
-            metadata: ["peer": "\(peer)", "blob": "\(digest)", "error": "\(error)"])
-    }
+    /// Nil when the image is not shared.
+    package func part(_ number: Int, of id: WireID) -> PeerPart? { state.withLock { $0.wholes[id]?.part(number) } }
 
     // MARK: - For peers
 
@@ -180,12 +109,21 @@ package final class WholeSharing: Sendable {
             } else {
                 await wholeSupplier.withLock { $0 }?.whole(blob, of: image.id, mayFetch: mayFetch, wait: wait)
             }
-        switch answer ?? .absent {
-        case .here(let file, let offset, let ended):
-            let range = offset..<offset + blob.size
-            return .found([ChunkBytes(file: file, range: range)], residency: nil, ended: ended)
-        case .coming: return mayFetch || wait > .zero ? .busy(retryAfter: .zero, holders: []) : .absent(nil)
-        case .absent: return .absent(nil)
+        if case .coming? = answer, !mayFetch, wait == .zero { return .absent(nil) }
+        return (answer ?? .absent).response(size: blob.size)
+    }
+
+    /// Handles a complaint, if it is about a blob or a piece that the peer may request.
+    func check(_ complaint: PeerComplaint, from peer: NodeName) async {
+        guard let image = state.withLock({ $0.wholes[complaint.blob] }),
+            let number = PartRequest(complaint).number(
+                among: image.digests, key: image.key, asker: peer, holder: view.own)
+        else { return }
+        view.logger.warning("a peer reported a corrupt layer", metadata: ["peer": "\(peer)"])
+        if image.isInPieces {
+            pieceSupplier.withLock { $0 }?.withdraw(number, of: image.id)
+        } else {
+            await wholeSupplier.withLock { $0 }?.verify(image.blobs[number])
         }
     }
 }

@@ -1,82 +1,40 @@
 import ChunkModel
-import ChunkResolution
 import Cluster
 import Concurrency
 import Glibc
-import Integrity
 import LinuxSystem
 import OCISpec
-import RegistryClient
 import Synchronization
 
-/// The pieces of one attempt to download a file. Each is fetched once, for this node and its peers. Thread-safe.
+/// Keeps the pieces of a model's file for peers while it is downloaded. Thread-safe.
 ///
 /// A piece stays in memory until the gate has appended it to its draft, from which peers are served afterwards. Only
 /// pieces that peers request before this node needs them go to a scratch file.
-final class FilePieces: FileSupplier, PieceRelay {
-    /// What all downloads of one pull have in common.
-    struct Source: Sendable {
-        let origin: Reference
-        let fetcher: LayerFetcher
-        /// Nil if the model is not shared.
-        let peers: FileSharing?
-        let work: WorkQueue
-        let scratchDirectory: String
-        /// Pieces that the node may be fetching only for peers.
-        let relays: SharedAllowance
-        let reputation: PeerReputation = PeerReputation()
-        /// Fetches for peers run outside the request's task, and need its credentials too.
-        let requester: Requester? = RegistryClient.requester
-    }
-
-    /// Where pieces come from. Each digest mismatch leads to a later route.
-    enum Route: Sendable { case peers, origin, pastCaches }
-
-    /// A piece as a peer sent it.
-    struct Evidence: Sendable {
-        let piece: Int
-        let peer: NodeName
-        let digest: Digest
-    }
-
-    private struct Place: Sendable {
-        let file: File
-        /// Nil for a buffer in memory, which holds only this piece.
-        let offset: UInt64?
-    }
-
+final class FilePieces: FileSupplier, PieceStore {
     private struct State {
         var phase: FilePhase = .queued
         var users: Int = 1
-        var draft: File?
         var scratch: File?
-        /// The draft has the pieces below `appended`, and this node has asked for those below `requested`.
-        var appended: Int = 0
-        var requested: Int = 0
-        var held: [Int: Place] = [:]
-        /// Held pieces that a peer may still be reading, so that their buffers cannot be reused.
-        var lent: Set<Int> = []
-        var spareBuffers: [File] = []
-        var senders: [Int: NodeName] = [:]
-        /// Pieces that are being downloaded from the origin, and so wait for no peer.
-        var atOrigin: Set<Int> = []
         var isScratchFull: Bool = false
 
         var isActive: Bool { phase == .queued || phase == .running }
     }
 
-    private static let maxSpareBuffers: Int = 2
-
     let file: SharedFile
-    let source: Source
-    let route: Route
+    let source: PieceSource
+    private let table: PieceTable
+    private let directory: String
+    private let relays: SharedAllowance
     private let state: Mutex<State> = Mutex(State())
-    let flights: SingleFlight<Int, Void> = SingleFlight()
 
     /// The caller is its first user.
-    init(_ file: SharedFile, from source: Source, route: Route = .peers) {
-        (self.file, self.source, self.route) = (file, source, route)
+    /// - Parameter relays: bounds the pieces that the node fetches only for peers.
+    init(_ file: SharedFile, from source: PieceSource, scratchDirectory: String, relays: SharedAllowance) {
+        (self.file, self.source, directory, self.relays) = (file, source, scratchDirectory, relays)
+        table = PieceTable(Descriptor(mediaType: "", digest: file.content.digest, size: file.content.size))
     }
+
+    var download: PieceDownload { PieceDownload(table: table, store: self, source: source) }
 
     // MARK: - Phases
 
@@ -90,183 +48,59 @@ final class FilePieces: FileSupplier, PieceRelay {
             if state.users == 0, state.phase == .verified { state.phase = .released(.now) }
             return state.users == 0 && state.isActive
         }
-        if isUnfinished { abandon() }
+        if isUnfinished { enter(.abandoned) }
     }
 
-    func start(draft: File) { state.withLock { ($0.phase, $0.draft) = (.running, draft) } }
-
-    /// Frees the scratch file and all buffers.
-    func noteVerified() { replaceState { State(phase: .verified, draft: $0.draft, appended: $0.appended) } }
-
-    func abandon() { replaceState { _ in State(phase: .abandoned) } }
-
-    private func replaceState(_ next: (State) -> State) {
-        let old: State = state.withLock { state in
-            let old: State = state
-            state = next(old)
-            state.users = old.users
-            return old
-        }
-        for flight in flights.running.values { flight.cancel() }
+    /// Every phase but `running` frees the scratch file and the buffers. Only `verified` keeps the draft.
+    func enter(_ phase: FilePhase) {
+        state.withLock { $0.phase = phase }
+        guard phase != .running else { return }
+        let scratch: File? = state.withLock { $0.scratch.take() }
+        table.freeBuffers()
+        let places: [PieceTable.Place] = phase == .verified ? [] : table.clear()
         // Closing the last descriptor of a large unlinked file blocks.
-        source.work.post { withExtendedLifetime(old) {} }
+        source.work.post { withExtendedLifetime((scratch, places)) {} }
     }
 
-    // MARK: - For this node
+    // MARK: - PieceStore
 
-    /// A memory file that starts with the piece.
-    func buffer(with number: Int) async throws -> File {
-        state.withLock { $0.requested = max($0.requested, number + 1) }
-        while true {
-            try Task.checkCancellation()
-            if let place = state.withLock({ $0.held[number] }) {
-                guard let offset = place.offset else { return place.file }
-                let (buffer, count): (File, Int) = (try emptyBuffer(), file.range(of: number).count)
-                try await source.work.run { try buffer.writeAll(try place.file.bytes(at: offset, count: count), at: 0) }
-                return buffer
-            }
-            let (flight, isNew): (Flight, Bool) = flights.begin(number) { try await self.fetch(number) }
-            // A fetch for a peer may fail for its own reasons, such as a full scratch file.
-            do { try await flight.wait() } catch { if isNew { throw error } }
+    let isLost: Bool = false
+    let waitsForPeers: Bool = true
+    func noteLatePiece() {}
+    func part(_ number: Int, of blob: Digest) -> PeerPart? { file.part(number) }
+    /// `FileSharing` reads `residency`.
+    func note(_ number: Int, of blob: Digest, isHere: Bool) {}
+
+    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place? {
+        guard !isRequested, state.withLock({ $0.isActive }) else { return nil }
+        do { return try await source.work.run { try self.spill(number, from: buffer) } } catch {
+            state.withLock { $0.isScratchFull = true }
+            return nil
         }
     }
 
-    /// Notes that the draft has the next piece, and takes its buffer back.
-    func noteAppended(_ buffer: File) {
-        state.withLock { state in
-            if state.lent.remove(state.appended) == nil, state.spareBuffers.count < Self.maxSpareBuffers {
-                state.spareBuffers.append(buffer)
-            }
-            state.held[state.appended] = nil
-            state.appended += 1
+    /// Writes a piece to the scratch file, which is sparse and has no name. It blocks.
+    private func spill(_ number: Int, from buffer: File) throws -> PieceTable.Place {
+        let range: Range<UInt64> = file.range(of: number)
+        guard SpaceRation.room(in: try FileSystemSpace(at: directory)) > LayerPieces.size else {
+            throw SystemError(ENOSPC, "write", directory)
         }
-    }
-
-    /// Hashes the pieces that peers sent. It is called only after a mismatch, to find out later which peer was wrong.
-    func evidence() async throws -> [Evidence] {
-        let (draft, senders): (File?, [Int: NodeName]) = state.withLock { state in
-            (state.draft, state.senders.filter { [end = state.appended] in $0.key < end })
-        }
-        guard let draft else { return [] }
-        return try await senders.sorted { $0.key < $1.key }.concurrentMap(width: 2) { piece, peer in
-            Evidence(piece: piece, peer: peer, digest: try await self.digest(of: piece, in: draft))
-        }
-    }
-
-    /// Reports the peers whose pieces differ from this verified download.
-    func blame(by evidence: [Evidence]) async {
-        guard let draft = state.withLock({ $0.draft }) else { return }
-        var liars: Set<NodeName> = []
-        for item in evidence where !liars.contains(item.peer) {
-            guard let right = try? await digest(of: item.piece, in: draft), right != item.digest else { continue }
-            liars.insert(item.peer)
-            source.peers?.noteWrongPiece(from: item.peer, of: file, source.reputation)
-        }
-    }
-
-    private func digest(of piece: Int, in draft: File) async throws -> Digest {
-        let range: Range<UInt64> = file.range(of: piece)
-        return try await source.work.run { SHA256.hash(try draft.bytes(at: range.lowerBound, count: range.count)) }
+        let scratch: File = try state.withLock { $0.scratch } ?? File.scratch(in: directory)
+        state.withLock { if $0.isActive { $0.scratch = scratch } }
+        try scratch.writeAll(try buffer.bytes(at: 0, count: range.count), at: range.lowerBound)
+        return PieceTable.Place(file: scratch, offset: range.lowerBound)
     }
 
     // MARK: - For peers
 
     var residency: [UInt8] {
-        var bits: [UInt8] = Array(repeating: 0, count: (file.pieceCount + 7) / 8)
-        let (appended, held): (Int, [Int]) = state.withLock { ($0.appended, Array($0.held.keys)) }
-        for piece in Array(0..<appended) + held { bits[piece / 8] |= 1 << UInt8(piece % 8) }
+        var bits: [UInt8] = Array(repeating: 0, count: (table.count + 7) / 8)
+        for piece in table.held.keys { bits[piece / 8] |= 1 << UInt8(piece % 8) }
         return bits
     }
 
-    func immediateAnswer(for number: Int) -> WholeAnswer? {
-        lend(number).map { place in .here(place.file, from: place.offset ?? 0) { _ in } }
-    }
-
-    func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin.contains(number) } }
-
-    func mayRelay(_ number: Int, hasFailed: Bool) -> Bool {
-        !hasFailed && state.withLock { $0.isActive && !$0.isScratchFull }
-    }
-
-    private func lend(_ number: Int) -> Place? {
-        state.withLock { state in
-            if number < state.appended, let draft = state.draft {
-                return Place(file: draft, offset: file.range(of: number).lowerBound)
-            }
-            if state.held[number] != nil { state.lent.insert(number) }
-            return state.held[number]
-        }
-    }
-
-    func relay(_ number: Int) -> Flight? {
-        guard source.relays.resize(0, to: 1) == 1 else { return nil }
-        let (flight, isNew): (Flight, Bool) = flights.begin(number) { [self] in
-            defer { _ = source.relays.resize(1, to: 0) }
-            try await RegistryClient.$requester.withValue(source.requester) { try await fetch(number) }
-        }
-        if !isNew { _ = source.relays.resize(1, to: 0) }
-        return flight
-    }
-
-    // MARK: - Fetching
-
-    private func emptyBuffer() throws -> File {
-        try state.withLock { $0.spareBuffers.popLast() } ?? File.memory(name: "piece")
-    }
-
-    private func fetch(_ number: Int) async throws {
-        guard state.withLock({ $0.isActive }) else { throw CancellationError() }
-        guard state.withLock({ number >= $0.appended && $0.held[number] == nil }) else { return }
-        defer { state.withLock { _ = $0.atOrigin.remove(number) } }
-        let buffer: File = try emptyBuffer()
-        let blob: Descriptor = Descriptor(mediaType: "", digest: file.content.digest, size: file.content.size)
-        let sender: NodeName? = try await source.fetcher.fetch(
-            blob, piece: file.range(of: number), of: source.origin, bypassingCaches: route == .pastCaches,
-            peers: Peers(download: self, number: number, buffer: buffer), into: buffer)
-        var place: Place = Place(file: buffer, offset: nil)
-        if state.withLock({ number >= $0.requested }) {
-            do { place = try await source.work.run { try self.spill(number, from: buffer) } } catch {
-                state.withLock { $0.isScratchFull = true }
-                throw error
-            }
-        }
-        state.withLock { if $0.isActive { ($0.held[number], $0.senders[number]) = (place, sender) } }
-    }
-
-    /// Writes a piece to the scratch file, which is sparse and has no name. It blocks.
-    private func spill(_ number: Int, from buffer: File) throws -> Place {
-        let (range, directory): (Range<UInt64>, String) = (file.range(of: number), source.scratchDirectory)
-        guard SpaceRation.room(in: try FileSystemSpace(at: directory)) > LayerPieces.size else {
-            throw SystemError(ENOSPC, "write", directory)
-        }
-        let scratch: File = try state.withLock { $0.scratch } ?? Self.unlinkedFile(in: directory)
-        state.withLock { if $0.isActive { $0.scratch = scratch } }
-        try scratch.writeAll(try buffer.bytes(at: 0, count: range.count), at: range.lowerBound)
-        return Place(file: scratch, offset: range.lowerBound)
-    }
-
-    private static func unlinkedFile(in directory: String) throws -> File {
-        let path: String = "\(directory)/pieces.\(UInt64.random(in: 0...UInt64.max))"
-        let file: File = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL)
-        unlink(path)
-        return file
-    }
-
-    private struct Peers: LayerPeers {
-        let download: FilePieces
-        let number: Int
-        let buffer: File
-
-        func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
-            download.state.withLock { _ = $0.atOrigin.remove(number) }
-            if download.route == .peers,
-                let peer = try await download.source.peers?.fetch(
-                    number, of: download.file, into: buffer, isLastResort ? .last : .first, download.source.reputation)
-            {
-                return peer
-            }
-            if !isLastResort { download.state.withLock { _ = $0.atOrigin.insert(number) } }
-            return nil
-        }
+    func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+        let mayRelay: Bool = state.withLock { $0.isActive && !$0.isScratchFull }
+        return await download.answer(number, mayFetch: mayFetch, wait: wait, relays: mayRelay ? relays : nil)
     }
 }

@@ -28,11 +28,19 @@ final class FilePuller: Sendable {
     private static let filesAtOnce: (background: Int, repository: Int, all: Int) = (3, 8, 12)
     /// Pieces that are being fetched only for peers: 64 MiB of memory.
     private static let maxRelays: Int = 16
+    /// Pieces of one file under way. 32 bring about 1.3 GB/s at 50 ms and 90 MB/s per connection, as much as one
+    /// thread hashes. The window starts small, so that the gate can begin to hash early.
+    private static let window: (least: Int, first: Int, most: Int) = (2, 6, 32)
+    /// A piece that takes longer shows that the link is the limit. More pieces would only delay readers.
+    private static let slowPiece: Duration = .seconds(3)
+    /// How long a piece waits for its origin to recover. A file that fails starts over, and may be very large.
+    private static let patience: Duration = .seconds(1800)
     private static let progressInterval: Duration = .milliseconds(200)
 
     let ledger: FileLedger
     private let layers: LayerPuller
-    private let writer: FileWriter
+    /// Pieces beyond the smallest window, all files together.
+    private let extraPieces: SharedAllowance
     private let directory: String
     /// By layer ID, since the gate has one draft of each. A download outlives its request, so a retry continues it.
     private let flights: SingleFlight<Digest, Void> = SingleFlight(idleTimeout: .seconds(60))
@@ -43,12 +51,10 @@ final class FilePuller: Sendable {
 
     /// - Parameter extraPieces: limit of pieces in memory, beyond two for each running file.
     init(
-        _ layers: LayerPuller, ledger: FileLedger, scratchDirectory: String, extraPieces: Int,
-        stalls: StalledDownloads = StalledDownloads()
+        _ layers: LayerPuller, ledger: FileLedger, scratchDirectory: String, extraPieces: Int
     ) {
         (self.layers, self.ledger, directory) = (layers, ledger, scratchDirectory)
-        writer = FileWriter(
-            gate: layers.gate, priority: layers.priority, extraPieces: SharedAllowance(extraPieces), stalls: stalls)
+        self.extraPieces = SharedAllowance(extraPieces)
     }
 
     /// The bytes that these files have yet to take on disk.
@@ -59,18 +65,15 @@ final class FilePuller: Sendable {
     /// Returns when the gate has each file, and the ledger admits its job. The gate then spares it in evictions.
     /// - Parameter progress: gets the number of bytes that are done.
     func pull(
-        _ jobs: [Job], from origin: Reference, peers: FileSharing?,
+        _ jobs: [Job], from source: PieceSource,
         progress: @escaping @Sendable (UInt64) -> Void = { _ in }
     ) async throws {
-        let source: FilePieces.Source = FilePieces.Source(
-            origin: origin, fetcher: layers.fetcher, peers: peers, work: layers.work, scratchDirectory: directory,
-            relays: relays)
         // Every node takes the same order, so that they need the same pieces at about the same time.
         let queue: [(Job, FilePieces)] = jobs.sorted { ($0.file.size, $0.layer) > ($1.file.size, $1.layer) }.map {
-            ($0, FilePieces(SharedFile($0.file.content, key: $0.access.key), from: source))
+            ($0, pieces(of: SharedFile($0.file.content, key: $0.access.key), from: source))
         }
         defer { for (_, download) in queue { download.release() } }
-        await peers?.join(queue.map { $0.1 })
+        await source.peers?.files.join(queue.map { $0.1 })
         let total: UInt64 = jobs.reduce(0) { $0 + $1.file.size }
         let finished: Monitor<Set<Digest>> = Monitor([])
         let reporter: Task<Void, any Error> = Task {
@@ -112,26 +115,28 @@ final class FilePuller: Sendable {
     /// Sends the gate an attested file in full, so that it can judge its index. This grants no access.
     /// - Returns: the gate's error if the origin's bytes do not match the digest.
     func downloadAgain(_ file: FileContent, from origin: Reference) async throws -> AgentError? {
-        let source: FilePieces.Source = FilePieces.Source(
-            origin: origin, fetcher: layers.fetcher, peers: nil, work: layers.work, scratchDirectory: directory,
-            relays: relays)
         let mismatch: Monitor<AgentError?> = Monitor(nil)
         let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(file.layerID) { [self] in
-            let download: FilePieces = FilePieces(SharedFile(file, key: nil), from: source, route: .origin)
+            let download: FilePieces = pieces(of: SharedFile(file, key: nil), from: layers.source(origin, peers: nil))
             defer {
-                download.abandon()
+                download.enter(.abandoned)
                 written.withLock { $0[file.layerID] = nil }
             }
             try await layers.turns.run("\(file.layerID)") {
                 guard let draft = try await layers.gate.beginFile(file, again: true) else { return }
-                download.start(draft: draft)
-                let error: AgentError? = try await attempt(download)
+                let error: AgentError? = try await attempt(download, draft)
                 mismatch.withLock { $0 = error }
             }
         }
         guard isNew else { throw AgentError(.incomplete, "file \(file.digest) is being downloaded") }
         try await flight.wait()
         return mismatch.withLock { $0 }
+    }
+
+    func pieces(of file: SharedFile, from source: PieceSource) -> FilePieces {
+        var source: PieceSource = source
+        source.patience = Self.patience
+        return FilePieces(file, from: source, scratchDirectory: directory, relays: relays)
     }
 
     private func pull(_ job: Job, _ download: FilePieces) async throws {
@@ -157,36 +162,27 @@ final class FilePuller: Sendable {
         }
     }
 
-    private func bring(_ job: Job, _ first: FilePieces) async throws {
+    private func bring(_ job: Job, _ pieces: FilePieces) async throws {
         if let data = job.file.data { return try await layers.gate.writeFile(job.file.content, bytes: data) }
         let isAdmitted: Bool = await ledger.admits(job.access, to: job.layer)
-        var download: FilePieces = first
-        var evidence: [FilePieces.Evidence] = []
-        defer {
-            if job.isDuplicate || download.phase != .verified { download.abandon() }
-            if download !== first { download.release() }
-        }
+        defer { if job.isDuplicate || pieces.phase != .verified { pieces.enter(.abandoned) } }
         while let draft = try await layers.gate.beginFile(job.file.content, again: !isAdmitted) {
-            download.start(draft: draft)
-            guard let mismatch = try await attempt(download) else { return await download.blame(by: evidence) }
-            guard download.route != .pastCaches else {
+            guard let mismatch = try await attempt(pieces, draft) else { return }
+            guard await pieces.download.doubt() else {
                 throw RegistryError(
                     .digestMismatch,
-                    "\(download.source.origin.name) serves corrupt data for \(job.file.path.debugDescription): "
+                    "\(pieces.source.origin.name) serves corrupt data for \(job.file.path.debugDescription): "
                         + mismatch.message)
             }
-            let fromPeers: [FilePieces.Evidence] = try await download.evidence()
-            evidence += fromPeers
-            download.abandon()
-            download = FilePieces(first.file, from: first.source, route: fromPeers.isEmpty ? .pastCaches : .origin)
-            await first.source.peers?.join([download])
+            // The gate has discarded the draft, and with it the origin's pieces.
+            pieces.enter(.queued)
         }
     }
 
     /// Writes a whole file. Returns the gate's error if the bytes do not match the digest.
-    private func attempt(_ download: FilePieces) async throws -> AgentError? {
-        let layer: Digest = download.file.layer
-        do { try await writer.write(download) { bytes in written.withLock { $0[layer] = bytes } } } catch {
+    private func attempt(_ pieces: FilePieces, _ draft: File) async throws -> AgentError? {
+        let layer: Digest = pieces.file.layer
+        do { try await write(pieces, to: draft) } catch {
             // A separate task, so that the request is sent even if this one is cancelled.
             await Task { await layers.gate.giveUpLayer(layer) }.value
             throw error
@@ -195,7 +191,30 @@ final class FilePuller: Sendable {
             guard error.errno == EBADMSG else { throw error }
             return error
         }
-        download.noteVerified()
+        pieces.enter(.verified)
+        pieces.download.confirm()
         return nil
+    }
+
+    /// Appends the pieces to the gate's draft, from which peers are served from then on.
+    func write(_ store: FilePieces, to draft: File) async throws {
+        let (layer, download): (Digest, PieceDownload) = (store.file.layer, store.download)
+        store.enter(.running)
+        var pieces: OrderedDownload<File> = download.pieces(
+            of: layer, guaranteed: Self.window.least, extra: extraPieces, download.buffer)
+        defer { pieces.close() }
+        var window: Int = Self.window.first
+        while let piece = try await pieces.next(window: window) {
+            if piece.elapsed > Self.slowPiece {
+                window = max(Self.window.first, window - 1)
+            } else if piece.wasAwaited {
+                window = min(Self.window.most, window * 2)
+            }
+            let range: Range<UInt64> = download.table.range(of: piece.number)
+            try await layers.gate.appendLayer(layer, piece.value, count: range.count)
+            download.table.move(piece.number, from: nil, to: PieceTable.Place(file: draft, offset: range.lowerBound))
+            download.table.recycle(piece.value, of: piece.number)
+            written.withLock { $0[layer] = range.upperBound }
+        }
     }
 }

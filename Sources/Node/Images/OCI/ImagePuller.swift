@@ -44,7 +44,8 @@ struct ImagePuller {
         progress(0, total)
         let download: UInt64 = await space.beginDownload(of: missing, isShared: exchange != nil)
         defer { space.downloads.end(download) }
-        let (origins, shared) = (manifest.origins, await share(manifest, missing))
+        let origins: [PieceSource] = manifest.origins.map { puller.source($0.reference, peers: parts.cluster) }
+        let shared: SharedPull? = await share(manifest, missing)
         defer { shared?.end() }
         try await space.inGate { [missing] in
             done.store(0, ordering: .relaxed)
@@ -78,6 +79,6 @@ struct ImagePuller {
         return await exchange.join(
             manifest.digest, manifest.allLayers.filter { !$0.isFile }.map(\.descriptor),
             missing: missing.map(\.descriptor.digest),
-            of: manifest.reference, key: sharing.key)
+            from: puller.source(manifest.reference, peers: parts.cluster), key: sharing.key)
     }
 }

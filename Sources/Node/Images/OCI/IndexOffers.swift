@@ -149,12 +149,12 @@ package final class IndexOffers: Sendable {
     }
 
     private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse reference: Reference) async throws {
-        for offset in stride(from: 0, to: layer.size, by: Int(LayerPieces.size)) {
-            let range: Range<UInt64> = offset..<min(layer.size, offset + LayerPieces.size)
-            let stored: [UInt8]? = try await pieces?.storedPiece(of: layer.digest, at: offset)
+        for number in 0..<LayerPieces.count(in: layer.size) {
+            let range: Range<UInt64> = LayerPieces.range(of: number, in: layer.size)
+            let stored: [UInt8]? = try await pieces?.storedPiece(number, of: layer.digest)
             let bytes: [UInt8] =
                 if let stored { stored } else { try await puller.fetcher.piece(range, of: layer, in: reference) }
-            try await indexer.upload(bytes, of: layer.digest, at: offset)
+            try await indexer.upload(bytes, of: layer.digest, at: range.lowerBound)
         }
     }
 

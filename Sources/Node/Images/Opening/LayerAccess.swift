@@ -1,4 +1,5 @@
 import ChunkModel
+import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
@@ -22,7 +23,6 @@ final class LayerAccess {
         var size: UInt64 = 0
     }
 
-    private nonisolated static let pieceSize: UInt64 = 4 << 20
     private static let piecesAtOnce: Int = 4
 
     private let parts: ImageDependencies
@@ -49,7 +49,7 @@ final class LayerAccess {
                 metadata: ["image": "\(manifest.reference)", "layer": "\(layer.archive)"])
             let limit: UInt64 = (index?.rawSize ?? 0) + UInt64(Limits.maxLayerHeaders)
             try await manifest.origins.asking { @Sendable repository in
-                try await verify(layer, in: repository, limit: limit)
+                try await verify(layer, from: puller.source(repository, peers: nil), limit: limit)
             }
             note(layer.pair)
         }
@@ -67,26 +67,21 @@ final class LayerAccess {
     /// Downloads all of a layer and compares it with its diff ID. A sample would not do: most of a private layer may be
     /// public. Nothing is stored.
     /// - Parameter limit: the archive has no more bytes than this.
-    private func verify(_ layer: OrdinaryImage.Layer, in repository: Reference, limit: UInt64) async throws {
-        let (size, step): (UInt64, UInt64) = (layer.descriptor.size, Self.pieceSize)
+    private func verify(_ layer: OrdinaryImage.Layer, from source: PieceSource, limit: UInt64) async throws {
         let mismatch = AgentError(
             .image,
-            "layer \(layer.descriptor.digest) of \(repository.name) does not have the diff ID \(layer.archive) "
+            "layer \(layer.descriptor.digest) of \(source.origin.name) does not have the diff ID \(layer.archive) "
                 + "that the image's config lists")
-        var download: OrderedDownload<[UInt8]> = OrderedDownload(
-            count: Int(size / step + min(1, size % step)), guaranteed: Self.piecesAtOnce,
-            fetch: { [fetcher = puller.fetcher] number in
-                let start: UInt64 = UInt64(number) * step
-                return try await fetcher.piece(
-                    start..<start + min(step, size - start), of: layer.descriptor, in: repository)
-            })
-        defer { download.close() }
+        let download = PieceDownload(table: PieceTable(layer.descriptor), store: nil, source: source)
+        var pieces: OrderedDownload<[UInt8]> = download.pieces(
+            of: layer.archive, guaranteed: Self.piecesAtOnce, extra: SharedAllowance(0), download.bytes)
+        defer { pieces.close() }
         let (decoder, archive): (LayerDecoder, ArchiveHash) = (try LayerDecoder(layer.compression), ArchiveHash())
-        while let piece = try await download.next(window: Self.piecesAtOnce) {
+        while let piece = try await pieces.next(window: Self.piecesAtOnce) {
             decoder.add(piece.value)
             try await puller.work.run {
                 while try decoder.next(
-                    Int(step),
+                    Int(LayerPieces.size),
                     { bytes in
                         archive.size += UInt64(bytes.count)
                         guard archive.size <= limit else { throw mismatch }

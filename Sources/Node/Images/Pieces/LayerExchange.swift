@@ -1,14 +1,11 @@
-import AgentTelemetry
 import ChunkModel
 import Cluster
 import Concurrency
-import Fetching
 import Glibc
 import Integrity
 import LinuxSystem
 import Logging
 import OCISpec
-import RegistryClient
 import Synchronization
 
 /// The images whose layers this node pulls whole, and those that it pulled a while ago, for its peers:
@@ -27,20 +24,18 @@ package final class LayerExchange: PieceSupplier {
         var reserved: UInt64 = 0
     }
 
-    private let parts: SharedPull.Dependencies
+    private let cluster: ClusterNode
+    private let work: WorkQueue
     private let directory: String
     private let logger: Logger
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool
     private let pulls = Mutex(Pulls())
-    private let fileCount = Atomic(0)
 
     package init(
-        cluster: ClusterNode, registry: RegistryClient, directory: String, work: WorkQueue, metrics: AgentMetrics,
-        logger: Logger, pipeline: FetchPipeline? = nil, keepsAll: Bool = false
+        cluster: ClusterNode, directory: String, work: WorkQueue, logger: Logger, keepsAll: Bool = false
     ) {
-        let fetcher: LayerFetcher = LayerFetcher(registry, metrics: metrics, pipeline: pipeline)
-        parts = SharedPull.Dependencies(cluster: cluster, fetcher: fetcher, work: work)
+        (self.cluster, self.work) = (cluster, work)
         self.directory = directory
         self.logger = logger
         self.keepsAll = keepsAll
@@ -52,33 +47,34 @@ package final class LayerExchange: PieceSupplier {
     /// - Parameters:
     ///   - layers: all layers of the image, in the manifest's order.
     ///   - missing: those that are pulled.
+    ///   - source: for the pieces that peers request.
     ///   - key: nil for a public image.
     func join(
-        _ manifest: Digest, _ layers: [Descriptor], missing: [Digest], of origin: Reference, key: ManifestKey?
+        _ manifest: Digest, _ layers: [Descriptor], missing: [Digest], from source: PieceSource, key: ManifestKey?
     ) async -> SharedPull? {
         guard let pieces = LayerPieces(layers, limit: Self.maxBytes) else { return nil }
         // A single piece comes from the registry sooner than peers are found. A cluster that indexes every pull shares it
         // anyway, since its purpose is one copy per image.
         let isLarge: Bool = pieces.all.count(where: { missing.contains($0.layer) }) > 1
-        let isShared: Bool = !parts.cluster.isAlone && (isLarge || keepsAll)
+        let isShared: Bool = !cluster.isAlone && (isLarge || keepsAll)
         guard isShared || keepsAll else { return nil }
         let image = WholeImage(manifest, pieces, key: key)
         var pull = use(image.id, for: missing)
         if pull == nil, reserve(pieces.totalSize) {
             if let file = await makeFile() {
-                let new = SharedPull(image, pieces, in: file, of: origin, parts)
+                let new = SharedPull(image, pieces, in: file, from: source, cluster.wholes)
                 pull = use(image.id, for: missing, orElse: new)
                 dropExpired()
             }
             pulls.withLock { $0.reserved -= pieces.totalSize }
         }
-        if pull != nil, isShared { await parts.cluster.wholes.join(image) }
+        if pull != nil, isShared { await cluster.wholes.join(image) }
         return pull
     }
 
     /// The pieces of an image, which are then kept for longer; nil when they are gone.
     func keep(_ manifest: Digest) -> SharedPull? {
-        let pull: SharedPull? = pulls.withLock { $0.all.values.first { $0.origin.digest == manifest } }
+        let pull: SharedPull? = pulls.withLock { $0.all.values.first { $0.source.origin.digest == manifest } }
         pull?.touch()
         return pull
     }
@@ -86,7 +82,7 @@ package final class LayerExchange: PieceSupplier {
     /// Begins to use the image with this id, so that it is not forgotten meanwhile.
     private func use(_ id: WireID, for missing: [Digest], orElse new: SharedPull? = nil) -> SharedPull? {
         pulls.withLock { pulls in
-            if let known = pulls.all[id], !known.isBroken {
+            if let known = pulls.all[id], !known.isLost {
                 known.begin(missing)
                 return known
             }
@@ -107,7 +103,7 @@ package final class LayerExchange: PieceSupplier {
             for id in dropped.keys { pulls.all[id] = nil }
             return dropped
         }
-        for id in dropped.keys { parts.cluster.wholes.leave(whole: id) }
+        for id in dropped.keys { cluster.wholes.leave(whole: id) }
         return !dropped.isEmpty
     }
 
@@ -134,18 +130,15 @@ package final class LayerExchange: PieceSupplier {
         return isReserved()
     }
 
-    /// A file without a name, so that nothing is left of it after chunkd's end. Nil when the disk has no room for what is
+    /// Nil when the disk has no room for what is
     /// reserved and what other pulls have yet to write.
     private func makeFile() async -> File? {
         let needed = pulls.withLock { pulls in pulls.all.values.reduce(pulls.reserved) { $0 + $1.unwritten } }
-        let path = "\(directory)/pieces.\(fileCount.add(1, ordering: .relaxed).newValue)"
         do {
-            return try await parts.work.run { [directory] () throws(SystemError) in
+            return try await work.run { [directory] () throws(SystemError) in
                 let space = try FileSystemSpace(at: directory)
                 guard space.free > needed + space.total / 10 else { return nil }
-                let file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
-                unlink(path)
-                return file
+                return try File.scratch(in: directory)
             }
         } catch {
             logger.warning("an image is pulled without peers", metadata: ["error": "\(error)"])
@@ -157,5 +150,17 @@ package final class LayerExchange: PieceSupplier {
 
     package func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
         await pulls.withLock { $0.all[image] }?.piece(number, mayFetch: mayFetch, wait: wait) ?? .absent
+    }
+
+    package func withdraw(_ number: Int, of image: WireID) { pulls.withLock { $0.all[image] }?.withdraw(number) }
+}
+
+extension File {
+    /// A file for pieces. It has no name, so that nothing is left of it after chunkd's end.
+    static func scratch(in directory: String) throws(SystemError) -> File {
+        let path: String = "\(directory)/pieces.\(UInt64.random(in: 0...UInt64.max))"
+        let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL)
+        unlink(path)
+        return file
     }
 }

@@ -14,7 +14,7 @@ func withPeerTimeout<Value: Sendable>(
     try await withTimeout(time, throwing: PeerError(.timeout, "\(peer): the response did not arrive in time"), body)
 }
 
-/// The download of a part, a whole blob or a piece into a file, from `offset` on.
+/// The download of a part, a whole blob or a piece to the start of a file.
 struct PartDownload {
     let view: ClusterView
     let client: PeerClient
@@ -22,15 +22,16 @@ struct PartDownload {
     let digest: Digest?
     let size: UInt64
     let file: File
-    var offset: UInt64 = 0
     /// Each priority has its own connections.
     var priority: TransferPriority = .onDemand
+    /// Gets a peer that was quarantined for its response.
+    var onCorrupt: @Sendable (NodeName) -> Void = { _ in }
 
     /// Sends one request. Returns nil when the verified bytes are in the file, and otherwise the outcome for the search.
     func attempt(_ request: PartRequest, to peer: PeerEndpoint, within time: Duration) async throws -> PeerSearch
         .Outcome?
     {
-        let taken = PartTaker(file, at: offset, isHashed: digest != nil)
+        let taken = PartTaker(file, isHashed: digest != nil)
         let result: ChunkFetchResult = try await withPeerTimeout(time, peer.name) {
             try await client.fetch(request, from: peer, size: size, priority: priority) { taken.take($0) }
         }
@@ -48,6 +49,7 @@ struct PartDownload {
                 "peer": "\(peer.name)", "found": "\(found?.description ?? "any")",
                 "expected": "\(digest?.description ?? "any")", "bytes": "\(end) of \(size)",
             ])
+        onCorrupt(peer.name)
         return .answered
     }
 }
@@ -56,20 +58,19 @@ struct PartDownload {
 private final class PartTaker: @unchecked Sendable {
     // @unchecked: `take` is called for one piece after the other, and `finish` after the last.
     private let file: File
-    private let offset: UInt64
     /// Nil when the digest is not needed.
     private var hash: SHA256?
     private var end: UInt64 = 0
     private var failure: SystemError?
 
-    init(_ file: File, at offset: UInt64, isHashed: Bool) {
-        (self.file, self.offset) = (file, offset)
+    init(_ file: File, isHashed: Bool) {
+        self.file = file
         hash = isHashed ? SHA256() : nil
     }
 
     /// Blocks when the file is on a disk. Requests for such files have a transfer thread of their own.
     func take(_ piece: UnsafeRawBufferPointer) -> SinkDecision {
-        do throws(SystemError) { try file.writeAll(piece, at: offset + end) } catch {
+        do throws(SystemError) { try file.writeAll(piece, at: end) } catch {
             failure = error
             return .stop
         }

@@ -1,0 +1,60 @@
+import ChunkModel
+
+/// The peers that are not asked for whole blobs and pieces. A value.
+///
+/// A peer is skipped for one repository only, since it may have forwarded that origin's delays or wrong bytes.
+struct SkippedPeers {
+    enum Fault {
+        case failed
+        /// It counts as two failures, and lengthens the backoff.
+        case timedOut
+        /// The peer used up a piece's whole time, which is too costly to try again at once.
+        case stalled
+    }
+
+    private struct Record {
+        var failures: Int = 0
+        /// It doubles each time. A pull can take an hour, so a peer that has restarted must get another chance.
+        var nextPause: Duration = .seconds(15)
+        var backoffEnd: Duration = .zero
+        var distrustEnd: Duration = .zero
+        var lastFault: Duration = .zero
+    }
+
+    private static let maxFailures: Int = 3
+    /// How long a peer is skipped after wrong bytes, and how long any record outlives its effect.
+    private static let memory: Duration = .seconds(600)
+
+    private var records: [String: [NodeName: Record]] = [:]
+
+    /// - Parameter isLastResort: the origin has failed, so that only wrong bytes count.
+    func peers(of repository: String, isLastResort: Bool, now: Duration) -> Set<NodeName> {
+        Set((records[repository] ?? [:]).filter { now < $1.distrustEnd || now < $1.backoffEnd && !isLastResort }.keys)
+    }
+
+    mutating func noteSuccess(of peer: NodeName, in repository: String) { records[repository]?[peer]?.failures = 0 }
+
+    mutating func note(_ fault: Fault, of peer: NodeName, in repository: String, now: Duration) {
+        change(peer, repository, now) { record in
+            // Requests that were in flight together are one incident.
+            guard now >= record.backoffEnd else { return }
+            record.failures += fault == .timedOut ? 2 : 1
+            guard fault == .stalled || record.failures >= Self.maxFailures else { return }
+            let pause: Duration = max(record.nextPause, fault == .failed ? .zero : .seconds(120))
+            (record.failures, record.backoffEnd, record.nextPause) = (0, now + pause, pause * 2)
+        }
+    }
+
+    mutating func noteWrongBytes(of peer: NodeName, in repository: String, now: Duration) {
+        change(peer, repository, now) { $0.distrustEnd = now + Self.memory }
+    }
+
+    private mutating func change(
+        _ peer: NodeName, _ repository: String, _ now: Duration, _ body: (inout Record) -> Void
+    ) {
+        records = records.mapValues { $0.filter { now < max($1.lastFault, $1.backoffEnd) + Self.memory } }
+            .filter { !$1.isEmpty }
+        records[repository, default: [:]][peer, default: Record()].lastFault = now
+        body(&records[repository, default: [:]][peer, default: Record()])
+    }
+}

@@ -1,0 +1,235 @@
+import ChunkModel
+import Cluster
+import Concurrency
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
+
+/// Where, and under which rules, one pull gets its pieces.
+struct PieceSource: Sendable {
+    let origin: Reference
+    /// It has the pull's credentials and the node's rate limits.
+    let fetcher: LayerFetcher
+    /// Nil if the pull does without peers.
+    let peers: ClusterNode?
+    let priority: PullPriority
+    let stalls: StalledDownloads
+    /// Threads that read, write and hash pieces.
+    let work: WorkQueue
+    /// Limit of the pauses between the attempts for one piece, all together.
+    var patience: Duration = .zero
+}
+
+/// Holds the pieces of downloads on disk, for peers. `SharedPull` does that for layers, and `FilePieces` for models.
+protocol PieceStore: Sendable {
+    /// Whether what it has written is gone.
+    var isLost: Bool { get }
+    /// Whether peers are still asked before the origin.
+    var waitsForPeers: Bool { get }
+    func part(_ number: Int, of blob: Digest) -> PeerPart?
+    /// Writes a piece that has arrived. Nil if it stays in memory, for as long as this node has requested it.
+    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place?
+    func note(_ number: Int, of blob: Digest, isHere: Bool)
+    /// Notes that no peer delivered a piece in time.
+    func noteLatePiece()
+}
+
+/// Downloads a layer or a model's file in pieces. Each is fetched once, for this node and for the peers that request it.
+/// Pieces have no published hashes, so the sink verifies the whole blob, and then calls `confirm` or `doubt`.
+struct PieceDownload: Sendable {
+    private typealias Flight = SingleFlight<Int, Void>.Flight
+
+    /// Further attempts for a piece, after pauses of 1 to 32 s, or the origin's own.
+    private static let maxRetries: Int = 6
+    private static let maxPause: Duration = .seconds(300)
+
+    let table: PieceTable
+    /// Nil if no piece is kept.
+    let store: (any PieceStore)?
+    let source: PieceSource
+
+    private var digest: Digest { table.blob.digest }
+
+    // MARK: - For this node
+
+    /// The pieces in order, each in the form that `load` gives it. The caller closes it.
+    /// - Parameter layer: the blob's name in the gate.
+    func pieces<Value>(
+        of layer: Digest, guaranteed: Int, extra: SharedAllowance,
+        _ load: @escaping @Sendable (Int) async throws -> Value
+    ) -> OrderedDownload<Value> {
+        OrderedDownload(
+            count: table.count, guaranteed: guaranteed, extra: extra,
+            admit: { try await source.priority.admit(UInt64(table.range(of: $0).count), of: layer) },
+            fetch: { try await resuming($0, load) })
+    }
+
+    /// The piece's bytes. Unless the store has them, they are fetched again the next time.
+    func bytes(of number: Int) async throws -> [UInt8] {
+        while true {
+            let place: PieceTable.Place = try await self.place(of: number)
+            guard place.offset != nil || table.move(number, from: place.file, to: nil) else { continue }
+            let bytes: [UInt8] = try await read(number, at: place)
+            if place.offset == nil {
+                table.recycle(place.file, of: number)
+            } else if store?.isLost == true {
+                table.move(number, from: place.file, to: nil)
+                continue
+            }
+            return bytes
+        }
+    }
+
+    /// A memory file that starts with the piece.
+    func buffer(with number: Int) async throws -> File {
+        let place: PieceTable.Place = try await self.place(of: number)
+        guard place.offset != nil else { return place.file }
+        let (buffer, bytes): (File, [UInt8]) = (try table.emptyBuffer(), try await read(number, at: place))
+        try await source.work.run { try buffer.writeAll(bytes, at: 0) }
+        return buffer
+    }
+
+    /// Repeats the fetch of a piece while the origin is unavailable, since a blob that fails starts over.
+    private func resuming<Value>(_ number: Int, _ load: (Int) async throws -> Value) async throws -> Value {
+        var (retries, waited): (Int, Duration) = (0, .zero)
+        defer { if retries > 0 { source.stalls.end(source.origin.name) } }
+        while true {
+            do { return try await load(number) } catch let error as RegistryError {
+                // Nothing is lost if the first piece fails, so an outage is reported at once.
+                let isOutage: Bool = [.unreachable, .serverError, .circuitOpen].contains(error.code) && number > 0
+                let pause: Duration = min(Self.maxPause, max(error.retryAfter ?? .zero, .seconds(1 << retries)))
+                waited += pause
+                guard error.code == .rateLimited || isOutage, retries < Self.maxRetries, waited <= source.patience
+                else {
+                    throw error
+                }
+                if retries == 0 { source.stalls.begin(source.origin.name, error: error.message) }
+                retries += 1
+                try await Task.sleep(for: pause)
+            }
+        }
+    }
+
+    private func place(of number: Int) async throws -> PieceTable.Place {
+        while true {
+            try Task.checkCancellation()
+            if let place = table.request(number) { return place }
+            let (flight, isNew): (Flight, Bool) = table.flights.begin(number) { try await fetch(number) }
+            do { try await flight.wait() } catch  where isNew {
+                flight.cancel()
+                throw error
+            } catch {
+                // That fetch was for a peer or for another pull, and may have failed for its own reasons.
+            }
+        }
+    }
+
+    func read(_ number: Int, at place: PieceTable.Place) async throws -> [UInt8] {
+        try await source.work.run { try place.file.bytes(at: place.offset ?? 0, count: table.range(of: number).count) }
+    }
+
+    private func hash(_ number: Int, at place: PieceTable.Place) async throws -> Digest {
+        let bytes: [UInt8] = try await read(number, at: place)
+        return await source.work.run { SHA256.hash(bytes) }
+    }
+
+    // MARK: - Verdicts
+
+    /// Notes that the blob does not match its digest. What peers sent comes from the origin next. If they sent nothing,
+    /// all of it does, past the caches on the way. False if that has been tried.
+    func doubt() async -> Bool {
+        // The hashes show later which peer was wrong.
+        var hashes: [Int: Digest] = [:]
+        for (number, place) in table.placesFromPeers { hashes[number] = try? await hash(number, at: place) }
+        let (dropped, isWorthRetrying): ([Int], Bool) = table.doubt(hashes)
+        for number in dropped { store?.note(number, of: digest, isHere: false) }
+        return isWorthRetrying
+    }
+
+    /// Notes that the blob matches its digest. So peers that sent other bytes were wrong, and not the origin.
+    func confirm() {
+        for (peer, numbers) in table.confirm() {
+            let parts: [PeerPart] = numbers.compactMap { store?.part($0, of: digest) }
+            source.peers?.transfers.report(parts, of: digest, in: source.origin.name, from: peer)
+        }
+    }
+
+    // MARK: - For peers
+
+    /// Answers a peer's request. `mayFetch` and `wait` are those of `WholeSupplier`.
+    /// - Parameter relays: bounds the pieces that are fetched only for peers; nil if none may be.
+    func answer(_ number: Int, mayFetch: Bool, wait: Duration, relays: SharedAllowance?) async -> WholeAnswer {
+        let end: ContinuousClock.Instant = .now + wait
+        var hasWaited: Bool = false
+        while true {
+            // These are read before the piece is looked up, since its fetch may end in between.
+            var flight: Flight? = table.flights.running[number]
+            let isAtOrigin: Bool = table.isAtOrigin(number)
+            if store?.isLost == true { return .absent }
+            if let place = table.lend(number) { return .here(place.file, from: place.offset ?? 0) { _ in } }
+            if flight == nil, mayFetch, !hasWaited, let relays {
+                flight = relay(number, relays)
+                if flight == nil { return .coming }
+            }
+            // A peer that is not a child could be the node that this fetch waits for.
+            guard let flight, mayFetch || isAtOrigin else { return .absent }
+            guard .now < end, !Task.isCancelled else { return .coming }
+            // After a failure the piece is still missing.
+            try? await flight.wait(atMost: end - .now)
+            hasWaited = true
+        }
+    }
+
+    private func relay(_ number: Int, _ relays: SharedAllowance) -> Flight? {
+        guard relays.resize(0, to: 1) == 1 else { return nil }
+        let (flight, isNew): (Flight, Bool) = table.flights.begin(number) {
+            defer { _ = relays.resize(1, to: 0) }
+            try await fetch(number)
+        }
+        if !isNew { _ = relays.resize(1, to: 0) }
+        return flight
+    }
+
+    // MARK: - Fetching
+
+    private func fetch(_ number: Int) async throws {
+        guard let attempt: PieceTable.Attempt = table.attempt(number) else { return }
+        defer { table.note(number, isAtOrigin: false) }
+        // The bytes go to memory first, so that a slow disk does not block a transfer thread.
+        let buffer: File = try table.emptyBuffer()
+        let sender: NodeName? = try await source.fetcher.fetch(
+            table.blob, piece: table.range(of: number), of: source.origin,
+            bypassingCaches: attempt.route == .pastCaches,
+            peers: Peers(download: self, attempt: attempt, buffer: buffer), into: buffer)
+        let memory = PieceTable.Place(file: buffer, offset: nil)
+        let hash: Digest? = attempt.isDisputed ? try await self.hash(number, at: memory) : nil
+        let kept: PieceTable.Place? = await store?.keep(
+            number, of: digest, from: buffer, isRequested: table.isRequested(number))
+        if kept != nil { table.recycle(buffer, of: number) }
+        if table.finish(attempt, at: kept ?? memory, from: sender, hash: hash) {
+            store?.note(number, of: digest, isHere: true)
+        }
+    }
+
+    private struct Peers: LayerPeers {
+        let download: PieceDownload
+        let attempt: PieceTable.Attempt
+        let buffer: File
+
+        func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
+            download.table.note(attempt.number, isAtOrigin: false)
+            if attempt.route == .peers, let store = download.store, !store.isLost, isLastResort || store.waitsForPeers,
+                let part = store.part(attempt.number, of: download.digest)
+            {
+                let start: ContinuousClock.Instant = .now
+                let peer: NodeName? = try await download.source.peers?.transfers.fetch(
+                    part, of: download.source.origin.name, into: buffer, within: timeout, isLastResort: isLastResort)
+                if let peer { return peer }
+                if .now - start >= timeout { store.noteLatePiece() }
+            }
+            download.table.note(attempt.number, isAtOrigin: !isLastResort)
+            return nil
+        }
+    }
+}

@@ -1,0 +1,168 @@
+import ChunkModel
+import Cluster
+import Concurrency
+import LinuxSystem
+import OCISpec
+import Synchronization
+
+/// Where the pieces of one blob are, and who sent them. It outlives an attempt, which the next one resumes. Thread-safe.
+final class PieceTable: Sendable {
+    struct Place: Sendable {
+        let file: File
+        /// Nil for a buffer in memory, which holds only this piece.
+        let offset: UInt64?
+    }
+
+    /// Where pieces come from. Each digest mismatch leads to a later route.
+    enum Route: Sendable { case peers, origin, pastCaches }
+
+    /// One fetch of a piece.
+    struct Attempt: Sendable {
+        let number: Int
+        let route: Route
+        /// Whether a peer sent this piece before a mismatch, so that `finish` needs its hash.
+        let isDisputed: Bool
+        fileprivate let generation: Int
+    }
+
+    private struct State {
+        var route: Route = .peers
+        /// Counts the times that pieces were dropped. Those in flight then are dropped when they arrive.
+        var generation: Int = 0
+        var held: [Int: Place] = [:]
+        var senders: [Int: NodeName] = [:]
+        /// What peers sent before a mismatch, and whether the origin's piece differs.
+        var evidence: [Int: (peer: NodeName, hash: Digest, differs: Bool)] = [:]
+        /// This node has asked for the pieces below.
+        var requested: Int = 0
+        /// Pieces that are being downloaded from the origin, and so wait for no peer.
+        var atOrigin: Set<Int> = []
+        /// Pieces whose buffers a peer may still be reading, so that they cannot be reused.
+        var lent: Set<Int> = []
+        var spareBuffers: [File] = []
+        var isConfirmed: Bool = false
+    }
+
+    private static let maxSpareBuffers: Int = 2
+
+    let blob: Descriptor
+    let flights: SingleFlight<Int, Void> = SingleFlight()
+    private let state: Mutex<State> = Mutex(State())
+
+    init(_ blob: Descriptor) { self.blob = blob }
+
+    var count: Int { LayerPieces.count(in: blob.size) }
+    func range(of number: Int) -> Range<UInt64> { LayerPieces.range(of: number, in: blob.size) }
+
+    var held: [Int: Place] { state.withLock { $0.held } }
+    var isFromPeers: Bool { state.withLock { !$0.senders.isEmpty } }
+    var isConfirmed: Bool { state.withLock { $0.isConfirmed } }
+    var placesFromPeers: [Int: Place] { state.withLock { state in state.held.filter { state.senders[$0.key] != nil } } }
+    func isRequested(_ number: Int) -> Bool { state.withLock { number < $0.requested } }
+    func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin.contains(number) } }
+
+    // MARK: - Using pieces
+
+    /// Notes that this node needs a piece. Nil if it is missing.
+    func request(_ number: Int) -> Place? {
+        state.withLock { state in
+            state.requested = max(state.requested, number + 1)
+            return state.held[number]
+        }
+    }
+
+    /// A piece for a peer.
+    func lend(_ number: Int) -> Place? {
+        state.withLock { state in
+            if let place = state.held[number], place.offset == nil { state.lent.insert(number) }
+            return state.held[number]
+        }
+    }
+
+    /// False if the piece is no longer in `file`. With nil, it may be anywhere.
+    @discardableResult
+    func move(_ number: Int, from file: File?, to place: Place?) -> Bool {
+        state.withLock { state in
+            guard file == nil || state.held[number]?.file === file else { return false }
+            state.held[number] = place
+            return true
+        }
+    }
+
+    func emptyBuffer() throws -> File { try state.withLock { $0.spareBuffers.popLast() } ?? File.memory(name: "piece") }
+
+    func recycle(_ buffer: File, of number: Int) {
+        state.withLock { state in
+            guard !state.lent.contains(number), state.requested > 0 else { return }
+            if state.spareBuffers.count < Self.maxSpareBuffers { state.spareBuffers.append(buffer) }
+        }
+    }
+
+    /// Frees the memory of an attempt that has ended.
+    func freeBuffers() {
+        state.withLock { ($0.requested, $0.spareBuffers, $0.held) = (0, [], $0.held.filter { $1.offset != nil }) }
+    }
+
+    /// Drops all pieces, and returns where they were.
+    func clear() -> [Place] {
+        defer { for flight in flights.running.values { flight.cancel() } }
+        return state.withLock { state in
+            defer { state = State(route: state.route, generation: state.generation + 1, evidence: state.evidence) }
+            return Array(state.held.values)
+        }
+    }
+
+    // MARK: - Fetching
+
+    /// Nil if the piece is here.
+    func attempt(_ number: Int) -> Attempt? {
+        state.withLock { state in
+            guard state.held[number] == nil else { return nil }
+            return Attempt(
+                number: number, route: state.route, isDisputed: state.evidence[number] != nil,
+                generation: state.generation)
+        }
+    }
+
+    func note(_ number: Int, isAtOrigin: Bool) {
+        state.withLock { if isAtOrigin { $0.atOrigin.insert(number) } else { $0.atOrigin.remove(number) } }
+    }
+
+    /// False if the piece is not wanted any more.
+    func finish(_ attempt: Attempt, at place: Place, from sender: NodeName?, hash: Digest?) -> Bool {
+        state.withLock { [number = attempt.number] state in
+            guard attempt.generation == state.generation, place.offset != nil || number < state.requested else {
+                return false
+            }
+            (state.held[number], state.senders[number]) = (place, sender)
+            if let sent = state.evidence[number]?.hash { state.evidence[number]?.differs = hash != sent }
+            return true
+        }
+    }
+
+    // MARK: - Verdicts
+
+    /// Drops the pieces that peers sent, or else all, and takes the next route.
+    /// - Parameter hashes: those of `placesFromPeers`.
+    func doubt(_ hashes: [Int: Digest]) -> (dropped: [Int], isWorthRetrying: Bool) {
+        state.withLock { state in
+            let (senders, wasLast): ([Int: NodeName], Bool) = (state.senders, state.route == .pastCaches)
+            for (number, peer) in senders { state.evidence[number] = hashes[number].map { (peer, $0, false) } }
+            let dropped: [Int] = senders.isEmpty ? Array(state.held.keys) : Array(senders.keys)
+            for number in dropped { state.held[number] = nil }
+            (state.route, state.senders, state.isConfirmed) = (senders.isEmpty ? .pastCaches : .origin, [:], false)
+            state.generation += 1
+            return (dropped, !wasLast)
+        }
+    }
+
+    /// Returns the pieces that each peer got wrong.
+    func confirm() -> [NodeName: [Int]] {
+        state.withLock { state in
+            defer { (state.evidence, state.isConfirmed) = ([:], true) }
+            return state.evidence.filter(\.value.differs).reduce(into: [:]) {
+                $0[$1.value.peer, default: []].append($1.key)
+            }
+        }
+    }
+}

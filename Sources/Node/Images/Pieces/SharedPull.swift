@@ -1,0 +1,133 @@
+import ChunkModel
+import Cluster
+import Concurrency
+import LinuxSystem
+import OCISpec
+import Synchronization
+
+/// Keeps the compressed layers of one image in a file, for peers and the indexer: docs/internals/formats/lazy.md, "Full
+/// pulls among peers". Thread-safe.
+final class SharedPull: PieceStore {
+    private struct State {
+        /// Layers that this node needs. It fetches no others for peers.
+        var wanted: Set<Digest> = []
+        var latePieces: Int = 0
+        var isLost: Bool = false
+        var users: Int = 0
+        var lastUse: ContinuousClock.Instant = .now
+    }
+
+    /// Number of late pieces after which the registry is asked first, since a pod waits for the image.
+    private static let maxLatePieces: Int = 2
+
+    let image: WholeImage
+    /// The repository, with the digest of the manifest, from which pieces are fetched for peers.
+    let source: PieceSource
+    let tables: [Digest: PieceTable]
+    private let pieces: LayerPieces
+    /// All pieces, one after the other.
+    private let file: File
+    private let wholes: WholeSharing
+    /// Pieces that are being fetched only for peers: 48 MiB of memory.
+    private let relays: SharedAllowance = SharedAllowance(12)
+    private let state: Mutex<State> = Mutex(State())
+
+    init(_ image: WholeImage, _ pieces: LayerPieces, in file: File, from source: PieceSource, _ wholes: WholeSharing) {
+        (self.image, self.pieces, self.file, self.source, self.wholes) = (image, pieces, file, source, wholes)
+        tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
+    }
+
+    /// Bytes on the disk at most.
+    var size: UInt64 { isLost ? 0 : pieces.totalSize }
+
+    /// Bytes that are still to be written.
+    var unwritten: UInt64 {
+        let wanted: [PieceTable] = state.withLock { $0.isLost ? [] : $0.wanted }.compactMap { tables[$0] }
+        return wanted.reduce(0) { sum, table in
+            table.held.keys.reduce(sum + table.blob.size) { $0 - UInt64(table.range(of: $1).count) }
+        }
+    }
+
+    // MARK: - Use
+
+    func begin(_ layers: some Sequence<Digest>) {
+        state.withLock { state in
+            state.users += 1
+            state.wanted.formUnion(layers)
+        }
+    }
+
+    func end() {
+        state.withLock { state in
+            state.users -= 1
+            state.lastUse = .now
+            if state.users == 0 { state.wanted = [] }
+        }
+    }
+
+    /// Counts as a use, without protecting the file when its space is needed.
+    func touch() { state.withLock { $0.lastUse = .now } }
+
+    /// The time of the last use; nil while it is in use.
+    var unusedSince: ContinuousClock.Instant? { state.withLock { $0.users > 0 ? nil : $0.lastUse } }
+
+    // MARK: - PieceStore
+
+    var isLost: Bool { state.withLock { $0.isLost } }
+    var waitsForPeers: Bool { state.withLock { $0.latePieces < Self.maxLatePieces } }
+    func noteLatePiece() { state.withLock { $0.latePieces += 1 } }
+
+    func part(_ number: Int, of blob: Digest) -> PeerPart? { pieces.number(number, of: blob).map(image.part) }
+
+    func note(_ number: Int, of blob: Digest, isHere: Bool) {
+        if let number = pieces.number(number, of: blob) { wholes.note(piece: number, of: image.id, isHere: isHere) }
+    }
+
+    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place? {
+        guard !isLost, let piece = pieces.number(number, of: blob).map({ pieces.all[$0] }) else { return nil }
+        do {
+            try await source.work.run { [file] in
+                try file.writeAll(try buffer.bytes(at: 0, count: piece.range.count), at: piece.offset)
+            }
+            return PieceTable.Place(file: file, offset: piece.offset)
+        } catch {
+            // The pull goes on without the file, and needs its space. At worst, that is free once the pull has ended.
+            let wasLost: Bool = state.withLock { exchange(&$0.isLost, with: true) }
+            if !wasLost { wholes.leave(whole: image.id) }
+            try? await source.work.run { [file] in try file.truncate(to: 0) }
+            return nil
+        }
+    }
+
+    // MARK: - For the indexer
+
+    /// Whether the file has a layer that the gate has verified.
+    func has(_ layer: Digest) -> Bool { tables[layer]?.isConfirmed == true && !isLost }
+
+    /// A piece of a verified layer; nil if it is not here.
+    func storedPiece(_ number: Int, of layer: Digest) async throws -> [UInt8]? {
+        guard has(layer), let table = tables[layer], let place = table.held[number] else { return nil }
+        let bytes: [UInt8] = try await PieceDownload(table: table, store: self, source: source).read(number, at: place)
+        return isLost ? nil : bytes
+    }
+
+    // MARK: - For peers
+
+    /// `number` counts the pieces of the whole image.
+    func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+        let piece: LayerPieces.Piece = pieces.all[number]
+        guard let table = tables[piece.layer] else { return .absent }
+        let isWanted: Bool = state.withLock { $0.wanted.contains(piece.layer) }
+        let answer: WholeAnswer = await PieceDownload(table: table, store: self, source: source)
+            .answer(piece.number, mayFetch: mayFetch, wait: wait, relays: isWanted ? relays : nil)
+        if case .here = answer { touch() }
+        return answer
+    }
+
+    /// Stops serving a piece that a peer found wrong. A layer that is still being pulled gets its own verdict.
+    func withdraw(_ number: Int) {
+        let piece: LayerPieces.Piece = pieces.all[number]
+        guard has(piece.layer), tables[piece.layer]?.move(piece.number, from: file, to: nil) == true else { return }
+        wholes.note(piece: number, of: image.id, isHere: false)
+    }
+}
