@@ -72,7 +72,7 @@ import Testing
                     return path[..<count].map { UInt8(bitPattern: $0) }.starts(with: "\(node.directory)/pieces.".utf8)
                 }
             }
-            let pieces = node.files.pieces(of: file, from: node.puller.source(image.repository, peers: nil))
+            let pieces = node.files.pieces(of: file, from: node.puller.source(image.repository, for: nil, peers: nil))
             func served(_ number: Int, mayFetch: Bool) async throws -> Bool {
                 let answer = await pieces.piece(number, mayFetch: mayFetch, wait: .seconds(60))
                 guard case .here(let bytes, let offset, _) = answer else { return false }

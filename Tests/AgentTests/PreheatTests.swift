@@ -161,12 +161,14 @@ struct PreheatScheduleTests {
         }
         let admit: @Sendable () async throws -> Void = {
             let check = PullPriority.Check { _ in }
-            try await PullPriority.$background.withValue(check) { try await priority.admit(1, of: layer) }
+            try await PullPriority.$background.withValue(check) {
+                try await priority.admit(1, of: layer, isPrefetch: false)
+            }
         }
         try await admit()
         #expect(polls.withLock { $0 } == 3)
-        try await priority.pulling([layer], admit)
-        try await priority.admit(1, of: layer)
+        try await priority.pulling([layer], isPrefetch: false, admit)
+        try await priority.admit(1, of: layer, isPrefetch: false)
         #expect(polls.withLock { $0 } == 3)
     }
 }

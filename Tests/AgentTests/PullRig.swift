@@ -200,7 +200,7 @@ final class PullRig: Sendable {
             cluster.wholes)
     }
 
-    func source(_ origin: Reference) -> PieceSource { puller.source(origin, peers: cluster) }
+    func source(_ origin: Reference) -> PieceSource { puller.source(origin, for: nil, peers: cluster) }
 
     func bytes(from source: String) -> UInt64 { metrics.fetchedBytes[source].value }
 }

@@ -61,8 +61,11 @@ package struct LayerPuller: Sendable {
         self.metrics = metrics
     }
 
-    func source(_ origin: Reference, peers: ClusterNode?) -> PieceSource {
-        PieceSource(origin: origin, fetcher: fetcher, peers: peers, priority: priority, stalls: stalls, work: work)
+    /// - Parameter manifest: nil for the node's own work.
+    func source(_ origin: Reference, for manifest: ImageManifest?, peers: ClusterNode?) -> PieceSource {
+        PieceSource(
+            origin: origin, fetcher: fetcher, peers: peers, priority: priority,
+            isPrefetch: manifest?.isPrefetch == true, stalls: stalls, work: work)
     }
 
     /// Brings layers that the gate does not have. `progress` gets the number of compressed bytes that have come, each
@@ -73,7 +76,7 @@ package struct LayerPuller: Sendable {
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let width: Int = PullPriority.background == nil ? Self.layersAtOnce : Self.backgroundLayersAtOnce
-        try await priority.pulling(layers.map(\.archive)) {
+        try await priority.pulling(layers.map(\.archive), isPrefetch: origins.contains(where: \.isPrefetch)) {
             _ = try await layers.concurrentMap(width: width) { try await pull($0, of: origins, shared, progress) }
         }
     }

@@ -29,7 +29,9 @@ struct Prefetcher {
         do {
             return try await RegistryClient.$requester.withValue(Requester.administrator(request.hub, for: reference)) {
                 try await heartbeat.sending(current) {
-                    let (resolved, name) = try await images.resolver.resolve(reference)
+                    let (found, name) = try await images.resolver.resolve(reference)
+                    var resolved: ImageManifest = found
+                    resolved.isPrefetch = true
                     latest.withLock { $0 = ProgressReport("open") }
                     return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
                         latest.withLock { $0 = report }

@@ -87,7 +87,7 @@ final class FilePuller: Sendable {
         }
         defer { reporter.cancel() }
         let width: Int = PullPriority.background == nil ? Self.filesAtOnce.repository : Self.filesAtOnce.background
-        try await layers.priority.pulling(jobs.map(\.layer)) {
+        try await source.priority.pulling(jobs.map(\.layer), isPrefetch: source.isPrefetch) {
             _ = try await queue.concurrentMap(width: width) { job, download in
                 try await self.pull(job, download)
                 finished.withLock { _ = $0.insert(job.layer) }
@@ -117,7 +117,8 @@ final class FilePuller: Sendable {
     func downloadAgain(_ file: FileContent, from origin: Reference) async throws -> AgentError? {
         let mismatch: Monitor<AgentError?> = Monitor(nil)
         let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(file.layerID) { [self] in
-            let download: FilePieces = pieces(of: SharedFile(file, key: nil), from: layers.source(origin, peers: nil))
+            let download: FilePieces = pieces(
+                of: SharedFile(file, key: nil), from: layers.source(origin, for: nil, peers: nil))
             defer {
                 download.enter(.abandoned)
                 written.withLock { $0[file.layerID] = nil }

@@ -66,7 +66,8 @@ struct ModelPuller {
         var manifest: ImageManifest = requested
         manifest.fileKeys = Self.keys(all)
         try await images.space.inGate {
-            try await files.pull(all.filter { $0.file.data != nil }, from: images.puller.source(origin, peers: nil))
+            try await files.pull(
+                all.filter { $0.file.data != nil }, from: images.puller.source(origin, for: requested, peers: nil))
         }
         manifest = try await indexed(manifest, all)
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
@@ -81,7 +82,8 @@ struct ModelPuller {
             let download: UInt64 = downloads.begin(needed.reduce(into: [:]) { $0[$1.layer] = files.unwritten([$1]) })
             defer { downloads.end(download) }
             let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
-            let source: PieceSource = images.puller.source(origin, peers: sharing == nil ? nil : parts.cluster)
+            let source: PieceSource = images.puller.source(
+                origin, for: requested, peers: sharing == nil ? nil : parts.cluster)
             await images.space.prepare()
             try await images.space.inGate {
                 try await files.pull(needed, from: source) {

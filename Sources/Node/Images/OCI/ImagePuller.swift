@@ -44,7 +44,9 @@ struct ImagePuller {
         progress(0, total)
         let download: UInt64 = await space.beginDownload(of: missing, isShared: exchange != nil)
         defer { space.downloads.end(download) }
-        let origins: [PieceSource] = manifest.origins.map { puller.source($0.reference, peers: parts.cluster) }
+        let origins: [PieceSource] = manifest.origins.map {
+            puller.source($0.reference, for: manifest, peers: parts.cluster)
+        }
         let shared: SharedPull? = await share(manifest, missing)
         defer { shared?.end() }
         try await space.inGate { [missing] in
@@ -79,6 +81,6 @@ struct ImagePuller {
         return await exchange.join(
             manifest.digest, manifest.allLayers.filter { !$0.isFile }.map(\.descriptor),
             missing: missing.map(\.descriptor.digest),
-            from: puller.source(manifest.reference, peers: parts.cluster), key: sharing.key)
+            from: puller.source(manifest.reference, for: nil, peers: parts.cluster), key: sharing.key)
     }
 }

@@ -48,6 +48,8 @@ package struct ImageManifest: Sendable {
     var fileKeys: [Digest: ManifestKey] = [:]
     /// Whether `requested` has shown access to all files of the model.
     var isAdmitted: Bool = false
+    /// Whether its full downloads yield to blocked readers.
+    package var isPrefetch: Bool = false
 
     /// The layers of an OCI image that this node is concerned with, by their archives; nil for all.
     private(set) var scope: [Digest]?

@@ -49,7 +49,7 @@ final class LayerAccess {
                 metadata: ["image": "\(manifest.reference)", "layer": "\(layer.archive)"])
             let limit: UInt64 = (index?.rawSize ?? 0) + UInt64(Limits.maxLayerHeaders)
             try await manifest.origins.asking { @Sendable repository in
-                try await verify(layer, from: puller.source(repository, peers: nil), limit: limit)
+                try await verify(layer, from: puller.source(repository, for: manifest, peers: nil), limit: limit)
             }
             note(layer.pair)
         }

@@ -14,6 +14,8 @@ struct PieceSource: Sendable {
     /// Nil if the pull does without peers.
     let peers: ClusterNode?
     let priority: PullPriority
+    /// Whether it yields to blocked readers.
+    let isPrefetch: Bool
     let stalls: StalledDownloads
     /// Threads that read, write and hash pieces.
     let work: WorkQueue
@@ -61,7 +63,10 @@ struct PieceDownload: Sendable {
     ) -> OrderedDownload<Value> {
         OrderedDownload(
             count: table.count, guaranteed: guaranteed, extra: extra,
-            admit: { try await source.priority.admit(UInt64(table.range(of: $0).count), of: layer) },
+            admit: {
+                try await source.priority.admit(
+                    UInt64(table.range(of: $0).count), of: layer, isPrefetch: source.isPrefetch)
+            },
             fetch: { try await resuming($0, load) })
     }
 
