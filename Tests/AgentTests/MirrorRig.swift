@@ -76,11 +76,12 @@ final class MirrorRig: Sendable {
     private let disk: WorkQueue?
     private let maintenance: Task<Void, Never>?
 
-    /// `peers`: this node's certificate, address and the seed it joins through.
+    /// `peers`: this node's certificate, address and the seed it joins through. `node`: a running one instead.
     init(
         _ host: String, directory: String, quota: UInt64 = 1 << 30, usesNodeCredentials: Bool = false,
         credential: RegistryCredential? = nil, sharing: SharingPolicy = SharingPolicy(),
-        peers: (files: IdentityFiles, domain: TrustDomain, port: UInt16, seed: UInt16)? = nil
+        peers: (files: IdentityFiles, domain: TrustDomain, port: UInt16, seed: UInt16)? = nil,
+        on node: ClusterNode? = nil, limit: @escaping @Sendable (Int) async throws -> Void = { _ in }
     ) async throws {
         (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         self.directory = directory
@@ -119,8 +120,8 @@ final class MirrorRig: Sendable {
         settings.quotaBytes = quota
         settings.usesNodeCredentials = usesNodeCredentials
         endpoint = try MirrorEndpoint(
-            settings, directory: directory, registry: configuration, cluster: cluster, sharing: sharing,
-            metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger)
+            settings, directory: directory, registry: configuration, cluster: node ?? cluster, sharing: sharing,
+            metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger, limit: limit)
         await endpoint.run()
     }
 

@@ -116,7 +116,8 @@ package final class AgentRuntime: Sendable {
             settings.mirror.enabled
             ? try MirrorEndpoint(
                 settings.mirror, directory: directory + "/mirror", registry: configuration.registry, cluster: cluster,
-                sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger) : nil
+                sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
+                limit: { [pipeline] in try await pipeline.pay($0) }) : nil
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
         indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }

@@ -96,6 +96,15 @@ final class MirrorDownloads: Sendable {
 
 // MARK: - Downloading
 
+/// Applies the node's rate limits to the registry's bytes. A peer's blob is served only once it is complete, so delaying
+/// it would leave containerd without progress. The mirror has its own metrics.
+struct MirrorLimit: DownloadMeter {
+    let pay: @Sendable (Int) async throws -> Void
+
+    func admit(_ bytes: UInt64, registry: String?) async throws { if registry != nil { try await pay(Int(bytes)) } }
+    func record(_ bytes: UInt64, registry: String?, elapsed: Duration) {}
+}
+
 private struct BlobPeers: LayerPeers {
     let ask: @Sendable (_ timeout: Duration, _ isLastResort: Bool) async throws -> NodeName?
 
@@ -132,7 +141,7 @@ extension MirrorService {
             return try await cluster.transfers.fetch(
                 part, of: reference.name, into: download.draft.file, within: timeout, isLastResort: isLastResort)
         }
-        let peer: NodeName? = try await LayerFetcher(access.client)
+        let peer: NodeName? = try await LayerFetcher(access.client, meter: parts.limit)
             .fetch(blob, of: reference, peers: peers, into: download)
         let lease: BlobCache.Lease = try await disk.run { try cache.commit(download.draft, blob.digest) }
         let source: String = peer == nil ? "registry" : "peer"

@@ -29,10 +29,11 @@ package final class MirrorEndpoint: Sendable {
     package let servedPort: ServedPort
 
     /// Opens the cache. This blocks on file I/O.
+    /// - Parameter limit: waits until the rate limits allow so many bytes from a registry.
     package init(
         _ settings: AgentSettings.Mirror, directory: String, registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
-        mirrorMetrics: MirrorMetrics, logger: Logger
+        mirrorMetrics: MirrorMetrics, logger: Logger, limit: @escaping @Sendable (Int) async throws -> Void
     ) throws {
         self.settings = settings
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
@@ -47,7 +48,8 @@ package final class MirrorEndpoint: Sendable {
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
-                sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger))
+                sharing: sharing, limit: MirrorLimit(pay: limit), metrics: metrics, mirrorMetrics: mirrorMetrics,
+                logger: logger))
         cluster?.wholes.wholeSupplier.withLock { $0 = service }
         limitRegistries(configuration)
     }

@@ -44,7 +44,10 @@ private final class SinkWriter: @unchecked Sendable {
     private var hasher: SHA256 = SHA256()
     private(set) var failure: SystemError?
 
-    func write(_ bytes: UnsafeRawBufferPointer, to sink: some BlobSink, hashing: Bool) -> SinkDecision {
+    func write(_ bytes: UnsafeRawBufferPointer, to sink: some BlobSink, hashing: Bool, _ pace: BlobPace?)
+        -> SinkDecision
+    {
+        if pace?.allows(upTo: offset + UInt64(bytes.count)) == false { return .pause }
         do throws(SystemError) { try sink.writeAll(bytes, at: offset) } catch {
             failure = error
             return .stop
@@ -71,13 +74,14 @@ extension RegistryClient {
     /// rewritable sink gets the blob once more, past mirrors and caches. When it throws, the sink's bytes are invalid.
     func read(
         _ blob: Descriptor, range: Range<UInt64>? = nil, of reference: Reference,
-        priority: TransferPriority = .onDemand, bypassingCaches: Bool = false, into sink: some BlobSink
+        priority: TransferPriority = .onDemand, bypassingCaches: Bool = false, pace: BlobPace? = nil,
+        into sink: some BlobSink
     ) async throws(RegistryError) {
         let writer: SinkWriter = SinkWriter()
         _ = try await blobRange(
             blob.digest, of: reference, range: range ?? 0..<blob.size, totalSize: blob.size, priority: priority,
-            bypassingCaches: bypassingCaches
-        ) { writer.write($0, to: sink, hashing: range == nil) }
+            control: pace?.control, bypassingCaches: bypassingCaches
+        ) { writer.write($0, to: sink, hashing: range == nil, pace) }
         if let failure = writer.failure { throw RegistryError(.localFile, "\(failure)") }
         guard range == nil, case let found = writer.digest(), found != blob.digest else { return }
         guard sink.isRewritable, !bypassingCaches else {

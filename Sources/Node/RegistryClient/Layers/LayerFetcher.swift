@@ -48,7 +48,9 @@ package struct LayerFetcher: Sendable {
         let size: UInt64 = piece.map { UInt64($0.count) } ?? layer.size
         let timeout: Duration = piece == nil ? Self.peerTimeout.layer : Self.peerTimeout.piece
         let peer: NodeName? = try await ask(peers, for: size, within: timeout, isLastResort: false)
-        try await meter?.admit(size, registry: peer == nil ? repository.registry : nil)
+        if peer != nil || piece != nil {
+            try await meter?.admit(size, registry: peer == nil ? repository.registry : nil)
+        }
         if let peer { return peer }
         let start: ContinuousClock.Instant = .now
         do {
@@ -62,7 +64,12 @@ package struct LayerFetcher: Sendable {
                         into: sink)
                 }
             } else {
-                try await registry.read(layer, of: repository, bypassingCaches: bypassingCaches, into: sink)
+                let pace: BlobPace? = meter.map { meter in
+                    BlobPace(size: size, registry.makeControl()) {
+                        try await meter.admit($0, registry: repository.registry)
+                    }
+                }
+                try await registry.read(layer, of: repository, bypassingCaches: bypassingCaches, pace: pace, into: sink)
             }
         } catch let error as RegistryError {
             // A peer cannot take back wrong bytes that the sink has passed on, nor repair a layer's file. For a piece,
