@@ -69,7 +69,7 @@ import Testing
         let forged = try await TestImage.push(raw, to: "\(host)/forged:1", compressed: true, host: host)
         try await workshop.run { (agent: AgentRuntime) async throws in
             _ = try await agent.service.mount(MountRequest(reference: honest.reference))
-            let index = try await agent.images.resolver.resolve(honest.reference).manifest.keys[0].index
+            let index = try await agent.images.resolver.resolve(honest.reference, for: nil).manifest.keys[0].index
             let links = workshop.registry.dataDirectory + "/docker/registry/v2/repositories/forged/_layers/sha256/"
             try Command.run("rm", "-r", links + index.hex)
             let error = await failure { _ = try await agent.service.mount(MountRequest(reference: forged.reference)) }

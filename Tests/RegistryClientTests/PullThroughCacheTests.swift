@@ -1,5 +1,5 @@
 import HTTPTransfer
-import Synchronization
+import LinuxSystem
 import TestSupport
 import Testing
 

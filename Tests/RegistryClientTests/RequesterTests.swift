@@ -22,9 +22,7 @@ import Testing
         try await client.model(name)
         var request = RequestCredentials(isExclusive: true)
         #expect(await client.refusal(name, as: request).contains("requires credentials"))
-        let read = try await RegistryClient.$requester.withValue(Requester(request, for: try Reference(name))) {
-            try await client.readError(name)
-        }
+        let read = try await client.acting(for: Requester(request, for: try Reference(name))).readError(name)
         #expect(read?.code == .unauthorized)
         // Running the helper would fail with another message.
         request.dockerConfig = #"{"credsStore":"chunkd-test-missing"}"#

@@ -76,9 +76,7 @@ extension RegistryClient {
     @discardableResult
     func model(_ text: String = "hf://o/m", as credentials: RequestCredentials? = nil) async throws -> FetchedManifest {
         let reference = try Reference(text)
-        return try await Self.$requester.withValue(credentials.map { Requester($0, for: reference) }) {
-            try await self.manifest(reference)
-        }
+        return try await acting(for: credentials.map { Requester($0, for: reference) }).manifest(reference)
     }
 
     /// The message with which a manifest is refused; empty if it is not.

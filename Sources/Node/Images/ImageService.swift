@@ -37,6 +37,8 @@ package struct ImageDependencies: Sendable {
         (self.content, self.disk, self.metrics, self.logger, self.cluster) = (content, disk, metrics, logger, cluster)
     }
 
+    func registry(for manifest: ImageManifest) -> RegistryClient { registry.acting(for: manifest.requester) }
+
     /// A verified file of the content store; nil when it is missing or damaged.
     func stored(_ kind: ContentStore.Kind, _ digest: Digest, limit: Int) async -> [UInt8]? {
         await disk.run { [content] in content.verified(kind, digest, limit: limit) }

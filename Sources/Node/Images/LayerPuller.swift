@@ -36,7 +36,7 @@ package struct LayerPuller: Sendable {
     private struct TooLong: Error {}
     private struct WrongStart: Error {}
 
-    let fetcher: LayerFetcher
+    private let fetcher: LayerFetcher
     let gate: GateClient
     /// Threads that decompress.
     let work: WorkQueue
@@ -64,7 +64,7 @@ package struct LayerPuller: Sendable {
     /// - Parameter manifest: nil for the node's own work.
     func source(_ origin: Reference, for manifest: ImageManifest?, peers: ClusterNode?) -> PieceSource {
         PieceSource(
-            origin: origin, fetcher: fetcher, peers: peers, priority: priority,
+            origin: origin, fetcher: fetcher.acting(for: manifest?.requester), peers: peers, priority: priority,
             isPrefetch: manifest?.isPrefetch == true, stalls: stalls, work: work)
     }
 

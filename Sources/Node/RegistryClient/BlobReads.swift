@@ -2,6 +2,7 @@ import ChunkModel
 import Concurrency
 import HTTPTransfer
 import Integrity
+import LinuxSystem
 import OCISpec
 import Synchronization
 

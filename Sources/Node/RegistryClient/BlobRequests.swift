@@ -1,5 +1,6 @@
 import Concurrency
 import HTTPTransfer
+import LinuxSystem
 import Synchronization
 
 /// The answer to one request for a blob.

@@ -1,6 +1,6 @@
 import HTTPTransfer
+import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// Performs one call with each available credential until the endpoint accepts one: those of requests and of
 /// containerd's pulls, then the node's configured ones or none, then those of the kubelet's plugins.

@@ -1,7 +1,6 @@
 import HTTPTransfer
 import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// One request to an endpoint, before authentication, redirects and retries.
 struct RegistryCall: Sendable {

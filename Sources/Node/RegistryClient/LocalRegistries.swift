@@ -1,6 +1,6 @@
 import HTTPTransfer
+import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// Lets a registry on this machine speak plain HTTP without configuration, as docker and containerd do. This holds for
 /// `localhost`, 127.0.0.0/8 and ::1 only, and never if the host has a configuration. No login is sent to such a

@@ -1,7 +1,7 @@
 import Concurrency
 import HTTPTransfer
+import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// Lets one request replace a blob's expired redirect while the parallel ones wait, since rate limits count each.
 struct RedirectRenewal {

@@ -1,8 +1,8 @@
 import ChunkModel
 import HTTPTransfer
 import Integrity
+import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// The artifacts that name a manifest as their subject (distribution spec "Listing Referrers", "Pushing Manifests with
 /// Subject"): the registry's own list or, if it keeps none, the index under the tag `sha256-HEX`.

@@ -1,15 +1,15 @@
 import Concurrency
 import HTTPTransfer
+import LinuxSystem
 import OCISpec
-import Synchronization
 
 /// Client of the OCI distribution protocol over libcurl: manifests and blobs in Manifests.swift and BlobReads.swift,
 /// pushing in Pushes.swift. The Hugging Face Hub is presented as one more registry: see the folder Hub.
 ///
-/// Safe from any thread. It keeps, in memory only: the authentication scheme of each endpoint and its tokens, the
+/// Safe from any thread. Copies share all state. It keeps, in memory only: the authentication scheme of each endpoint and its tokens, the
 /// redirects of blobs, and the health of each host. All answers of a registry are limited and checked: manifests and
 /// whole blobs are hashed. Ranges are checked for position and length but **not** hashed.
-package final class RegistryClient: Sendable {
+package struct RegistryClient: Sendable {
     /// The client's configuration, and the logins and tokens that belong to it.
     private struct Setup {
         let configuration: RegistryConfiguration
@@ -21,28 +21,30 @@ package final class RegistryClient: Sendable {
         }
     }
 
-    private let setup: Mutex<Setup>
+    private let setup: Monitor<Setup>
     var configuration: RegistryConfiguration { setup.withLock { $0.configuration } }
     var authenticator: Authenticator { setup.withLock { $0.authenticator } }
     let observer: @Sendable (RegistryEvent) -> Void
     let transfers: TransferClient
-    let redirects = Mutex(RedirectCache())
+    let redirects = Monitor(RedirectCache())
     /// The blobs whose expired redirect is being replaced.
-    let renewing = Mutex<Set<RedirectCache.Key>>([])
+    let renewing = Monitor<Set<RedirectCache.Key>>([])
     let renewed = Signal()
     let authorityBundles = AuthorityBundles()
-    let blobs: Mutex<BlobHistory> = Mutex(BlobHistory())
+    let blobs: Monitor<BlobHistory> = Monitor(BlobHistory())
     let blobsChanged: Signal = Signal()
     /// Nil when whole blobs that answer a range request are not kept.
     let spools: BlobSpools?
-    let health = Mutex<[HealthKey: HostHealth]>([:])
+    let health = Monitor<[HealthKey: HostHealth]>([:])
     /// Registries on this machine, and whether each speaks plain HTTP.
-    let localRegistries = Mutex<[String: Bool]>([:])
+    let localRegistries = Monitor<[String: Bool]>([:])
     /// Repositories whose endpoint has no referrers API, and the time when this was found.
-    let withoutReferrers = Mutex<[RedirectCache.Key: ContinuousClock.Instant]>([:])
-    let history: Mutex<CredentialHistory> = Mutex(CredentialHistory())
+    let withoutReferrers = Monitor<[RedirectCache.Key: ContinuousClock.Instant]>([:])
+    let history: Monitor<CredentialHistory> = Monitor(CredentialHistory())
     let hub: HubState = HubState()
     let started = ContinuousClock.now
+    /// Nil if it acts for the node.
+    private(set) var requester: Requester?
 
     /// Starts the client's transfer thread. The observer is called on any thread and must not block.
     /// `spoolDirectory` takes temporary copies of blobs whose registry ignores Range.
@@ -51,7 +53,7 @@ package final class RegistryClient: Sendable {
         observer: @escaping @Sendable (RegistryEvent) -> Void = { _ in }
     ) {
         spools = spoolDirectory.map { BlobSpools(directory: $0) }
-        setup = Mutex(Setup(configuration))
+        setup = Monitor(Setup(configuration))
         self.observer = observer
         transfers = TransferClient(limits: configuration.limits)
     }
@@ -63,10 +65,17 @@ package final class RegistryClient: Sendable {
     ) {
         var configuration = other.configuration
         configuration.credentials = credentials
-        setup = Mutex(Setup(configuration))
+        setup = Monitor(Setup(configuration))
         observer = other.observer
         transfers = other.transfers
         spools = spoolDirectory.map { BlobSpools(directory: $0) }
+    }
+
+    /// The same client on behalf of a caller that brought credentials, or must not use the node's.
+    package func acting(for requester: Requester?) -> RegistryClient {
+        var copy: RegistryClient = self
+        copy.requester = requester
+        return copy
     }
 
     /// Takes over another configuration, except its `limits`. Running requests keep the configuration with which they

@@ -217,7 +217,7 @@ actor Preheater {
         {
             return digest
         }
-        let manifest: ImageManifest = try await images.resolver.resolve(item.name).manifest
+        let manifest: ImageManifest = try await images.resolver.resolve(item.name, for: nil).manifest
         try Task.checkCancellation()
         // chunksnap mounts any image that the gate has, which would defeat that setting.
         if case .ordinary = manifest.content, !manifest.isModel, settings.snapshotter.enabled,

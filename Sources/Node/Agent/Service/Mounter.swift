@@ -43,15 +43,13 @@ final class Mounter: Sendable {
         try await reporting(request.reference, isVolume: false) {
             try await images.sync.waitUntilSynced()
             let requester: Requester? = await self.requester(of: request)
-            return try await RegistryClient.$requester.withValue(requester) {
-                try await open(request.reference, progress) {
-                    try await images.resolver.resolve(request.reference)
-                } prepare: { manifest in
-                    guard let pinned = request.pinnedDigest, pinned != manifest.digest else { return manifest }
-                    throw ControlError(
-                        .conflict, "\(request.reference) is \(manifest.digest), expected \(pinned)",
-                        hint: "the tag was moved; mount by digest to keep the earlier image")
-                }
+            return try await open(request.reference, progress) {
+                try await images.resolver.resolve(request.reference, for: requester)
+            } prepare: { manifest in
+                guard let pinned = request.pinnedDigest, pinned != manifest.digest else { return manifest }
+                throw ControlError(
+                    .conflict, "\(request.reference) is \(manifest.digest), expected \(pinned)",
+                    hint: "the tag was moved; mount by digest to keep the earlier image")
             }
         }
     }
@@ -61,19 +59,17 @@ final class Mounter: Sendable {
         try await reporting(request.reference, isVolume: true) {
             let requester: Requester = try Requester.pod(request)
             try await images.sync.waitUntilSynced()
-            return try await RegistryClient.$requester.withValue(requester) {
-                try await open(request.reference, progress) {
-                    try await volumeLookups.run(request) { [images] in
-                        try await images.resolver.resolve(request.reference)
+            return try await open(request.reference, progress) {
+                try await volumeLookups.run(request) { [images] in
+                    try await images.resolver.resolve(request.reference, for: requester)
+                }
+            } prepare: { manifest in
+                try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
+                    let pulled: ImageManifest = try await tracking(manifest.digest) {
+                        try await images.opener.pull(manifest, progress: $0)
                     }
-                } prepare: { manifest in
-                    try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
-                        let pulled: ImageManifest = try await tracking(manifest.digest) {
-                            try await images.opener.pull(manifest, progress: $0)
-                        }
-                        try await images.challenge.check(pulled)
-                        return pulled
-                    }
+                    try await images.challenge.check(pulled)
+                    return pulled
                 }
             }
         }

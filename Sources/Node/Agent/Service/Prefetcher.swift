@@ -27,16 +27,15 @@ struct Prefetcher {
         let current: @Sendable () -> ProgressReport = { latest.withLock { $0 } }
         let heartbeat: Heartbeat = Heartbeat(for: reference, images, progress)
         do {
-            return try await RegistryClient.$requester.withValue(Requester.administrator(request.hub, for: reference)) {
-                try await heartbeat.sending(current) {
-                    let (found, name) = try await images.resolver.resolve(reference)
-                    var resolved: ImageManifest = found
-                    resolved.isPrefetch = true
-                    latest.withLock { $0 = ProgressReport("open") }
-                    return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
-                        latest.withLock { $0 = report }
-                        heartbeat.send(report)
-                    }
+            return try await heartbeat.sending(current) {
+                let (found, name) = try await images.resolver.resolve(
+                    reference, for: .administrator(request.hub, for: reference))
+                var resolved: ImageManifest = found
+                resolved.isPrefetch = true
+                latest.withLock { $0 = ProgressReport("open") }
+                return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
+                    latest.withLock { $0 = report }
+                    heartbeat.send(report)
                 }
             }
         } catch { throw ControlError.from(error, fetching: reference) }

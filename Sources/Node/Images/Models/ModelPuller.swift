@@ -29,7 +29,7 @@ struct ModelPuller {
         if manifest.missingLayers.isEmpty {
             if manifest.isAdmitted { return manifest }
             // The node's administrator may use any model on it, even while its origin is unavailable.
-            if table.states[manifest.digest] != nil, RegistryClient.requester?.isExclusive != true {
+            if table.states[manifest.digest] != nil, manifest.requester?.isExclusive != true {
                 var keyed: ImageManifest = await withKeys(await recorder.withOrigins(manifest))
                 keyed.isAdmitted = true
                 return keyed
@@ -116,7 +116,7 @@ struct ModelPuller {
             if let access = known.last(where: { $0.secret != nil && $0.repository == origin.name }) {
                 return FilePuller.Job(file, access)
             }
-            return FilePuller.Job(file, try await FileAccess.prove(file, at: origin, parts.registry))
+            return FilePuller.Job(file, try await FileAccess.prove(file, at: origin, parts.registry(for: manifest)))
         }
     }
 

@@ -66,13 +66,14 @@ package final class IndexOffers: Sendable {
 
     private func run(_ manifest: ImageManifest) async {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
+        let source: PieceSource = puller.source(reference, for: manifest, peers: nil)
         for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             // The layers that containerd has unpacked are left to a node that pulls them.
             var progress: [Progress] = layers.filter { manifest.scope?.contains($0.archive) != false }
                 .map { Progress(layer: $0) }
             await repeatOffer(of: reference, isModel: manifest.isModel) { mayDownload in
                 try await offer(
-                    &progress, of: image, reference, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)
+                    &progress, of: image, source, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)
             }
         }
         guard var files = await IndexFileOffer(manifest, indexer: indexer, node: node) else { return }
@@ -117,18 +118,18 @@ package final class IndexOffers: Sendable {
 
     /// Sends one offer, and does what the answer asks for.
     private func offer(
-        _ progress: inout [Progress], of image: Digest, _ reference: Reference, pieces: SharedPull?, mayDownload: Bool
+        _ progress: inout [Progress], of image: Digest, _ source: PieceSource, pieces: SharedPull?, mayDownload: Bool
     ) async throws -> Outcome {
         let offered: [IndexProtocol.OfferedLayer] = progress.map { entry in
             let hasBytes: Bool = mayDownload || pieces?.has(entry.layer.descriptor.digest) == true
             return IndexProtocol.OfferedLayer(
                 entry.layer, proof: entry.proof, canUpload: hasBytes && !entry.isAbandoned)
         }
-        let states: [IndexProtocol.LayerState] = try await indexer.offer(offered, of: image, named: reference)
+        let states: [IndexProtocol.LayerState] = try await indexer.offer(offered, of: image, named: source.origin)
         // The right to upload expires, so it is used first.
         if let number = states.firstIndex(of: .upload), !progress[number].isAbandoned {
             progress[number].attempts += 1
-            try await upload(progress[number].layer.descriptor, from: pieces, orElse: reference)
+            try await upload(progress[number].layer.descriptor, from: pieces, orElse: source)
             return .advanced
         }
         var outcome: Outcome = .finished
@@ -137,7 +138,7 @@ package final class IndexOffers: Sendable {
             guard state == .prove else { continue }
             progress[number].attempts += 1
             do {
-                progress[number].proof = try await secret(of: progress[number].layer, in: reference, pieces)
+                progress[number].proof = try await secret(of: progress[number].layer, in: source, pieces)
                     .proof(for: image)
             } catch let error as AgentError where error.errno == ENOENT {
                 // The layer was removed with its image.
@@ -148,23 +149,23 @@ package final class IndexOffers: Sendable {
         return outcome
     }
 
-    private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse reference: Reference) async throws {
+    private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse source: PieceSource) async throws {
         for number in 0..<LayerPieces.count(in: layer.size) {
             let range: Range<UInt64> = LayerPieces.range(of: number, in: layer.size)
             let stored: [UInt8]? = try await pieces?.storedPiece(number, of: layer.digest)
             let bytes: [UInt8] =
-                if let stored { stored } else { try await puller.fetcher.piece(range, of: layer, in: reference) }
+                if let stored { stored } else { try await source.fetcher.piece(range, of: layer, in: source.origin) }
             try await indexer.upload(bytes, of: layer.digest, at: range.lowerBound)
         }
     }
 
     private func secret(
-        of layer: OrdinaryImage.Layer, in reference: Reference, _ pieces: SharedPull?
+        of layer: OrdinaryImage.Layer, in source: PieceSource, _ pieces: SharedPull?
     ) async throws -> LayerSecret {
         // A layer that came with another image may be private, and this manifest may only name its digest. So the
         // repository has to show that it has the layer.
         if pieces?.has(layer.descriptor.digest) != true {
-            _ = try await puller.fetcher.piece(0..<1, of: layer.descriptor, in: reference)
+            _ = try await source.fetcher.piece(0..<1, of: layer.descriptor, in: source.origin)
         }
         let headers: File = try await puller.gate.layerHeaders(layer.archive)
         let chunks: File? = try await puller.gate.layerIndex(layer.archive)

@@ -78,10 +78,12 @@ package struct IndexSources: Sendable {
         for repository in first + origins {
             let reference: Reference = repository.reference
             var search: IndexSearch = IndexSearch(
-                parts.registry, for: published, in: repository, trust: lookups.trust,
+                parts.registry(for: manifest), for: published, in: repository, trust: lookups.trust,
                 listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
             var isDone: Bool = false
-            while !isDone, let index = await search.next() { isDone = await use(source(index, in: reference)) }
+            while !isDone, let index = await search.next() {
+                isDone = await use(source(index, in: reference, parts.registry(for: manifest)))
+            }
             if isPull, published == manifest.digest, let listing = search.listing {
                 note(listing, of: manifest, in: reference)
             }
@@ -121,10 +123,10 @@ package struct IndexSources: Sendable {
         if !error.isRefusal { failures.isUnusable = true } else if counts { failures.isRefused = true }
     }
 
-    private func source(_ index: LazyIndex, in repository: Reference) -> IndexSource {
+    private func source(_ index: LazyIndex, in repository: Reference, _ registry: RegistryClient) -> IndexSource {
         IndexSource(name: "\(index.artifact.map { repository.byDigest($0.digest) } ?? repository)", index: index) {
             wanted in
-            let reader: IndexPartReader = IndexPartReader(index, wanted: wanted, in: repository, parts.registry)
+            let reader: IndexPartReader = IndexPartReader(index, wanted: wanted, in: repository, registry)
             return { _, kind, part in
                 let bytes: [UInt8] = try await reader.read(part, limit: kind.limit)
                 parts.metrics.imageParts["registry"].increment(by: part.size)

@@ -52,7 +52,7 @@ struct OCIImageKind: ImageKind {
     func offerToPeers() {
         guard manifest.isModel else { return }
         Task { await puller.offerToIndexer(manifest) }
-        Task { await parts.registry.offerSmallFiles(of: manifest.reference, manifest: manifest.bytes) }
+        Task { await parts.registry(for: manifest).offerSmallFiles(of: manifest.reference, manifest: manifest.bytes) }
     }
 
     /// Read-ahead stops at the end of a file.

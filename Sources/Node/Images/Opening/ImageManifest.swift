@@ -44,6 +44,8 @@ package struct ImageManifest: Sendable {
 
     /// The repository from which it was requested. Unlike `reference`, it stays when other origins are added.
     let requested: Reference
+    /// On whose behalf it was requested; nil for the node. Every request to its repositories must act for this caller.
+    var requester: Requester?
     /// The key of each file of a model, by layer ID. Empty for a public model, and before `ModelPuller` has set it.
     var fileKeys: [Digest: ManifestKey] = [:]
     /// Whether `requested` has shown access to all files of the model.

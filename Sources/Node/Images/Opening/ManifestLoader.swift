@@ -27,6 +27,10 @@ struct ManifestLoader: Sendable {
     let parts: ImageDependencies
     /// Nil without peers.
     let exchange: MetadataExchange?
+    /// The manifests that it loads keep this.
+    var requester: Requester?
+
+    private var registry: RegistryClient { parts.registry.acting(for: requester) }
 
     /// The manifest with this digest, from disk or from the first repository that gives it.
     func manifest(_ digest: Digest, _ origins: [ImageOrigin]) async throws -> ImageManifest {
@@ -48,8 +52,8 @@ struct ManifestLoader: Sendable {
     }
 
     private func download(_ reference: Reference) async throws -> RawManifest {
-        let named: FetchedManifest = try await parts.registry.manifest(reference)
-        let found = try await parts.registry.imageManifest(in: named, of: reference, platform: .current)
+        let named: FetchedManifest = try await registry.manifest(reference)
+        let found = try await registry.imageManifest(in: named, of: reference, platform: .current)
         return RawManifest(
             digest: found.descriptor.digest, bytes: found.bytes,
             origins: [ImageOrigin(reference: reference, provenAt: WallClock.seconds)], named: named.descriptor.digest)
@@ -58,9 +62,9 @@ struct ManifestLoader: Sendable {
     /// Checks a manifest and stores it. For an OCI image, this fetches its config, and asks the gate which layers it has.
     func load(_ document: RawManifest) async throws -> ImageManifest {
         let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
-        let manifest: ImageManifest
+        var manifest: ImageManifest
         if let part = document.ordinary?.config {
-            for origin in origins { await parts.registry.restoreRecords(from: bytes, of: origin.reference) }
+            for origin in origins { await registry.restoreRecords(from: bytes, of: origin.reference) }
             let config: [UInt8] =
                 ImageManifest.needsConfig(bytes)
                 ? try await self.config(part, of: digest, manifest: bytes, origins) : []
@@ -68,6 +72,7 @@ struct ManifestLoader: Sendable {
         } else {
             manifest = try ImageManifest(digest: digest, bytes: bytes, origins: origins)
         }
+        manifest.requester = requester
         guard let named = document.named else { return manifest }
         try await parts.disk.run { [content = parts.content] () throws(SystemError) in
             try content.write(.manifest, digest, bytes)
@@ -100,7 +105,7 @@ struct ManifestLoader: Sendable {
         if let bytes = await exchange?.config(part, of: image) { return bytes }
         do {
             return try await origins.asking {
-                try await parts.registry.blob(part, of: $0, limit: OCILimits.maxConfigSize)
+                try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize)
             }
         } catch {
             guard let bytes = await exchange?.config(part, of: image, isLastResort: true) else { throw error }

@@ -34,7 +34,7 @@ struct NativeImageKind: ImageKind {
             $0
         } from: {
             let file = try File.memory(name: "bootstrap")
-            try await LayerFetcher(parts.registry).fetch(image.bootstrap, of: $0, into: file)
+            try await LayerFetcher(parts.registry(for: manifest)).fetch(image.bootstrap, of: $0, into: file)
             return file
         }
         // The file is sealed after the last write, since a sealed file cannot be written.
@@ -79,7 +79,7 @@ struct NativeImageKind: ImageKind {
     private func index(of blob: ChunkdImage.Blob, isNew: Bool) async throws -> [UInt8] {
         let isKnown: Bool = isNew ? await access.isKnown(blob.pair) : true
         let bytes: [UInt8] = try await small(.index, blob.index.digest, size: blob.index.size, mayBeStored: isKnown) {
-            try await parts.registry.blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
+            try await parts.registry(for: manifest).blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
         }
         if !isKnown { access.note(blob.pair) }
         return bytes
@@ -144,7 +144,7 @@ struct NativeImageKind: ImageKind {
         // same way.
         for bypassingCaches in [false, true] {
             let collected = Monitor<[UInt8]>([])
-            _ = try await parts.registry.blobRange(
+            _ = try await parts.registry(for: manifest).blobRange(
                 blob.descriptor.digest, of: reference, range: total - size..<total, totalSize: total,
                 bypassingCaches: bypassingCaches,
                 sink: { piece in

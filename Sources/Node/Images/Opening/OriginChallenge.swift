@@ -35,7 +35,7 @@ package final class OriginChallenge: Sendable {
         (self.kinds, self.layers, self.work) = (kinds, layers, work)
     }
 
-    /// Throws unless the requested repository of a pulled image serves its data to the current requester.
+    /// Throws unless the requested repository of a pulled image serves its data to its requester.
     package func check(_ manifest: ImageManifest) async throws {
         let origin: Reference = manifest.requested
         let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: true)
@@ -43,7 +43,7 @@ package final class OriginChallenge: Sendable {
         _ = try await blobs.filter { !$0.isFile }.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
             let claim: Claim = Claim(repository: origin.name, blob: blob.key)
             if proven.withLock({ $0.contains(claim) }) { return }
-            try await check(blob, at: origin)
+            try await check(blob, at: origin, kinds.parts.registry(for: manifest))
             proven.withLock { proven in
                 if proven.count >= Self.maxProven { proven = [] }
                 proven.insert(claim)
@@ -51,13 +51,13 @@ package final class OriginChallenge: Sendable {
         }
     }
 
-    private func check(_ blob: BlobParts, at origin: Reference) async throws {
+    private func check(_ blob: BlobParts, at origin: Reference, _ registry: RegistryClient) async throws {
         let layout: BlobLayout = blob.description.layout
         guard layout.index.count > 0 else { return }
         // The choice is fixed, so that retries cannot find a chunk that the tenant happens to know.
         let chunk: Int = layout.index.count / 2
         for isRetry in [false, true] {
-            if try await serves(chunk, of: blob, origin, isRetry: isRetry) { return }
+            if try await serves(chunk, of: blob, origin, registry, isRetry: isRetry) { return }
         }
         throw RegistryError(
             .digestMismatch,
@@ -65,11 +65,13 @@ package final class OriginChallenge: Sendable {
     }
 
     /// A retry bypasses caches and gzip checkpoints, since either may be at fault.
-    private func serves(_ chunk: Int, of blob: BlobParts, _ origin: Reference, isRetry: Bool) async throws -> Bool {
+    private func serves(
+        _ chunk: Int, of blob: BlobParts, _ origin: Reference, _ registry: RegistryClient, isRetry: Bool
+    ) async throws -> Bool {
         let (layout, stored): (BlobLayout, Descriptor) = (blob.description.layout, blob.description.stored)
         let planned: Range<UInt64> = layout.storedRange(of: chunk..<chunk + 1)
         func read(_ range: Range<UInt64>) async throws -> [UInt8] {
-            try await kinds.parts.registry.blob(stored, range: range, of: origin, bypassingCaches: isRetry)
+            try await registry.blob(stored, range: range, of: origin, bypassingCaches: isRetry)
         }
         guard case .archive(let compression) = blob.description.form else {
             let bytes: [UInt8] = try await read(planned)

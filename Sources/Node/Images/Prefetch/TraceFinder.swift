@@ -38,11 +38,11 @@ struct TraceFinder: Sendable {
             // The listing is not retried, since the image works without a trace.
             let listed: [Descriptor] =
                 if let known { try known.listing.get().artifacts } else {
-                    try await parts.registry.referrers(
+                    try await parts.registry(for: manifest).referrers(
                         of: image, artifactType: AccessTrace.mediaType, in: repository, attempts: 1, priority: .prefetch
                     )
                 }
-            let trace: AccessTrace? = try await parts.registry.trace(
+            let trace: AccessTrace? = try await parts.registry(for: manifest).trace(
                 among: listed, of: image, blobs: blobs, in: repository, priority: .prefetch)?.trace
             return (trace, TraceDocument.lifetime - (known?.age ?? .zero))
         } catch {

@@ -23,8 +23,11 @@ package struct ImageResolver {
     /// The image that a reference stands for. The registry is asked for a tag. If it cannot be reached, the tag's last
     /// known image is taken, if the node has one. A digest alone, or the beginning of one, stands for an image on this
     /// node.
-    package func resolve(_ text: String) async throws -> (manifest: ImageManifest, name: String?) {
-        if RegistryClient.requester?.isExclusive == true { return try await resolveAtOrigin(try Reference(text)) }
+    package func resolve(_ text: String, for requester: Requester?) async throws -> (
+        manifest: ImageManifest, name: String?
+    ) {
+        let loader = ManifestLoader(parts: parts, exchange: self.loader.exchange, requester: requester)
+        if requester?.isExclusive == true { return try await resolveAtOrigin(try Reference(text), loader) }
         if DigestPrefix(text) != nil { return (try await stored(text).scoped(to: nil), nil) }
         let reference = try Reference(text)
         let name = Self.canonical(reference)
@@ -36,7 +39,7 @@ package struct ImageResolver {
         let named: Digest? = reference.isHub ? nil : await imageDigest(in: reference)
         if let digest = known ?? named, reference.digest != nil {
             // A request's credentials are kept for later reads only once the origin has accepted them.
-            guard RegistryClient.requester != nil else { return (try await loader.manifest(digest, [origin]), name) }
+            guard requester != nil else { return (try await loader.manifest(digest, [origin]), name) }
             if let info = table.states[digest]?.info {
                 if !info.isPartial, info.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) {
                     return (try await loader.manifest(digest, [origin]), name)
@@ -46,7 +49,7 @@ package struct ImageResolver {
         }
         guard let known else { return (try await loader.fetchManifest(reference), name) }
         do {
-            return (try await fetchPromptly(reference), name)
+            return (try await fetchPromptly(reference, loader), name)
         } catch  where Self.isOutage(error) {
             parts.logger.warning(
                 "registry is not responding: using the last known image for the reference",
@@ -72,7 +75,9 @@ package struct ImageResolver {
         }?.digest
     }
 
-    private nonisolated func fetchPromptly(_ reference: Reference) async throws -> ImageManifest {
+    private nonisolated func fetchPromptly(_ reference: Reference, _ loader: ManifestLoader) async throws
+        -> ImageManifest
+    {
         guard reference.isHub else {
             return try await withTimeout(Self.resolvePatience) { try await loader.fetchManifest(reference) }
         }
@@ -82,13 +87,15 @@ package struct ImageResolver {
     }
 
     /// Resolves a tenant's reference. Nothing on the node may stand in for the origin's answer to its credentials.
-    private func resolveAtOrigin(_ reference: Reference) async throws -> (manifest: ImageManifest, name: String?) {
+    private func resolveAtOrigin(_ reference: Reference, _ loader: ManifestLoader) async throws -> (
+        manifest: ImageManifest, name: String?
+    ) {
         let manifest: ImageManifest = try await loader.fetchManifest(reference)
         // A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.
         let inline: Set<Digest> = Set(manifest.files.filter { $0.data != nil }.map(\.digest))
         let layers: [Descriptor] = manifest.document.layers.filter { $0.size > 0 && !inline.contains($0.digest) }
         if !reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
-            try await parts.registry.proveAccess(to: largest, of: manifest.requested)
+            try await parts.registry(for: manifest).proveAccess(to: largest, of: manifest.requested)
         }
         return (manifest, Self.canonical(reference))
     }

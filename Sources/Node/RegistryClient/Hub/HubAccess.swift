@@ -100,7 +100,7 @@ extension RegistryClient {
         return try await configuration.hub.token?.token()
     }
 
-    /// The current requester's own access, which is what a manifest or a proof needs.
+    /// The requester's own access, which is what a manifest or a proof needs.
     func hubAccess(to reference: Reference) async throws(RegistryError) -> HubAccess {
         let given: RequestCredentials = requester(for: reference.name)?.credentials ?? RequestCredentials()
         guard !given.isExclusive || given.hubEndpoint == nil else {

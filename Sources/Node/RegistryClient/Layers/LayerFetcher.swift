@@ -38,6 +38,10 @@ package struct LayerFetcher: Sendable {
         (self.registry, self.meter, self.pieceTimeout) = (registry, meter, pieceTimeout)
     }
 
+    package func acting(for requester: Requester?) -> LayerFetcher {
+        LayerFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
+    }
+
     /// Downloads a whole layer and verifies it, or only `piece`, which cannot be verified.
     /// - Returns: the peer that delivered the bytes; nil if the registry did, and they are in `sink`.
     @discardableResult

@@ -35,11 +35,8 @@ package final class Requester: Sendable {
 }
 
 extension RegistryClient {
-    /// The caller of the current task's request, if it brought credentials or must not use the node's.
-    @TaskLocal package static var requester: Requester?
-
     func requester(for repository: String) -> Requester? {
-        Self.requester.flatMap { $0.reference.name == repository && configuration.actsForNode ? $0 : nil }
+        requester.flatMap { $0.reference.name == repository && configuration.actsForNode ? $0 : nil }
     }
 
     /// The client for an exclusive request to a registry, which shares no token, redirect or copy with this one. Nil
