@@ -173,7 +173,9 @@ final class PullRig: Sendable {
 
     /// Pulls the layers of an image that is shared by `key`, and expects them to be right.
     /// - Parameter archive: the digest of the only layer's archive, if that is compressed with gzip.
-    func pull(_ image: OrdinaryImage, key: ManifestKey? = nil, archive: Digest? = nil) async throws {
+    func pull(_ image: OrdinaryImage, key: ManifestKey? = nil, archive: Digest? = nil, from origin: PieceSource? = nil)
+        async throws
+    {
         let layers = zip(image.digests, image.blobs).dropFirst().map { digest, bytes in
             OCISpec.OrdinaryImage.Layer(
                 descriptor: Descriptor(
@@ -185,7 +187,7 @@ final class PullRig: Sendable {
             from: source(image.pulled), key: key)
         defer { shared?.end() }
         try await puller.pull(
-            layers, of: [source(image.repository)], with: shared, progress: { _ in })
+            layers, of: [origin ?? source(image.repository)], with: shared, progress: { _ in })
         #expect(gate.layers.isSuperset(of: layers.map(\.archive)))
     }
 

@@ -1,0 +1,197 @@
+import ChunkModel
+import ChunkResolution
+import Concurrency
+import HTTPTransfer
+import Integrity
+import LinuxSystem
+import OCISpec
+import Synchronization
+import Telemetry
+import TestSupport
+import Testing
+
+@testable import AgentTelemetry
+@testable import Cluster
+@testable import Images
+@testable import RegistryClient
+
+@Suite("Each fault in each kind of transfer", .serialized, .timeLimit(.minutes(3))) struct TransferFaultTests {
+    enum Kind: CaseIterable { case layer, modelFile, mirrorBlob }
+    enum Fault: CaseIterable { case damagedPeer, rateLimit, backoff, waitingReader, wrongCredentials }
+
+    /// Two pieces.
+    private static let size: Int = 5_000_000
+
+    /// Makes its callers wait until it is opened. It stands for a rate limit, or for a reader.
+    private final class Barrier: DownloadMeter {
+        let isOpen = Atomic(true)
+        let isReached = Atomic(false)
+        let admitted = Atomic<UInt64>(0)
+
+        func isClosed() -> Bool {
+            isReached.store(true, ordering: .sequentiallyConsistent)
+            return !isOpen.load(ordering: .sequentiallyConsistent)
+        }
+
+        func admit(_ bytes: UInt64, registry: String?) async {
+            _ = await Wait.eventually(.seconds(60)) { !self.isClosed() }
+            if registry != nil { admitted.add(bytes, ordering: .sequentiallyConsistent) }
+        }
+
+        func record(_ bytes: UInt64, registry: String?, elapsed: Duration) {}
+    }
+
+    /// Serves the test's own bytes in place of the node's.
+    private struct Holder: PieceSupplier, WholeSupplier, FileSupplier {
+        let file: SharedFile
+        let bytes: File
+        let phase = FilePhase.verified
+        let residency: [UInt8] = []
+
+        func piece(_ number: Int, mayFetch: Bool, wait: Duration) -> WholeAnswer {
+            .here(bytes, from: file.range(of: number).lowerBound) { _ in }
+        }
+        func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) -> WholeAnswer {
+            .here(bytes, from: file.range(of: number).lowerBound) { _ in }
+        }
+        func whole(_ blob: Descriptor, of image: WireID, mayFetch: Bool, wait: Duration) -> WholeAnswer {
+            .here(bytes) { _ in }
+        }
+        func withdraw(_ number: Int, of image: WireID) {}
+        func verify(_ blob: Descriptor) {}
+    }
+
+    /// A node that downloads the only layer of an image in one way.
+    private struct Node: Sendable {
+        let kind: Kind
+        let rig: PullRig
+        let mirror: MirrorRig
+        let limit: Barrier
+        let reader = Barrier()
+
+        init(_ kind: Kind, _ rig: PullRig, host: String) async throws {
+            let limit = Barrier()
+            (self.kind, self.rig, self.limit) = (kind, rig, limit)
+            mirror = try await MirrorRig(host, directory: rig.directory + "/mirror", on: rig.cluster) {
+                await limit.admit(UInt64($0), registry: host)
+            }
+        }
+
+        /// Bytes that were requested from the registry.
+        var registryBytes: UInt64 { limit.admitted.load(ordering: .sequentiallyConsistent) }
+
+        /// Whether the right bytes arrived.
+        /// - Parameters:
+        ///   - password: a tenant's, for whom the node's own must not be tried.
+        ///   - begun: runs once the node has the manifest.
+        func download(
+            _ image: OrdinaryImage, password: String? = nil, begun: @Sendable () -> Void = {}
+        ) async throws -> Bool {
+            if kind == .mirrorBlob {
+                let login: String? = password.map { $0 == "p" ? MirrorRig.good : MirrorRig.bad }
+                _ = try await mirror.manifest(image, authorization: login)
+                begun()
+                return try await mirror.blob(1, of: image, authorization: login).body == image.blobs[1]
+            }
+            begun()
+            let tenant: Requester? = password.map {
+                Requester(RequestCredentials(username: "u", password: $0, isExclusive: true), for: image.repository)
+            }
+            let source = PieceSource(
+                origin: image.repository, fetcher: LayerFetcher(rig.registry, meter: limit).acting(for: tenant),
+                peers: rig.cluster, priority: PullPriority(maxDelay: .seconds(3600)) { reader.isClosed() },
+                isPrefetch: true, stalls: rig.puller.stalls, work: rig.puller.work)
+            let job = FilePuller.Job(Self.file(image), FileAccess(secret: nil, repository: image.repository.name))
+            do {
+                if kind == .layer {
+                    try await rig.pull(image, from: source)
+                } else {
+                    try await rig.files.pull([job], from: source)
+                }
+            } catch let error as RegistryError where error.code == .unauthorized { return false }
+            return rig.gate.layers.contains(kind == .layer ? image.digests[1] : job.layer)
+        }
+
+        /// Makes `asker` take this node for a holder of the layer, and serves `bytes` for it.
+        func hold(_ image: OrdinaryImage, as bytes: [UInt8], for asker: Node) async throws {
+            let holder = Holder(
+                file: SharedFile(Self.file(image).content, key: nil), bytes: try File.sealed(name: "copy", bytes))
+            switch kind {
+            case .layer: try await rig.pull(image)
+            case .modelFile: await rig.cluster.files.join([holder])
+            case .mirrorBlob: try await mirror.pull(image)
+            }
+            rig.cluster.wholes.pieceSupplier.withLock { $0 = holder }
+            rig.cluster.wholes.wholeSupplier.withLock { $0 = holder }
+            try #require(await PullTests.isKnown(rig, to: asker.rig))
+        }
+
+        private static func file(_ image: OrdinaryImage) -> FileList.File {
+            FileList.File(path: "f", size: UInt64(size), digest: image.digests[1])
+        }
+    }
+
+    @Test(arguments: Kind.allCases, Fault.allCases)
+    func aTransferKeepsToThePolicy(_ kind: Kind, _ fault: Fault) async throws {
+        let credential: RegistryCredential? = fault == .wrongCredentials ? .password(username: "u", password: "p") : nil
+        let registry = try RegistryFixture.start(auth: credential == nil ? .none : .password)
+        let image = try await OrdinaryImage.push(to: registry, "app", layers: [Self.size], credential: credential)
+        try await PullTests().with(2, registry, credential: credential) { rigs in
+            let peer = try await Node(kind, rigs[0], host: registry.host)
+            let node = try await Node(kind, rigs[1], host: registry.host)
+            do {
+                switch fault {
+                case .damagedPeer: try await damage(peer, node, image)
+                case .rateLimit: try await delay(node, image, at: node.limit)
+                case .backoff: try await backOff(peer, node, image, registry)
+                case .waitingReader where kind == .mirrorBlob:
+                    // A pod waits for everything that the mirror downloads, so it has no one to yield to.
+                    node.reader.isOpen.store(false, ordering: .sequentiallyConsistent)
+                    #expect(try await node.download(image))
+                case .waitingReader: try await delay(node, image, at: node.reader)
+                case .wrongCredentials:
+                    #expect(try await !node.download(image, password: "x"))
+                    #expect(try await node.download(image, password: "p"))
+                }
+            } catch { Issue.record(error) }
+            for each in [peer, node] { try await each.mirror.stop() }
+        }
+    }
+
+    /// The right bytes arrive, and the peer is skipped and told.
+    private func damage(_ peer: Node, _ node: Node, _ image: OrdinaryImage) async throws {
+        var damaged: [UInt8] = image.blobs[1]
+        damaged[Self.size - 1] ^= 1
+        try await peer.hold(image, as: damaged, for: node)
+        #expect(try await node.download(image))
+        let (cluster, name) = (node.rig.cluster, peer.rig.cluster.own)
+        let skipped: Set<NodeName> = cluster.transfers.skipped.withLock {
+            $0.peers(of: image.repository.name, isLastResort: true, now: cluster.view.now)
+        }
+        #expect(skipped == [name] || !cluster.view.snapshot.selector.isUsable(name, now: cluster.view.now))
+        #expect(await Wait.eventually(.seconds(30)) { peer.rig.cluster.view.clusterMetrics.complaints.value == 1 })
+    }
+
+    /// Nothing arrives until the barrier opens, and every byte counts toward the limit.
+    private func delay(_ node: Node, _ image: OrdinaryImage, at barrier: Barrier) async throws {
+        barrier.isOpen.store(false, ordering: .sequentiallyConsistent)
+        async let isRight: Bool = node.download(image)
+        #expect(await Wait.eventually(.seconds(30)) { barrier.isReached.load(ordering: .sequentiallyConsistent) })
+        #expect(node.rig.gate.taken.withLock { $0 } == 0 && node.mirror.bytes(from: "registry") == 0)
+        barrier.isOpen.store(true, ordering: .sequentiallyConsistent)
+        #expect(try await isRight)
+        #expect(node.registryBytes == Self.size)
+    }
+
+    /// The only holder is in backoff, and is asked because the registry is down.
+    private func backOff(_ peer: Node, _ node: Node, _ image: OrdinaryImage, _ registry: RegistryFixture) async throws {
+        try await peer.hold(image, as: image.blobs[1], for: node)
+        let (cluster, name) = (node.rig.cluster, peer.rig.cluster.own)
+        cluster.transfers.skipped.withLock {
+            $0.note(.stalled, of: name, in: image.repository.name, now: cluster.view.now)
+        }
+        #expect(try await node.download(image) { registry.stop() })
+        // The mirror pays for bytes as they arrive, and the others before they request them.
+        if node.kind != .mirrorBlob { #expect(node.registryBytes == Self.size, "the registry is asked first") }
+    }
+}
