@@ -200,7 +200,7 @@ import Testing
             _ = images.set(shared(number, keys: [key] + (number == 7 ? [top] : [])), for: digest("image \(number)"))
         }
         let seventh = try #require(shared(7, keys: [key, top]))
-        let request = try #require(seventh.request(digest("part 7"), asker: above, holder: state.own, wait: .zero))
+        let request = try #require(seventh.part(digest("part 7"), size: 1)).request(asker: above, holder: state.own)
         #expect(images.candidates(for: request) == [digest("image 7")])
         let dropped: [WireID] = images.set(shared(7, keys: [key]), for: digest("image 7"))
         #expect(dropped == [seventh.blobs[1]])

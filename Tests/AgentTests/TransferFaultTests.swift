@@ -23,7 +23,7 @@ import Testing
     private static let size: Int = 5_000_000
 
     /// Makes its callers wait until it is opened. It stands for a rate limit, or for a reader.
-    private final class Barrier: DownloadMeter {
+    private final class Barrier: Sendable {
         let isOpen = Atomic(true)
         let isReached = Atomic(false)
         let admitted = Atomic<UInt64>(0)
@@ -38,7 +38,7 @@ import Testing
             if registry != nil { admitted.add(bytes, ordering: .sequentiallyConsistent) }
         }
 
-        func record(_ bytes: UInt64, registry: String?, elapsed: Duration) {}
+        var meter: DownloadMeter { DownloadMeter(admit: admit, record: { _, _, _ in }) }
     }
 
     /// Serves the test's own bytes in place of the node's.
@@ -98,7 +98,7 @@ import Testing
                 Requester(RequestCredentials(username: "u", password: $0, isExclusive: true), for: image.repository)
             }
             let source = PieceSource(
-                origin: image.repository, fetcher: LayerFetcher(rig.registry, meter: limit).acting(for: tenant),
+                origin: image.repository, fetcher: LayerFetcher(rig.registry, meter: limit.meter).acting(for: tenant),
                 peers: rig.cluster, priority: PullPriority(maxDelay: .seconds(3600)) { reader.isClosed() },
                 isPrefetch: true, stalls: rig.puller.stalls, work: rig.puller.work)
             let job = FilePuller.Job(Self.file(image), FileAccess(secret: nil, repository: image.repository.name))

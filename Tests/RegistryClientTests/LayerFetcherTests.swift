@@ -9,7 +9,7 @@ import Testing
 
 @Suite(.timeLimit(.minutes(2))) struct LayerFetcherTests {
     /// Logs what the fetcher asks of peers and of its meter. The peer delivers in one round, or never.
-    private final class Log: LayerPeers, DownloadMeter {
+    private final class Log: Sendable {
         let entries = Mutex<[String]>([])
         let round: String?
 
@@ -20,8 +20,11 @@ import Testing
             entries.withLock { $0.append(asked) }
             return asked == round ? NodeName("peer") : nil
         }
-        func admit(_ bytes: UInt64, registry: String?) { note("admit", bytes, registry) }
-        func record(_ bytes: UInt64, registry: String?, elapsed: Duration) { note("record", bytes, registry) }
+        var meter: DownloadMeter {
+            DownloadMeter(
+                admit: { self.note("admit", $0, $1) },
+                record: { bytes, registry, _ in self.note("record", bytes, registry) })
+        }
         private func note(_ verb: String, _ bytes: UInt64, _ registry: String?) {
             entries.withLock { $0.append("\(verb) \(bytes) \(registry == nil ? "peer" : "registry")") }
         }
@@ -49,16 +52,16 @@ import Testing
 
     @Test func aLayerFromAPeerCostsTheRegistryNothing() async throws {
         let log = Log(peerDelivers: "first")
-        let peer = try await LayerFetcher(client, meter: log)
-            .fetch(image.descriptor, of: repository, peers: log, into: Stream())
+        let peer = try await LayerFetcher(client, meter: log.meter)
+            .fetch(image.descriptor, of: repository, peers: log.fetch, into: Stream())
         #expect(peer != nil && events.results(.range).isEmpty)
         #expect(log.entries.withLock { $0 } == ["first", "record 1000 peer", "admit 1000 peer"])
     }
 
     @Test func theRegistryDeliversAPieceThatNoPeerHas() async throws {
         let (log, buffer) = (Log(), BlobBuffer(capacity: 0))
-        let peer = try await LayerFetcher(client, meter: log)
-            .fetch(image.descriptor, piece: 100..<300, of: repository, peers: log, into: buffer)
+        let peer = try await LayerFetcher(client, meter: log.meter)
+            .fetch(image.descriptor, piece: 100..<300, of: repository, peers: log.fetch, into: buffer)
         #expect(peer == nil && buffer.bytes == Array(image.blob[100..<300]))
         #expect(log.entries.withLock { $0 } == ["first", "admit 200 registry", "record 200 registry"])
     }
@@ -67,9 +70,10 @@ import Testing
         let absent = try SampleImage(size: 1000, seed: 2).descriptor
         let fetcher = LayerFetcher(client)
         #expect(
-            try await fetcher.fetch(absent, of: repository, peers: Log(peerDelivers: "last"), into: Stream()) != nil)
+            try await fetcher.fetch(absent, of: repository, peers: Log(peerDelivers: "last").fetch, into: Stream())
+                != nil)
         let error = await #expect(throws: RegistryError.self) {
-            try await fetcher.fetch(absent, of: repository, peers: Log(), into: Stream())
+            try await fetcher.fetch(absent, of: repository, peers: Log().fetch, into: Stream())
         }
         #expect(error?.code == .notFound)
     }
@@ -78,9 +82,10 @@ import Testing
         let (fetcher, full) = (LayerFetcher(client), try File(path: "/dev/full", flags: O_WRONLY))
         let peers = Log(peerDelivers: "last")
         #expect(
-            try await fetcher.fetch(image.descriptor, piece: 0..<9, of: repository, peers: peers, into: full) != nil)
+            try await fetcher.fetch(image.descriptor, piece: 0..<9, of: repository, peers: peers.fetch, into: full)
+                != nil)
         let error = await #expect(throws: RegistryError.self) {
-            try await fetcher.fetch(image.descriptor, of: repository, peers: peers, into: full)
+            try await fetcher.fetch(image.descriptor, of: repository, peers: peers.fetch, into: full)
         }
         #expect(error?.code == .localFile)
     }
@@ -93,7 +98,7 @@ import Testing
         let sink: any BlobSink = isRewritable ? BlobBuffer(capacity: 0) : Stream()
         let error = await #expect(throws: RegistryError.self) {
             try await LayerFetcher(client)
-                .fetch(image.descriptor, of: repository, peers: Log(peerDelivers: "last"), into: sink)
+                .fetch(image.descriptor, of: repository, peers: Log(peerDelivers: "last").fetch, into: sink)
         }
         #expect(error?.code == .digestMismatch && events.results(.range).count == (isRewritable ? 2 : 1))
     }

@@ -63,7 +63,7 @@ package struct PeerSearch: Sendable {
     /// For so long, a search for a piece asks a holder again that was busy or has failed, before it gives up.
     private static let holderPatience: Duration = .seconds(3)
     private static let pause: Duration = .milliseconds(200)
-    private static let forever: Duration = .seconds(1 << 30)
+    package static let forever: Duration = .seconds(1 << 30)
 
     private let kind: Kind
     private let round: Round

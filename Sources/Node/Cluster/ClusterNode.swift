@@ -140,11 +140,13 @@ package final class ClusterNode: Sendable {
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
-        transfers = PartTransfers(view, client: PeerClient(store: store, observer: observer, onReceived: onReceived))
+        transfers = PartTransfers(
+            view, client: PeerClient(store: store, observer: observer, onReceived: onReceived), urgentClient: client)
         wholes = WholeSharing(view, trackers: trackers)
         files = FileSharing(view, trackers: trackers, blobs: blobs)
         images = ImageSharing(
-            view, client: client, trackers: trackers, blobs: blobs, files: files, metadata: metadata, waiting: waiting)
+            view, transfers: transfers, trackers: trackers, blobs: blobs, files: files, metadata: metadata,
+            waiting: waiting)
         responder = PeerResponder(
             view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, wholes: wholes, files: files,
             parts: parts)

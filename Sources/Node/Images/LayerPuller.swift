@@ -52,7 +52,10 @@ package struct LayerPuller: Sendable {
         registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics,
         pipeline: FetchPipeline? = nil, logger: Logger? = nil
     ) {
-        fetcher = LayerFetcher(registry, metrics: metrics, pipeline: pipeline)
+        let meter = DownloadMeter(
+            admit: { try await pipeline?.pay(Int($0), isRegistry: $1 != nil) },
+            record: { metrics.noteRange($1.map { "registry/\($0)" } ?? "peer", chunks: 0, bytes: $0, elapsed: $2) })
+        fetcher = LayerFetcher(registry, meter: meter)
         priority = PullPriority { await pipeline?.hasWaitingReaders() ?? false }
         stalls = StalledDownloads(logger: logger)
         self.gate = gate
@@ -114,7 +117,7 @@ package struct LayerPuller: Sendable {
     ) async throws {
         var first: (any Error)?
         for (number, var source) in origins.enumerated() where !Task.isCancelled {
-            if number == origins.count - 1 { source.patience = Self.patience }
+            source.patience = number == origins.count - 1 ? Self.patience : .zero
             let download = PieceDownload(
                 table: shared?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor), store: shared,
                 source: source)

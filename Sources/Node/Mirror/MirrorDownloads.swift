@@ -96,23 +96,6 @@ final class MirrorDownloads: Sendable {
 
 // MARK: - Downloading
 
-/// Applies the node's rate limits to the registry's bytes. A peer's blob is served only once it is complete, so delaying
-/// it would leave containerd without progress. The mirror has its own metrics.
-struct MirrorLimit: DownloadMeter {
-    let pay: @Sendable (Int) async throws -> Void
-
-    func admit(_ bytes: UInt64, registry: String?) async throws { if registry != nil { try await pay(Int(bytes)) } }
-    func record(_ bytes: UInt64, registry: String?, elapsed: Duration) {}
-}
-
-private struct BlobPeers: LayerPeers {
-    let ask: @Sendable (_ timeout: Duration, _ isLastResort: Bool) async throws -> NodeName?
-
-    func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
-        try await ask(timeout, isLastResort)
-    }
-}
-
 extension MirrorService {
     /// Joins the download of a blob, or starts one with this access.
     func download(
@@ -134,7 +117,7 @@ extension MirrorService {
         }
         try await addDraft()
         let number: Int? = image?.blobs.firstIndex { $0.digest == blob.digest }
-        let peers = BlobPeers { [cluster = parts.cluster, id = image?.id] timeout, isLastResort in
+        let peers: LayerPeers = { [cluster = parts.cluster, id = image?.id] timeout, isLastResort in
             guard let cluster, let id, let number, let part = cluster.wholes.part(number, of: id) else { return nil }
             // Clients may be reading the registry's bytes in the first file.
             if isLastResort { try await addDraft() }

@@ -44,11 +44,13 @@ package final class MirrorEndpoint: Sendable {
             cluster?.wholes.note(whole: digest, isHere: false)
         }
         let accesses: MirrorAccesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
+        // A peer's blob is served only once it is complete, so delaying it would leave containerd without progress.
+        let meter = DownloadMeter(admit: { if $1 != nil { try await limit(Int($0)) } }, record: { _, _, _ in })
         service = MirrorService(
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
-                sharing: sharing, limit: MirrorLimit(pay: limit), metrics: metrics, mirrorMetrics: mirrorMetrics,
+                sharing: sharing, limit: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
                 logger: logger))
         cluster?.wholes.wholeSupplier.withLock { $0 = service }
         limitRegistries(configuration)

@@ -23,7 +23,7 @@ final class MirrorService: MirrorResponder {
         let disk: WorkQueue
         let cluster: ClusterNode?
         let sharing: SharingPolicy
-        let limit: MirrorLimit
+        let limit: DownloadMeter
         let metrics: AgentMetrics
         let mirrorMetrics: MirrorMetrics
         let logger: Logger

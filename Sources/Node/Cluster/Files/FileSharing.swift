@@ -1,7 +1,5 @@
 import Catalogue
 import ChunkModel
-import ChunkResolution
-import Concurrency
 import Gossip
 import LinuxSystem
 import PeerNetwork

@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Integrity
 import PeerNetwork
 
@@ -35,8 +36,9 @@ package struct SharedFile: Sendable {
 
     package func part(_ piece: Int) -> PeerPart {
         PeerPart(
-            id: id, number: piece, count: pieceCount, key: key, digest: WireID.piece(UInt32(piece), of: layer),
-            size: UInt64(range(of: piece).count), isPiece: true, tree: tree(of: piece), timeLimit: Self.pieceTime)
+            kind: .piece, id: id, number: piece, count: pieceCount, key: key,
+            digest: WireID.piece(UInt32(piece), of: layer),
+            size: UInt64(range(of: piece).count), tree: tree(of: piece), timeLimit: Self.pieceTime)
     }
 
     /// The piece that a request names; nil if the name is not valid between these two nodes.

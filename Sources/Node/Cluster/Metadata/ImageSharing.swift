@@ -17,7 +17,7 @@ package final class ImageSharing: Sendable {
     /// Images that are shared, or are about to be.
     private let images: Mutex<SharedImages> = Mutex(SharedImages())
     private let view: ClusterView
-    private let client: PeerClient
+    private let transfers: PartTransfers
     private let trackers: Trackers
     private let blobs: SharedBlobs
     private let files: FileSharing
@@ -25,10 +25,10 @@ package final class ImageSharing: Sendable {
     private let waiting: WaitingRoom
 
     init(
-        _ view: ClusterView, client: PeerClient, trackers: Trackers, blobs: SharedBlobs, files: FileSharing,
+        _ view: ClusterView, transfers: PartTransfers, trackers: Trackers, blobs: SharedBlobs, files: FileSharing,
         metadata: MetadataSharing, waiting: WaitingRoom
     ) {
-        (self.view, self.client, self.trackers) = (view, client, trackers)
+        (self.view, self.transfers, self.trackers) = (view, transfers, trackers)
         (self.blobs, self.files, self.metadata, self.waiting) = (blobs, files, metadata, waiting)
     }
 
@@ -96,31 +96,14 @@ package final class ImageSharing: Sendable {
 
     /// Fetches a part of an image from a peer and verifies it. Returns a memory file that is not sealed. Nil when no
     /// peer gave the part, or the image is not shared.
-    package func fetchPart(_ digest: Digest, size: UInt64, of image: Digest, _ round: PeerSearch.Round) async -> File? {
-        guard size > 0, let shared = images.withLock({ $0.all[image] }) else { return nil }
-        var search: PeerSearch = PeerSearch(.part, round, in: shared.first)
-        while let (asked, peer) = await view.next(in: &search),
-            let request = shared.request(digest, asker: view.own, holder: peer.name, wait: asked.wait)
-        {
-            do {
-                let file: File = try File.memory(name: "part")
-                let download: PartDownload = .init(view: view, client: client, digest: digest, size: size, file: file)
-                if try await download.attempt(request, to: peer, within: asked.timeout) == nil {
-                    view.metrics.imageParts["peer"].increment(by: size)
-                    return file
-                }
-            } catch let error as PeerError {
-                view.metrics.noteFetchError("peer", error.reason)
-            } catch is CancellationError {
-                return nil
-            } catch {
-                view.logger.warning(
-                    "cannot fetch image metadata from a peer",
-                    metadata: ["peer": "\(peer.name)", "part": "\(digest)", "error": "\(error)"])
-            }
-            search.note(.answered, of: asked, now: view.now)
-        }
-        return nil
+    package func fetchPart(_ digest: Digest, size: UInt64, of image: Digest, isLastResort: Bool) async -> File? {
+        guard size > 0, let shared = images.withLock({ $0.all[image] }), let part = shared.part(digest, size: size),
+            let file = try? File.memory(name: "part"),
+            (try? await transfers.fetch(
+                part, of: shared.repository, into: file, within: PeerSearch.forever, isLastResort: isLastResort)) != nil
+        else { return nil }
+        view.metrics.imageParts["peer"].increment(by: size)
+        return file
     }
 
     // MARK: - For peers

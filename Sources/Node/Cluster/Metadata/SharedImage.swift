@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Integrity
 import LinuxSystem
 import PeerNetwork
@@ -11,6 +12,7 @@ struct SharedImage {
     /// The key for the names; nil for a public image.
     let key: ManifestKey?
     let identity: ImageIdentity
+    let repository: String
     let keys: [BlobKey]
     /// Its blobs' ids, in order. Never empty: an image without blobs has nothing to share.
     let blobs: [WireID]
@@ -30,19 +32,18 @@ struct SharedImage {
         identity = ImageIdentity(id: .wholeImage(image, key: key), publicRepository: key == nil ? repository : nil)
         blobKeys = keys.map { fileKeys[$0.blob] ?? key }
         blobs = zip(keys, blobKeys).map { WireID.blob($0.blob, index: $0.index, key: $1) }
-        (self.keys, self.digests) = (keys, digests)
-        self.key = key
+        (self.repository, self.keys, self.digests, self.key) = (repository, keys, digests, key)
         if blobs.isEmpty { return nil }
     }
 
     /// The first blob. Nodes that have the parts are found by their interest in it.
     var first: WireID { blobs[0] }
 
-    /// The request for a part from `asker` to `holder`; nil when the image has no such part.
-    func request(_ part: Digest, asker: NodeName, holder: NodeName, wait: Duration) -> PartRequest? {
-        guard let number = digests.firstIndex(of: part) else { return nil }
-        return PartRequest(
-            part: WireID.name(of: part, key: key, asker: asker, holder: holder), at: number, blob: first, wait: wait)
+    /// Nil when the image has no such part.
+    func part(_ digest: Digest, size: UInt64) -> PeerPart? {
+        digests.firstIndex(of: digest).map {
+            PeerPart(kind: .part, id: first, number: $0, count: 1, key: key, digest: digest, size: size)
+        }
     }
 }
 

@@ -1,15 +1,25 @@
 import AgentTelemetry
 import ChunkModel
 import ChunkResolution
+import Concurrency
 import HTTPTransfer
 import Integrity
 import LinuxSystem
 import Logging
 import PeerNetwork
+import RegistryClient
 import Synchronization
 
-/// A blob of the mirror, or a piece of a layer or of a model's file, as peers know it. A value.
+/// Runs a request to a peer. Throws when it takes longer than `time`.
+func withPeerTimeout<Value: Sendable>(
+    _ time: Duration, _ peer: NodeName, _ body: @escaping @Sendable () async throws -> Value
+) async throws -> Value {
+    try await withTimeout(time, throwing: PeerError(.timeout, "\(peer): the response did not arrive in time"), body)
+}
+
+/// A native image's metadata, a blob of the mirror, or a piece of a layer or file, as peers know it. A value.
 package struct PeerPart: Sendable {
+    let kind: PeerSearch.Kind
     /// It is object `number` of the `count` that the content index tracks under `id`.
     let id: WireID
     let number: Int
@@ -18,14 +28,15 @@ package struct PeerPart: Sendable {
     /// That of a piece says which piece it is, and nothing of its bytes.
     let digest: Digest
     let size: UInt64
-    let isPiece: Bool
     /// The fetch tree, if it has none of its own.
     var tree: UInt64?
     /// Replaces the caller's time limit, and lets one request use all of it.
     var timeLimit: Duration?
 
     func request(asker: NodeName, holder: NodeName) -> PartRequest {
-        PartRequest(part: .name(of: digest, key: key, asker: asker, holder: holder), at: number, blob: id, rank: .ahead)
+        PartRequest(
+            part: .name(of: digest, key: key, asker: asker, holder: holder), at: number, blob: id,
+            rank: kind.isRelayed ? .ahead : .demand)
     }
 }
 
@@ -37,41 +48,38 @@ package final class PartTransfers: Sendable {
     let skipped: Mutex<SkippedPeers> = Mutex(SkippedPeers())
     /// A client of its own: whole blobs are written to a disk, and no chunk may wait behind them.
     let client: PeerClient
+    /// The one for chunks. A mount waits for its metadata, which goes to memory.
+    private let urgentClient: PeerClient
     private let view: ClusterView
 
-    init(_ view: ClusterView, client: PeerClient) { (self.view, self.client) = (view, client) }
+    init(_ view: ClusterView, client: PeerClient, urgentClient: PeerClient) {
+        (self.view, self.client, self.urgentClient) = (view, client, urgentClient)
+    }
 
-    /// Fetches a part to the start of a file. A blob is verified, a piece is not.
+    /// Fetches a part to the start of a file, and verifies it unless it is a piece.
     /// - Returns: the peer that sent it; nil if none did, and the file's contents are of no use.
     package func fetch(
         _ part: PeerPart, of repository: String, into file: File, within timeout: Duration, isLastResort: Bool
     ) async throws(SystemError) -> NodeName? {
         let time: Duration = part.timeLimit ?? timeout
         let deadline: Duration = view.now + time
-        var download = PartDownload(
-            view: view, client: client, digest: part.isPiece ? nil : part.digest, size: part.size, file: file,
-            onCorrupt: { [self] in complain(about: [part], to: $0) })
         var search = PeerSearch(
-            part.isPiece ? .piece : .blob, isLastResort ? .last : .first, number: part.number, of: part.count,
+            part.kind, isLastResort ? .last : .first, number: part.kind.isRelayed ? part.number : 0, of: part.count,
             in: part.id, bytes: Int(min(part.size, LayerPieces.size)), within: time, segment: part.tree)
         func avoided() -> Set<NodeName> {
             skipped.withLock { $0.peers(of: repository, isLastResort: isLastResort, now: view.now) }
         }
         func note(_ fault: SkippedPeers.Fault, of peer: NodeName) {
-            // A blob can have any size, so the time that it takes says nothing about the peer.
-            guard part.isPiece || fault == .failed else { return }
+            // Only a piece has a bounded size, so the time of anything else says nothing about the peer.
+            guard part.kind == .piece || fault == .failed else { return }
             skipped.withLock { $0.note(fault, of: peer, in: repository, now: view.now) }
         }
         var last: NodeName?
         while let (asked, peer) = await view.next(in: &search, avoiding: avoided()) {
-            var request: PartRequest = part.request(asker: view.own, holder: peer.name)
-            (request.fetch, request.wait, last) = (asked.fetch, asked.wait, peer.name)
-            // A parent asks its children before it responds. If both kinds of request shared their connections, two
-            // nodes could each wait for a request that is queued behind their own.
-            download.priority = asked.fetch ? .prefetch : .onDemand
+            last = peer.name
             do {
                 let limit: Duration = part.timeLimit == nil ? asked.timeout : max(asked.timeout, deadline - view.now)
-                guard let outcome = try await download.attempt(request, to: peer, within: limit) else {
+                guard let outcome = try await attempt(part, asked, peer, into: file, within: limit) else {
                     skipped.withLock { $0.noteSuccess(of: peer.name, in: repository) }
                     return peer.name
                 }
@@ -88,6 +96,40 @@ package final class PartTransfers: Sendable {
         }
         if let last, view.now >= deadline { note(.stalled, of: last) }
         return nil
+    }
+
+    /// Sends one request. Returns nil when the part is in the file, and otherwise the outcome for the search.
+    private func attempt(
+        _ part: PeerPart, _ asked: PeerSearch.Request, _ peer: PeerEndpoint, into file: File, within time: Duration
+    ) async throws -> PeerSearch.Outcome? {
+        let writer = SinkWriter(isHashing: part.kind != .piece)
+        let result: ChunkFetchResult = try await withPeerTimeout(time, peer.name) { [self] in
+            var request: PartRequest = part.request(asker: view.own, holder: peer.name)
+            (request.fetch, request.wait) = (asked.fetch, asked.wait)
+            // A parent asks its children before it responds. If both kinds of request shared their connections, two
+            // nodes could each wait for a request that is queued behind their own.
+            return try await (part.kind.isRelayed ? client : urgentClient).fetch(
+                request, from: peer, size: part.size, priority: asked.fetch ? .prefetch : .onDemand
+            ) { writer.write($0, to: file) }
+        }
+        switch result {
+        case .delivered: break
+        case .absent, .refused: return .answered
+        case .busy(let retryAfter, _): return .busy(retryAfter: retryAfter)
+        }
+        if let failure = writer.failure { throw failure }
+        let found: Digest = writer.digest() ?? part.digest
+        if writer.count == part.size, found == part.digest { return nil }
+        view.quarantine(peer.name, because: "sent corrupt image metadata")
+        view.logger.warning(
+            "a peer sent corrupt image metadata",
+            metadata: [
+                "peer": "\(peer.name)", "found": "\(found)", "expected": "\(part.digest)",
+                "bytes": "\(writer.count) of \(part.size)",
+            ])
+        // A node verifies metadata itself before each response.
+        if part.kind.isRelayed { complain(about: [part], to: peer.name) }
+        return .answered
     }
 
     /// Skips a peer whose pieces differed from the verified blob, and tells it so.

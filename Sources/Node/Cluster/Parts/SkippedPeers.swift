@@ -6,7 +6,7 @@ import ChunkModel
 struct SkippedPeers {
     enum Fault {
         case failed
-        /// It counts as two failures, and lengthens the backoff.
+        /// It lengthens the backoff.
         case timedOut
         /// The peer used up a piece's whole time, which is too costly to try again at once.
         case stalled
@@ -38,7 +38,7 @@ struct SkippedPeers {
         change(peer, repository, now) { record in
             // Requests that were in flight together are one incident.
             guard now >= record.backoffEnd else { return }
-            record.failures += fault == .timedOut ? 2 : 1
+            record.failures += 1
             guard fault == .stalled || record.failures >= Self.maxFailures else { return }
             let pause: Duration = max(record.nextPause, fault == .failed ? .zero : .seconds(120))
             (record.failures, record.backoffEnd, record.nextPause) = (0, now + pause, pause * 2)

@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Gossip
 import Integrity
 import LinuxSystem
@@ -50,9 +51,9 @@ package struct WholeImage: Sendable {
 
     package func part(_ number: Int) -> PeerPart {
         PeerPart(
-            id: id, number: number, count: blobs.count, key: key, digest: blobs[number].digest,
-            size: blobs[number].size,
-            isPiece: isInPieces)
+            kind: isInPieces ? .piece : .blob, id: id, number: number, count: blobs.count, key: key,
+            digest: blobs[number].digest,
+            size: blobs[number].size)
     }
 
     /// Notes that a blob has come or gone.

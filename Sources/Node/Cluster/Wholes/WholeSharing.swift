@@ -1,5 +1,4 @@
 import ChunkModel
-import ChunkResolution
 import Gossip
 import Logging
 import OCISpec

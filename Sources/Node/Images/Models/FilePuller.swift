@@ -33,8 +33,6 @@ final class FilePuller: Sendable {
     private static let window: (least: Int, first: Int, most: Int) = (2, 6, 32)
     /// A piece that takes longer shows that the link is the limit. More pieces would only delay readers.
     private static let slowPiece: Duration = .seconds(3)
-    /// How long a piece waits for its origin to recover. A file that fails starts over, and may be very large.
-    private static let patience: Duration = .seconds(1800)
     private static let progressInterval: Duration = .milliseconds(200)
 
     let ledger: FileLedger
@@ -135,9 +133,7 @@ final class FilePuller: Sendable {
     }
 
     func pieces(of file: SharedFile, from source: PieceSource) -> FilePieces {
-        var source: PieceSource = source
-        source.patience = Self.patience
-        return FilePieces(file, from: source, scratchDirectory: directory, relays: relays)
+        FilePieces(file, from: source, scratchDirectory: directory, relays: relays)
     }
 
     private func pull(_ job: Job, _ download: FilePieces) async throws {

@@ -129,7 +129,8 @@ package final class IndexOffers: Sendable {
         // The right to upload expires, so it is used first.
         if let number = states.firstIndex(of: .upload), !progress[number].isAbandoned {
             progress[number].attempts += 1
-            try await upload(progress[number].layer.descriptor, from: pieces, orElse: source)
+            let layer: Descriptor = progress[number].layer.descriptor
+            try await upload(layer, from: pieces?.has(layer.digest) == true ? pieces : nil, orElse: source)
             return .advanced
         }
         var outcome: Outcome = .finished
@@ -150,12 +151,12 @@ package final class IndexOffers: Sendable {
     }
 
     private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse source: PieceSource) async throws {
-        for number in 0..<LayerPieces.count(in: layer.size) {
-            let range: Range<UInt64> = LayerPieces.range(of: number, in: layer.size)
-            let stored: [UInt8]? = try await pieces?.storedPiece(number, of: layer.digest)
-            let bytes: [UInt8] =
-                if let stored { stored } else { try await source.fetcher.piece(range, of: layer, in: source.origin) }
-            try await indexer.upload(bytes, of: layer.digest, at: range.lowerBound)
+        let table: PieceTable = pieces?.tables[layer.digest] ?? PieceTable(layer)
+        let download = PieceDownload(table: table, store: pieces, source: source)
+        defer { table.freeBuffers() }
+        for number in 0..<table.count {
+            try await indexer.upload(
+                try await download.bytes(of: number), of: layer.digest, at: table.range(of: number).lowerBound)
         }
     }
 

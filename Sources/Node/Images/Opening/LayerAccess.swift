@@ -72,7 +72,8 @@ final class LayerAccess {
             .image,
             "layer \(layer.descriptor.digest) of \(source.origin.name) does not have the diff ID \(layer.archive) "
                 + "that the image's config lists")
-        let download = PieceDownload(table: PieceTable(layer.descriptor), store: nil, source: source)
+        var download = PieceDownload(table: PieceTable(layer.descriptor), store: nil, source: source)
+        download.source.patience = .zero
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
             of: layer.archive, guaranteed: Self.piecesAtOnce, extra: SharedAllowance(0), download.bytes)
         defer { pieces.close() }

@@ -105,18 +105,16 @@ struct NativeImageKind: ImageKind {
     private func download<Part>(
         _ digest: Digest, size: UInt64, read: (File) throws -> Part, from repository: (Reference) async throws -> Part
     ) async throws -> Part {
-        if let file = await parts.cluster?.images.fetchPart(digest, size: size, of: manifest.digest, .first) {
-            return try read(file)
+        func askPeers(isLastResort: Bool) async -> File? {
+            await parts.cluster?.images.fetchPart(digest, size: size, of: manifest.digest, isLastResort: isLastResort)
         }
+        if let file = await askPeers(isLastResort: false) { return try read(file) }
         do {
             let part: Part = try await manifest.origins.asking(repository)
             parts.metrics.imageParts["registry"].increment(by: size)
             return part
         } catch {
-            guard let file = await parts.cluster?.images.fetchPart(digest, size: size, of: manifest.digest, .last)
-            else {
-                throw error
-            }
+            guard let file = await askPeers(isLastResort: true) else { throw error }
             return try read(file)
         }
     }
@@ -143,15 +141,8 @@ struct NativeImageKind: ImageKind {
         // After wrong bytes, the table is requested once more, past mirrors and caches. Whole blobs are treated the
         // same way.
         for bypassingCaches in [false, true] {
-            let collected = Monitor<[UInt8]>([])
-            _ = try await parts.registry(for: manifest).blobRange(
-                blob.descriptor.digest, of: reference, range: total - size..<total, totalSize: total,
-                bypassingCaches: bypassingCaches,
-                sink: { piece in
-                    collected.withLock { $0 += piece }
-                    return .continue
-                })
-            let bytes = collected.withLock { $0 }
+            let bytes: [UInt8] = try await parts.registry(for: manifest)
+                .blob(blob.descriptor, range: total - size..<total, of: reference, bypassingCaches: bypassingCaches)
             let digest = SHA256.hash(bytes)
             if digest == blob.seekTable { return bytes }
             found = digest.hex

@@ -19,8 +19,8 @@ struct PieceSource: Sendable {
     let stalls: StalledDownloads
     /// Threads that read, write and hash pieces.
     let work: WorkQueue
-    /// Limit of the pauses between the attempts for one piece, all together.
-    var patience: Duration = .zero
+    /// Limit of the pauses between the attempts for one piece. A blob that fails starts over, and may be very large.
+    var patience: Duration = .seconds(1800)
 }
 
 /// Holds the pieces of downloads on disk, for peers. `SharedPull` does that for layers, and `FilePieces` for models.
@@ -49,7 +49,7 @@ struct PieceDownload: Sendable {
     let table: PieceTable
     /// Nil if no piece is kept.
     let store: (any PieceStore)?
-    let source: PieceSource
+    var source: PieceSource
 
     private var digest: Digest { table.blob.digest }
 
@@ -130,7 +130,7 @@ struct PieceDownload: Sendable {
         }
     }
 
-    func read(_ number: Int, at place: PieceTable.Place) async throws -> [UInt8] {
+    private func read(_ number: Int, at place: PieceTable.Place) async throws -> [UInt8] {
         try await source.work.run { try place.file.bytes(at: place.offset ?? 0, count: table.range(of: number).count) }
     }
 
@@ -206,7 +206,7 @@ struct PieceDownload: Sendable {
         let sender: NodeName? = try await source.fetcher.fetch(
             table.blob, piece: table.range(of: number), of: source.origin,
             bypassingCaches: attempt.route == .pastCaches,
-            peers: Peers(download: self, attempt: attempt, buffer: buffer), into: buffer)
+            peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
         let memory = PieceTable.Place(file: buffer, offset: nil)
         let hash: Digest? = attempt.isDisputed ? try await self.hash(number, at: memory) : nil
         let kept: PieceTable.Place? = await store?.keep(
@@ -217,24 +217,20 @@ struct PieceDownload: Sendable {
         }
     }
 
-    private struct Peers: LayerPeers {
-        let download: PieceDownload
-        let attempt: PieceTable.Attempt
-        let buffer: File
-
-        func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName? {
-            download.table.note(attempt.number, isAtOrigin: false)
-            if attempt.route == .peers, let store = download.store, !store.isLost, isLastResort || store.waitsForPeers,
-                let part = store.part(attempt.number, of: download.digest)
-            {
-                let start: ContinuousClock.Instant = .now
-                let peer: NodeName? = try await download.source.peers?.transfers.fetch(
-                    part, of: download.source.origin.name, into: buffer, within: timeout, isLastResort: isLastResort)
-                if let peer { return peer }
-                if .now - start >= timeout { store.noteLatePiece() }
-            }
-            download.table.note(attempt.number, isAtOrigin: !isLastResort)
-            return nil
+    private func askPeers(
+        _ attempt: PieceTable.Attempt, _ buffer: File, _ timeout: Duration, isLastResort: Bool
+    ) async throws -> NodeName? {
+        table.note(attempt.number, isAtOrigin: false)
+        if attempt.route == .peers, let store, !store.isLost, isLastResort || store.waitsForPeers,
+            let part = store.part(attempt.number, of: digest)
+        {
+            let start: ContinuousClock.Instant = .now
+            let peer: NodeName? = try await source.peers?.transfers.fetch(
+                part, of: source.origin.name, into: buffer, within: timeout, isLastResort: isLastResort)
+            if let peer { return peer }
+            if .now - start >= timeout { store.noteLatePiece() }
         }
+        table.note(attempt.number, isAtOrigin: !isLastResort)
+        return nil
     }
 }

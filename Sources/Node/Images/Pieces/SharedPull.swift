@@ -48,6 +48,9 @@ final class SharedPull: PieceStore {
         }
     }
 
+    /// Whether the file has a layer that the gate has verified.
+    func has(_ layer: Digest) -> Bool { tables[layer]?.isConfirmed == true && !isLost }
+
     // MARK: - Use
 
     func begin(_ layers: some Sequence<Digest>) {
@@ -97,18 +100,6 @@ final class SharedPull: PieceStore {
             try? await source.work.run { [file] in try file.truncate(to: 0) }
             return nil
         }
-    }
-
-    // MARK: - For the indexer
-
-    /// Whether the file has a layer that the gate has verified.
-    func has(_ layer: Digest) -> Bool { tables[layer]?.isConfirmed == true && !isLost }
-
-    /// A piece of a verified layer; nil if it is not here.
-    func storedPiece(_ number: Int, of layer: Digest) async throws -> [UInt8]? {
-        guard has(layer), let table = tables[layer], let place = table.held[number] else { return nil }
-        let bytes: [UInt8] = try await PieceDownload(table: table, store: self, source: source).read(number, at: place)
-        return isLost ? nil : bytes
     }
 
     // MARK: - For peers

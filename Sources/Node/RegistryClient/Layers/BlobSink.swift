@@ -37,27 +37,26 @@ package final class BlobBuffer: BlobSink {
 
 /// Passes one download to a sink, and hashes it on request.
 ///
-/// Unchecked: the transfer thread writes it while `blobRange` runs, and the task reads it after `blobRange` has
+/// Unchecked: the transfer thread writes it while the request runs, and the task reads it after the request has
 /// returned. The end of each exchange orders the two.
-private final class SinkWriter: @unchecked Sendable {
-    private var offset: UInt64 = 0
-    private var hasher: SHA256 = SHA256()
-    private(set) var failure: SystemError?
+package final class SinkWriter: @unchecked Sendable {
+    package private(set) var count: UInt64 = 0
+    package private(set) var failure: SystemError?
+    private var hasher: SHA256?
 
-    func write(_ bytes: UnsafeRawBufferPointer, to sink: some BlobSink, hashing: Bool, _ pace: BlobPace?)
-        -> SinkDecision
-    {
-        if pace?.allows(upTo: offset + UInt64(bytes.count)) == false { return .pause }
-        do throws(SystemError) { try sink.writeAll(bytes, at: offset) } catch {
+    package init(isHashing: Bool) { hasher = isHashing ? SHA256() : nil }
+
+    package func write(_ bytes: UnsafeRawBufferPointer, to sink: some BlobSink) -> SinkDecision {
+        do throws(SystemError) { try sink.writeAll(bytes, at: count) } catch {
             failure = error
             return .stop
         }
-        if hashing { hasher.update(bytes) }
-        offset += UInt64(bytes.count)
+        hasher?.update(bytes)
+        count += UInt64(bytes.count)
         return .continue
     }
 
-    func digest() -> Digest { hasher.finalize() }
+    package func digest() -> Digest? { hasher?.finalize() }
 }
 
 extension RegistryClient {
@@ -77,13 +76,13 @@ extension RegistryClient {
         priority: TransferPriority = .onDemand, bypassingCaches: Bool = false, pace: BlobPace? = nil,
         into sink: some BlobSink
     ) async throws(RegistryError) {
-        let writer: SinkWriter = SinkWriter()
+        let writer = SinkWriter(isHashing: range == nil)
         _ = try await blobRange(
             blob.digest, of: reference, range: range ?? 0..<blob.size, totalSize: blob.size, priority: priority,
             control: pace?.control, bypassingCaches: bypassingCaches
-        ) { writer.write($0, to: sink, hashing: range == nil, pace) }
+        ) { pace?.allows(upTo: writer.count + UInt64($0.count)) == false ? .pause : writer.write($0, to: sink) }
         if let failure = writer.failure { throw RegistryError(.localFile, "\(failure)") }
-        guard range == nil, case let found = writer.digest(), found != blob.digest else { return }
+        guard let found = writer.digest(), found != blob.digest else { return }
         guard sink.isRewritable, !bypassingCaches else {
             throw RegistryError(
                 .digestMismatch, "blob of \(reference.name) hashes to \(found), expected \(blob.digest)")

@@ -3,19 +3,20 @@ import Concurrency
 import HTTPTransfer
 import OCISpec
 
-/// The peers that may have one layer, or one piece of it.
-package protocol LayerPeers: Sendable {
-    /// Has a peer write the bytes to their destination. A whole layer is verified before this returns.
-    /// - Parameter isLastResort: the registry has failed, so any node that uses the image is worth asking.
-    /// - Returns: the peer that delivered; nil if none did in time.
-    func fetch(within timeout: Duration, isLastResort: Bool) async throws -> NodeName?
-}
+/// Has a peer write one layer, verified, or one piece to its destination. Returns that peer; nil if none did in time.
+/// `isLastResort`: the registry has failed, so any node that uses the image is worth asking.
+package typealias LayerPeers = @Sendable (_ timeout: Duration, _ isLastResort: Bool) async throws -> NodeName?
 
 /// Limits and counts downloads. `registry` is nil for bytes from a peer.
-package protocol DownloadMeter: Sendable {
-    /// Waits until the rate limits allow these bytes.
-    func admit(_ bytes: UInt64, registry: String?) async throws
-    func record(_ bytes: UInt64, registry: String?, elapsed: Duration)
+package struct DownloadMeter: Sendable {
+    package typealias Admit = @Sendable (_ bytes: UInt64, _ registry: String?) async throws -> Void
+    package typealias Record = @Sendable (_ bytes: UInt64, _ registry: String?, _ elapsed: Duration) -> Void
+
+    let admit: Admit
+    let record: Record
+
+    /// - Parameter admit: waits until the rate limits allow these bytes.
+    package init(admit: @escaping Admit, record: @escaping Record) { (self.admit, self.record) = (admit, record) }
 }
 
 /// Downloads a layer, or a piece of one: from peers, then from the registry, then from any peer that may have it.
@@ -29,12 +30,11 @@ package struct LayerFetcher: Sendable {
     private static let lastResortTimeout: Duration = .seconds(15)
 
     private let registry: RegistryClient
-    private let meter: (any DownloadMeter)?
+    private let meter: DownloadMeter?
     private let pieceTimeout: Duration
 
     /// - Parameter pieceTimeout: time for one piece from the registry. The default allows 16 at once over 2 Mbit/s.
-    package init(_ registry: RegistryClient, meter: (any DownloadMeter)? = nil, pieceTimeout: Duration = .seconds(300))
-    {
+    package init(_ registry: RegistryClient, meter: DownloadMeter? = nil, pieceTimeout: Duration = .seconds(300)) {
         (self.registry, self.meter, self.pieceTimeout) = (registry, meter, pieceTimeout)
     }
 
@@ -47,13 +47,13 @@ package struct LayerFetcher: Sendable {
     @discardableResult
     package func fetch(
         _ layer: Descriptor, piece: Range<UInt64>? = nil, of repository: Reference, bypassingCaches: Bool = false,
-        peers: (any LayerPeers)? = nil, into sink: some BlobSink
+        peers: LayerPeers? = nil, into sink: some BlobSink
     ) async throws -> NodeName? {
         let size: UInt64 = piece.map { UInt64($0.count) } ?? layer.size
         let timeout: Duration = piece == nil ? Self.peerTimeout.layer : Self.peerTimeout.piece
         let peer: NodeName? = try await ask(peers, for: size, within: timeout, isLastResort: false)
         if peer != nil || piece != nil {
-            try await meter?.admit(size, registry: peer == nil ? repository.registry : nil)
+            try await meter?.admit(size, peer == nil ? repository.registry : nil)
         }
         if let peer { return peer }
         let start: ContinuousClock.Instant = .now
@@ -70,7 +70,7 @@ package struct LayerFetcher: Sendable {
             } else {
                 let pace: BlobPace? = meter.map { meter in
                     BlobPace(size: size, registry.makeControl()) {
-                        try await meter.admit($0, registry: repository.registry)
+                        try await meter.admit($0, repository.registry)
                     }
                 }
                 try await registry.read(layer, of: repository, bypassingCaches: bypassingCaches, pace: pace, into: sink)
@@ -83,7 +83,7 @@ package struct LayerFetcher: Sendable {
             else { throw error }
             return peer
         }
-        meter?.record(size, registry: repository.registry, elapsed: .now - start)
+        meter?.record(size, repository.registry, .now - start)
         return nil
     }
 
@@ -97,11 +97,11 @@ package struct LayerFetcher: Sendable {
     }
 
     private func ask(
-        _ peers: (any LayerPeers)?, for size: UInt64, within timeout: Duration, isLastResort: Bool
+        _ peers: LayerPeers?, for size: UInt64, within timeout: Duration, isLastResort: Bool
     ) async throws -> NodeName? {
         let start: ContinuousClock.Instant = .now
-        guard let peer = try await peers?.fetch(within: timeout, isLastResort: isLastResort) else { return nil }
-        meter?.record(size, registry: nil, elapsed: .now - start)
+        guard let peer = try await peers?(timeout, isLastResort) else { return nil }
+        meter?.record(size, nil, .now - start)
         return peer
     }
 }
