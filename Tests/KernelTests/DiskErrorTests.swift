@@ -101,6 +101,8 @@ struct DiskErrorTests {
         let half = GateImage.chunkSize / 2
         let readers = try Readers(1, path: info.path + "/big", offset: UInt64(half), length: 2 * half)
         for chunk in UInt32(0)..<2 { #expect(try client.miss() == .init(blob: blob, chunk: chunk)) }
+        // The fault is for the chunk, and not for the chunk index, which nothing has synced yet.
+        try Command.run("sync", "--file-system", disk.path)
         try disk.fail([.write])
         #expect(try fill(client, sick, blob, 0..<1) == [.resident])
         #expect(try Wait.until(.seconds(20)) { try counter(client, .syncErrors) > 0 })
