@@ -126,7 +126,7 @@ package struct IndexSources: Sendable {
     private func source(_ index: LazyIndex, in repository: Reference, _ registry: RegistryClient) -> IndexSource {
         IndexSource(name: "\(index.artifact.map { repository.byDigest($0.digest) } ?? repository)", index: index) {
             wanted in
-            let reader: IndexPartReader = IndexPartReader(index, wanted: wanted, in: repository, registry)
+            let reader = IndexPartReader(index, wanted: wanted, in: repository, registry)
             return { _, kind, part in
                 let bytes: [UInt8] = try await reader.read(part, limit: kind.limit)
                 parts.metrics.imageParts["registry"].increment(by: part.size)

@@ -29,7 +29,7 @@ final class SharedPull: PieceStore {
     private let file: File
     private let wholes: WholeSharing
     /// Pieces that are being fetched only for peers: 48 MiB of memory.
-    private let relays: SharedAllowance = SharedAllowance(12)
+    private let relays = SharedAllowance(12)
     private let state: Mutex<State> = Mutex(State())
 
     init(_ image: WholeImage, _ pieces: LayerPieces, in file: File, from source: PieceSource, _ wholes: WholeSharing) {

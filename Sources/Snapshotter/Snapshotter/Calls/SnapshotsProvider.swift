@@ -7,7 +7,7 @@ internal import SwiftProtobuf
 struct SnapshotsProvider: Sendable {
     static let path = "/containerd.services.snapshots.v1.Snapshots/"
     private let service: SnapshotService
-    private let lists: ListEncoder = ListEncoder()
+    private let lists = ListEncoder()
 
     init(service: SnapshotService) { self.service = service }
 
