@@ -34,6 +34,30 @@ import Testing
         calls.filter { $0.items.contains { $0.blob == blob } }.map(\.tracker).sorted()
     }
 
+    @Test(
+        "a node with many records renews each less often, but only in a large cluster",
+        arguments: [(20, true), (1000, false)])
+    func stretchedRenewal(nodes: Int, isRenewed: Bool) {
+        let index = cluster(nodes)
+        var announcements = Announcements(own: own, seed: 1)
+        for number in 1...500 { _ = announcements.set(Names.blob(number), complete, now: .zero) }
+        _ = run(&announcements, index, 0..<150)
+        #expect(run(&announcements, index, 10_000..<10_002).isEmpty != isRenewed)
+        #expect(!run(&announcements, index, 20_000..<20_002).isEmpty)
+    }
+
+    @Test("a record that is only served asks trackers for nothing, and leaves no trace when it is withdrawn")
+    func servedOnly() {
+        var index = cluster(5)
+        var announcements = Announcements(own: own, seed: 1)
+        _ = announcements.set(Names.blob(1), ContentRecord(.registered), seeksPeers: false, now: .zero)
+        let calls = run(&announcements, index, 0..<5)
+        #expect(calls.count == 4 && calls.allSatisfy(\.sought.isEmpty))
+        for node in [own, Names.node(2)] { _ = index.apply(node, Names.blob(1), version: 1, complete, now: .zero) }
+        index.forget(Names.blob(1), of: own)
+        #expect(index.recordCount == 1 && index.standings(of: Names.blob(1)).map(\.name) == [Names.node(2)])
+    }
+
     /// A blob that the own node does not track, whichever of its trackers is lost.
     private func trackedByOthers(_ index: ContentIndex) throws -> WireID {
         try #require(

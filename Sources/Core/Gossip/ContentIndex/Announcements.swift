@@ -21,7 +21,7 @@ package struct Announcements: Sendable {
         /// Maximum number of records per second that a tracker gets when all nodes notice that it replaced another
         /// tracker.
         package var replacedPerSecond = 50.0
-        /// Time after which everything is told again (± 20 %), in case a tracker has lost it.
+        /// Time after which everything is told again (± 20 %), in case a tracker has lost it. See `stretch`.
         package var renewal = Duration.seconds(2 * 3600)
         /// Time after which a failed call is made again.
         package var retry = Duration.seconds(5)
@@ -69,8 +69,10 @@ package struct Announcements: Sendable {
         var told: [UInt64] = []
         /// The time when the record must be told next, or its trackers checked.
         var due: Duration
-        /// The time when all trackers are told again.
-        var renewal: Duration
+        /// Whether trackers are asked for other nodes while the record is not complete.
+        var seeksPeers: Bool
+        /// The time when all trackers were last told, and the time until they are told again, before `stretch`.
+        var renewal: (last: Duration, interval: Duration)
         /// The time when a tracker was last asked.
         var asked: Duration
 
@@ -99,12 +101,19 @@ package struct Announcements: Sendable {
 
     package var count: Int { items.count }
 
+    /// The factor by which renewals are rarer. In a large cluster each record costs three connections, so a node renews
+    /// no more records per hour than one with 250 does, up to 4,000.
+    package static func stretch(nodes: Int, records: Int = .max) -> Double {
+        min(16, max(1, Double(min(nodes, records)) / 250))
+    }
+
     // MARK: - Own content
 
     /// Notes how much of a blob this node has now. Returns the version of the record, or nil when nothing has changed.
-    /// `isRemembered`: the blob is left from an earlier process, and no image in use needs it.
+    /// `isRemembered`: the blob is left from an earlier process, and no image in use needs it. `seeksPeers`: this node
+    /// may need the rest of it.
     package mutating func set(
-        _ blob: WireID, _ record: ContentRecord, isRemembered: Bool = false, now: Duration
+        _ blob: WireID, _ record: ContentRecord, isRemembered: Bool = false, seeksPeers: Bool = true, now: Duration
     ) -> UInt32? {
         let known = items[blob]
         guard known?.record != record, known != nil || record.state != .gone else { return nil }
@@ -114,8 +123,8 @@ package struct Announcements: Sendable {
         let due = now + spread(limits.toldPerSecond) * Double.random(in: 0..<1, using: &random)
         items[blob] = Own(
             record: record, version: version, isRemembered: isRemembered && known?.isRemembered != false,
-            due: min(due, known.map { $0.told.isEmpty ? $0.due : due } ?? due), renewal: now + renewal(),
-            asked: known?.asked ?? now - limits.refresh)
+            due: min(due, known.map { $0.told.isEmpty ? $0.due : due } ?? due), seeksPeers: seeksPeers,
+            renewal: (now, renewal()), asked: known?.asked ?? now - limits.refresh)
         return version
     }
 
@@ -155,10 +164,13 @@ package struct Announcements: Sendable {
         _ blob: WireID, _ index: ContentIndex, isFetching: Bool, _ calls: inout [Call], _ now: Duration
     ) {
         guard var item = items[blob] else { return }
-        if item.renewal <= now { (item.told, item.renewal) = ([], now + renewal()) }
+        if item.renewal.last + item.renewal.interval * Self.stretch(nodes: nodes, records: items.count) <= now {
+            (item.told, item.renewal) = ([], (now, renewal()))
+        }
         let trackers = index.trackers(of: blob, without: own, isTold: true)
         item.told = item.told.filter { mark in trackers.contains { $0.mark == mark } }
-        let isWanted = isFetching || item.record.state == .registered || item.record.state == .partial
+        let isWanted =
+            isFetching || item.seeksPeers && (item.record.state == .registered || item.record.state == .partial)
         var isPostponed = false
         func add(_ tracker: ContentIndex.Tracker) -> Bool {
             let at: Int

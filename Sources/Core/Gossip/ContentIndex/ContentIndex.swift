@@ -15,8 +15,8 @@ package struct ContentIndex: Sendable {
         /// Each node tells its records to 3 trackers, so a tracker has about 3 times as many as a node has blobs.
         package var told = 524_288
         /// Maximum number of records that came from one node itself, so that no node fills the index. Its oldest
-        /// records make room for newer ones.
-        package var toldPerNode = 4_096
+        /// records make room for newer ones. In a small cluster, every node is told all that another announces.
+        package var toldPerNode = 16_384
         /// Maximum number of records that trackers named, in total and per blob: 262,144 × 32 bytes × 5/4 = 10 MB.
         package var heard = 262_144
         package var heardPerBlob = 4_096
@@ -30,7 +30,7 @@ package struct ContentIndex: Sendable {
         /// How long the records of a dead node are kept, in case it comes back.
         package var remembered = Duration.seconds(600)
         /// Time after which a record that was not told again is dropped: a little more than two rounds of
-        /// `Announcements.Limits.renewal`.
+        /// `Announcements.Limits.renewal`, and stretched like it.
         package var believed = Duration.seconds(5 * 3600)
         /// Time after which a node no longer counts as interested, if trackers named other nodes but not this one.
         package var unnamed = Duration.seconds(60)
@@ -222,6 +222,15 @@ package struct ContentIndex: Sendable {
         if !table.isEmpty { blobs[blob] = table }
     }
 
+    /// Forgets this node's own record of a blob, and those that trackers named. Its own records never arrive late, so
+    /// no "gone" record has to stay.
+    package mutating func forget(_ blob: WireID, of own: NodeName) {
+        guard var table = blobs.removeValue(forKey: blob) else { return }
+        let number: UInt32? = nodes.number(of: own)
+        for entry in table.remove(where: { !$0.isTold || $0.node == number }) { note(entry, -1) }
+        if !table.isEmpty { blobs[blob] = table }
+    }
+
     /// All records of a node's content, ordered by blob. This searches all blobs.
     package func records(of name: NodeName) -> [(blob: WireID, record: ContentRecord)] {
         guard let number = nodes.number(of: name) else { return [] }
@@ -276,7 +285,8 @@ package struct ContentIndex: Sendable {
     /// not told again. The records of `own` are kept without being told again. Call it about once per minute.
     package mutating func sweep(now: Duration, keeping own: NodeName? = nil) {
         let kept = own.flatMap { nodes.number(of: $0) }
-        let (seconds, believed) = (Self.seconds(now), Self.seconds(limits.believed))
+        let seconds = Self.seconds(now)
+        let believed = Self.seconds(limits.believed * Announcements.stretch(nodes: liveCount))
         let oldest = now - limits.presentFor
         for blob in Array(blobs.keys) { blobs[blob]?.forgetExact { $0.learned < oldest } }
         drop { entry in

@@ -77,10 +77,15 @@ struct ClusterState {
     // MARK: - Our own content
 
     /// Notes the new state of a blob on this node, in the index and for the blob's trackers.
-    mutating func noteOwn(_ blob: WireID, _ record: ContentRecord, isRemembered: Bool = false, now: Duration) {
-        guard let version = announcements.set(blob, record, isRemembered: isRemembered, now: now) else { return }
+    mutating func noteOwn(
+        _ blob: WireID, _ record: ContentRecord, isRemembered: Bool = false, seeksPeers: Bool = true, now: Duration
+    ) {
+        guard
+            let version = announcements.set(blob, record, isRemembered: isRemembered, seeksPeers: seeksPeers, now: now)
+        else { return }
+        guard record.state != .gone else { return index.forget(blob, of: selector.own) }
         _ = index.apply(selector.own, blob, version: version, record, now: now)
         // Peers are needed only for missing chunks.
-        if record.state == .complete || record.state == .gone { index.forgetHeard(blob) }
+        if record.state == .complete { index.forgetHeard(blob) }
     }
 }

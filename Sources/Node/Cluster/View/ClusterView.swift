@@ -63,8 +63,21 @@ final class ClusterView: Sendable {
     }
 
     /// Notes the new state of a blob on this node. Its trackers are told with the next announcement.
-    func noteOwn(_ id: WireID, _ record: ContentRecord, isRemembered: Bool = false) {
-        state.withLock { [now] in $0.noteOwn(id, record, isRemembered: isRemembered, now: now) }
+    func noteOwn(_ id: WireID, _ record: ContentRecord, isRemembered: Bool = false, seeksPeers: Bool = true) {
+        state.withLock { [now] in $0.noteOwn(id, record, isRemembered: isRemembered, seeksPeers: seeksPeers, now: now) }
+    }
+
+    /// Whether a live peer has announced all of a blob.
+    func isCompleteOnPeer(_ id: WireID) -> Bool {
+        state.withLock { $0.index.largestFraction(of: id, besides: own) == 1 }
+    }
+
+    /// False when the zone of either node is not known.
+    func isInOtherZone(_ peer: NodeName) -> Bool {
+        state.withLock { state in
+            let (own, other) = (state.membership.own.zone, state.membership.member(peer)?.record.zone ?? "")
+            return !own.isEmpty && !other.isEmpty && own != other
+        }
     }
 
     /// Stops all requests to a peer that sent wrong bytes.
