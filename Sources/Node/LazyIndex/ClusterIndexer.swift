@@ -203,7 +203,9 @@ package final class ClusterIndexer: Sendable {
     ) throws {
         try state.store.link(layer, record: record, to: offer.image)
         let indexed: [IndexProtocol.IndexedLayer] = state.store.layers(of: offer.image)
-        guard Set(indexed.map(\.layer)).isSuperset(of: offer.layers.map(\.layer)) else { return }
+        guard offer.isOfLayer != true, Set(indexed.map(\.layer)).isSuperset(of: offer.layers.map(\.layer)) else {
+            return
+        }
         parts.metrics.indexes["made"].increment()
         parts.report(
             .made(image: offer.reference, layers: indexed.count, indexBytes: indexed.reduce(0) { $0 + $1.parts.size }))

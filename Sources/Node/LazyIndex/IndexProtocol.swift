@@ -26,15 +26,13 @@ package enum IndexProtocol {
         SHA256.hash(Array("chunkd index 1\0".utf8) + manifest)
     }
 
-    /// The tar layers of an image that are worth an index, in groups that fit one offer. To the indexer, each group is an
+    /// The tar layers of an image, in groups that fit one offer. To the indexer, each group is an
     /// image of its own.
     package static func groups(
         of layers: [OrdinaryImage.Layer], manifest: [UInt8]
     ) -> [(image: Digest, layers: [OrdinaryImage.Layer])] {
         var seen: Set<Digest> = []
-        let archives: [OrdinaryImage.Layer] = layers.filter {
-            !$0.isFile && $0.mayBeLazy && seen.insert($0.archive).inserted
-        }
+        let archives: [OrdinaryImage.Layer] = layers.filter { !$0.isFile && seen.insert($0.archive).inserted }
         return stride(from: 0, to: archives.count, by: Limits.maxBlobsPerImage).map { first in
             let suffix: [UInt8] = first == 0 ? [] : Array("\0\(first)".utf8)
             return (imageID(manifest: manifest + suffix), Array(archives[first...].prefix(Limits.maxBlobsPerImage)))
@@ -89,13 +87,15 @@ package enum IndexProtocol {
         /// `HOST[:PORT]/NAME@sha256:HEX`.
         var reference: String
         var layers: [OfferedLayer]
+        /// True if `image` stands for a single layer, which is not reported as an indexed image.
+        var isOfLayer: Bool?
     }
 
     package struct OfferedLayer: Codable, Sendable {
         var layer: Layer
         /// See `LayerSecret`; nil until the indexer has asked for it.
         var proof: Digest?
-        var canUpload: Bool
+        package var canUpload: Bool
 
         package init(_ layer: OrdinaryImage.Layer, proof: Digest?, canUpload: Bool) {
             (self.layer, self.proof, self.canUpload) = (Layer(layer), proof, canUpload)
@@ -118,7 +118,7 @@ package enum IndexProtocol {
 }
 
 extension OrdinaryImage.Layer {
-    /// Whether an index lets a node start without this layer. A zstd layer is read from its beginning, and a read of
+    /// Whether an index lets a node start without this layer, whatever its peers have. A zstd layer is read from its beginning, and a read of
     /// its end must not pass its deadline: 256 MiB take 30 s at 72 Mbit/s.
     package var mayBeLazy: Bool { compression != .zstd || isShort }
 
@@ -128,5 +128,17 @@ extension OrdinaryImage.Layer {
         isFile || mayBeLazy && (hasPlaces || !hasData || isShort)
     }
 
-    private var isShort: Bool { descriptor.size <= 256 << 20 }
+    /// Whether the registry can deliver all of it within a read's deadline, at the same rate.
+    package func isStreamed(within deadline: Duration) -> Bool {
+        Double(descriptor.size) <= Double(256 << 20) * (deadline / .seconds(30))
+    }
+
+    /// The layer as it would be without compression.
+    package func uncompressed(size: UInt64) -> Self {
+        Self(
+            descriptor: Descriptor(mediaType: MediaTypes.ociLayerTar, digest: archive, size: size), compression: .none,
+            archive: archive)
+    }
+
+    private var isShort: Bool { isStreamed(within: .seconds(30)) }
 }

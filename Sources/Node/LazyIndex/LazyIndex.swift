@@ -11,7 +11,7 @@ package struct LazyIndex: Sendable, Equatable {
     static let unpackedArtifactType: String = "application/vnd.chunkd.lazy-index.v1"
     package static let artifactTypes: [String] = [artifactType, unpackedArtifactType]
     package static let maxPlacesSize = LayerPlaces.maxBytes
-    static let headersType = "application/vnd.chunkd.layer.headers.v1.tar+zstd"
+    package static let headersType = "application/vnd.chunkd.layer.headers.v1.tar+zstd"
     static let packType: String = "application/vnd.chunkd.lazy-index.pack.v1"
     /// The annotation of a pack with its `PackTable`.
     static let tableAnnotation: String = "dev.chunkd.lazy-index.parts"
@@ -55,6 +55,10 @@ package struct LazyIndex: Sendable, Equatable {
 
         package var size: UInt64 { parts.reduce(0) { $0 + $1.size } }
         package var parts: [Descriptor] { [voucher, headers] + [chunks, places].compactMap(\.self) }
+
+        package init(voucher: Descriptor, headers: Descriptor, chunks: Descriptor? = nil, places: Descriptor? = nil) {
+            (self.voucher, self.headers, self.chunks, self.places) = (voucher, headers, chunks, places)
+        }
 
         package subscript(kind: Kind) -> Descriptor? {
             switch kind {
