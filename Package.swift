@@ -199,7 +199,7 @@ let package = Package(
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
                 "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
-                "PeerNetwork", "RegistryClient", "Settings", "Telemetry", logging, nioCore, nioPosix,
+                "PeerNetwork", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging, nioCore, nioPosix,
             ]),
         ours(
             "LazyIndex",
@@ -321,7 +321,8 @@ let package = Package(
         .testTarget(
             name: "FuzzTests",
             dependencies: [
-                "AgentTelemetry", "ChartPrograms", "ChunkModel", "Concurrency", "Containerd", "ControlTool", "Deflate",
+                "AgentTelemetry", "ChartPrograms", "ChunkModel", "Cluster", "Concurrency", "Containerd", "ControlTool",
+                "Deflate",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
                 "NodePlan", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter", "TOMLReading",
                 "Zstandard",

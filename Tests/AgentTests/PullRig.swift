@@ -182,12 +182,13 @@ final class PullRig: Sendable {
                     mediaType: MediaTypes.ociLayerTar, digest: digest, size: UInt64(bytes.count)),
                 compression: archive == nil ? .none : .gzip, archive: archive ?? digest)
         }
-        let shared = await exchange.join(
-            image.manifest, layers.map(\.descriptor), missing: image.digests.dropFirst().map(\.self),
-            from: source(image.pulled), key: key)
+        let digests = Array(image.digests.dropFirst())
+        let unit = LayerExchange.Unit(
+            name: image.manifest, key: key, layers: layers.map(\.descriptor), missing: digests)
+        let shared = await exchange.join([unit], from: source(image.pulled)).pulls[0]
         defer { shared?.end() }
-        try await puller.pull(
-            layers, of: [origin ?? source(image.repository)], with: shared, progress: { _ in })
+        let routes = LayerRoutes(pieces: digests.reduce(into: [:]) { $0[$1] = shared })
+        try await puller.pull(layers, of: [origin ?? source(image.repository)], with: routes, progress: { _ in })
         #expect(gate.layers.isSuperset(of: layers.map(\.archive)))
     }
 

@@ -182,7 +182,8 @@ import Testing
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
-            let table = try #require(nodes[0].exchange.keep(image.manifest)?.tables[image.digests[1]])
+            let table = try #require(
+                nodes[0].exchange.keep(image.digests[1], from: image.repository)?.tables[image.digests[1]])
             try #require(table.held[1]).file.writeAll([~image.blobs[1][5_000_000]], at: 5_000_000)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             try await nodes[1].pull(image)

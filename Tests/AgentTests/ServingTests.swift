@@ -202,9 +202,9 @@ import Testing
         let seventh = try #require(shared(7, keys: [key, top]))
         let request = try #require(seventh.part(digest("part 7"), size: 1)).request(asker: above, holder: state.own)
         #expect(images.candidates(for: request) == [digest("image 7")])
-        let dropped: [WireID] = images.set(shared(7, keys: [key]), for: digest("image 7"))
+        let dropped: [WireID] = images.set(shared(7, keys: [key]), for: digest("image 7")).ids
         #expect(dropped == [seventh.blobs[1]])
-        let gone: [[WireID]] = (0..<1000).map { images.set(nil, for: digest("image \($0)")) }
+        let gone: [[WireID]] = (0..<1000).map { images.set(nil, for: digest("image \($0)")).ids }
         #expect(gone.dropLast().allSatisfy { $0.isEmpty } && gone.last == [seventh.first] && images.footprint == 0)
     }
 

@@ -23,7 +23,7 @@ import Testing
     private static let size: Int = 5_000_000
 
     /// Makes its callers wait until it is opened. It stands for a rate limit, or for a reader.
-    private final class Barrier: Sendable {
+    final class Barrier: Sendable {
         let isOpen = Atomic(true)
         let isReached = Atomic(false)
         let admitted = Atomic<UInt64>(0)

@@ -36,7 +36,9 @@ package struct MirrorRequest: Hashable, Sendable {
 
     /// Parses a request line. `registries` are the allowed names in `ns`, in the form that `Reference` gives them, or
     /// `everyRegistry`.
-    package init(method: String, target: String, registries: Set<String>) throws(MirrorRefusal) {
+    package init(method: String, target: String, registries: Set<String>, resolvesTags: Bool = false)
+        throws(MirrorRefusal)
+    {
         guard method == "GET" || method == "HEAD" else { throw .method }
         isHead = method == "HEAD"
         guard target.utf8.count <= Self.maxTargetBytes else { throw .tooLong }
@@ -53,9 +55,13 @@ package struct MirrorRequest: Hashable, Sendable {
         guard kind == "manifests" || kind == "blobs" else { throw .path }
         let registry = try Self.registry(parts.count > 1 ? parts[1] : "", registries)
         let name = path[2..<(path.count - 2)].joined(separator: "/")
-        guard let digest = Digest(what) else {
-            throw kind == "manifests" && Reference.isTag(what) ? .tag : .digest
+        let isTag: Bool = kind == "manifests" && Reference.isTag(what)
+        if isTag, resolvesTags {
+            guard let tag = try? Reference(registry: registry, repository: name, tag: what) else { throw .repository }
+            subject = .manifest(tag)
+            return
         }
+        guard let digest = Digest(what) else { throw isTag ? .tag : .digest }
         do throws(OCISpecError) {
             let reference = try Reference(
                 registry: registry, repository: name, digest: kind == "manifests" ? digest : nil)

@@ -112,12 +112,9 @@ package final class AgentRuntime: Sendable {
         let sharing = SharingPolicy(
             publicImages: settings.cluster.publicImages, keyedImages: settings.cluster.keyedImages,
             unshared: settings.cluster.unsharedImages)
-        mirror =
-            settings.mirror.enabled
-            ? try MirrorEndpoint(
-                settings.mirror, directory: directory + "/mirror", registry: configuration.registry, cluster: cluster,
-                sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
-                limit: { [pipeline] in try await pipeline.pay($0) }) : nil
+        let publicManifests: PublicManifests? = try cluster.map {
+            try PublicManifests($0, directory: directory + "/manifests", policy: sharing)
+        }
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
         indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
@@ -129,15 +126,22 @@ package final class AgentRuntime: Sendable {
             indexer == nil
             ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
         self.indexRequests = indexRequests
-        let exchange = cluster.map {
-            LayerExchange(cluster: $0, directory: directory, work: layerWork, logger: logger, keepsAll: indexer != nil)
+        let exchange = cluster.map { cluster in
+            let kept: KeptLayers? = pod.containerdContent.map {
+                KeptLayers(
+                    list: $0.list, directory: $0.blobs, cluster: cluster, policy: sharing, work: layerWork,
+                    logger: logger)
+            }
+            return LayerExchange(
+                cluster: cluster, directory: directory, work: layerWork, logger: logger, keepsAll: indexer != nil,
+                kept: kept)
         }
         let puller: LayerPuller = LayerPuller(
             registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, pipeline: pipeline,
             logger: logger)
         let parts: ImageDependencies = ImageDependencies(
             registry: registry, gate: gate, pipeline: pipeline, catalogue: catalogue, content: content, disk: disk,
-            metrics: metrics, logger: logger, cluster: cluster)
+            metrics: metrics, logger: logger, cluster: cluster, publicManifests: publicManifests)
         if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: parts)) }
         if let indexer, let exchange {
             indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, node: parts)
@@ -147,9 +151,18 @@ package final class AgentRuntime: Sendable {
         let indexes: IndexSources = IndexSources(
             parts, indexer: indexer, indexPlace: try? Reference(settings.indexer.repository),
             onMissingIndex: { indexRequests?.ask($0) })
+        mirror =
+            settings.mirror.enabled
+            ? try MirrorEndpoint(
+                settings.mirror, directory: directory + "/mirror", registry: configuration.registry, cluster: cluster,
+                sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
+                outages: publicManifests.map {
+                    MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
+                },
+                limit: { [pipeline] in try await pipeline.pay($0) }) : nil
         images = ImageService(
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
-            sharing: sharing, offers: indexOffers,
+            sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,
             shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }

@@ -40,6 +40,10 @@ package final class AgentMetrics: Sendable {
     package let catalogueErrors: MetricFamily<Counter>
     package let imageParts: MetricFamily<Counter>
     package let layers: MetricFamily<Counter>
+    package let fullLayers: MetricFamily<Counter>
+    package let unsharedLayers: MetricFamily<Counter>
+    package let rebuiltLayers: Counter
+    package let outageAnswers: MetricFamily<Counter>
     package let indexes: MetricFamily<Counter>
     package let indexLookups: MetricFamily<Counter>
     package let indexerReceivedBytes: Counter
@@ -129,6 +133,18 @@ package final class AgentMetrics: Sendable {
         layers = registry.counters(
             "chunkd_layers_total", "Layers of OCI images that were not on the node.",
             labels: [MetricLabel("result", values: LayerResult.allCases.map(\.rawValue))])
+        fullLayers = registry.counters(
+            "chunkd_full_layers_total", "Tar layers that were pulled in full, by the reason why they were not lazy.",
+            labels: [MetricLabel("reason", values: FullPullReason.allCases.map(\.rawValue))])
+        unsharedLayers = registry.counters(
+            "chunkd_unshared_layers_total", "Tar layers that were downloaded without asking peers, by reason.",
+            labels: [MetricLabel("reason", values: UnsharedReason.allCases.map(\.rawValue))])
+        rebuiltLayers = registry.counter(
+            "chunkd_rebuilt_layers_total", "Layers without a usable index that were rebuilt from peers' chunks.")
+        outageAnswers = registry.counters(
+            "chunkd_outage_answers_total",
+            "Manifests and tags that the cluster supplied while a registry was unavailable.",
+            labels: [MetricLabel("kind", values: ["manifest", "tag"])])
         indexes = registry.counters(
             "chunkd_lazy_indexes_total", "Lazy indexes of OCI images that this process requested or created.",
             labels: [MetricLabel("result", values: IndexResult.allCases.map(\.rawValue))])
@@ -136,7 +152,7 @@ package final class AgentMetrics: Sendable {
             "chunkd_lazy_index_lookups_total", "Lookups of the lazy index of an OCI image with missing layers.",
             labels: [MetricLabel("result", values: IndexLookupResult.allCases.map(\.rawValue))])
         indexerReceivedBytes = registry.counter(
-            "chunkd_indexer_received_bytes_total", "Bytes of compressed layers that nodes uploaded to this indexer.")
+            "chunkd_indexer_received_bytes_total", "Bytes of layers that nodes uploaded to this indexer.")
         indexerCacheBytes = registry.gauge("chunkd_indexer_cache_bytes", "Size of this indexer's cache of indexes.")
         traces = TraceMetrics(registry)
         serving = ServingMetrics(registry)

@@ -74,6 +74,12 @@ package struct PodEnvironment: Sendable {
         Directory.exists(root + Self.sharedDirectory) && !Directory.exists(root + Self.sharedDirectory + "/installed")
     }
 
+    /// The installer's list of the images that containerd pulled itself, and the directory with their blobs.
+    package var containerdContent: (list: String, blobs: String)? {
+        guard let list = self["CONTAINERD_IMAGES"], let blobs = self["CONTAINERD_BLOBS"] else { return nil }
+        return (list, blobs)
+    }
+
     /// `ip:port` of the controller's Service.
     package var controllerAddress: String? { self["CONTROLLER_SERVICE"].flatMap(address(ofService:)) }
 

@@ -80,7 +80,7 @@ extension ClusterNode {
         let segment = swarm.layout.segment(of: chunk)
         let standings = state.index.standings(of: swarm.id).filter { $0.name != own }
         reply.residentChunks = UInt64(swarm.residentCount)
-        reply.sharing = swarm.key == nil ? "public" : "manifest"
+        reply.sharing = swarm.ids[0].key == nil ? "public" : "manifest"
         reply.wireID = swarm.id.hex
         reply.trackers = state.index.trackers(of: swarm.id).map(\.text)
         reply.interestedNodes = UInt64(standings.count)

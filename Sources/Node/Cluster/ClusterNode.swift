@@ -171,6 +171,23 @@ package final class ClusterNode: Sendable {
     /// Whether this node knows no other one that lives.
     package var isAlone: Bool { view.isAlone }
 
+    /// Whether a live member has a release that finds layers only by their image.
+    package var hasOlderMembers: Bool {
+        view.snapshot.membership.members.contains { member in
+            member.state == .alive && ["0.1.", "0.2."].contains(where: member.record.version.hasPrefix)
+        }
+    }
+
+    /// Asks trackers whether a live peer has all of a blob, under any of these ids.
+    package func findsCompleteCopy(under ids: [WireID]) async -> Bool {
+        if view.isAlone { return false }
+        await trackers.seekAndConfirm(ids)
+        return ids.contains(where: view.isCompleteOnPeer)
+    }
+
+    /// Whether a live peer is known to have all of a blob, or all pieces of a pull.
+    package func knowsCompleteCopy(of id: WireID) -> Bool { view.isCompleteOnPeer(id) }
+
     /// The number of members that are alive, including this node.
     package var memberCount: Int { view.state.withLock { $0.membership.counts.alive } }
 

@@ -34,6 +34,11 @@ package struct SharingPolicy: Sendable, Equatable {
         return open.contains { $0.matches(repository) } ? .publicImage : .byCredentials
     }
 
+    /// Whether anything of a repository may go to nodes that lack the image's manifest.
+    package func sharesLayers(of repository: String) -> Bool {
+        [.publicImage, .byCredentials].contains(policy(of: repository))
+    }
+
     package struct SharingKey: Sendable {
         /// The key for the image's names among peers; nil for a public image.
         package let key: ManifestKey?

@@ -38,6 +38,8 @@ package struct NodeEvent: Codable, Equatable, Sendable {
         case traceRecorded, traceReplayed
         /// A mounted image cannot be completed.
         case imageStranded
+        /// A registry was unavailable, so a tag was resolved by an earlier answer.
+        case tagFallback
         case other
 
         package init(from decoder: any Decoder) throws {

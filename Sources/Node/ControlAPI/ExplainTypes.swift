@@ -75,14 +75,54 @@ package struct ExplainedBlob: Codable, Equatable, Sendable {
     }
 }
 
+/// Why a layer was not pulled lazily.
+package enum FullPullReason: String, CaseIterable, Sendable {
+    case noIndex = "no_index"
+    case untrustedIndex = "untrusted_index"
+    case unusableIndex = "unusable_index"
+    /// The indexer or the registry did not answer the lookup.
+    case indexUnavailable = "index_unavailable"
+    /// It can only be read from its beginning, and the registry alone would keep readers waiting for too long.
+    case largeLayer = "large_layer"
+}
+
+/// Why a node downloaded a layer from the registry without asking peers.
+package enum UnsharedReason: String, CaseIterable, Sendable {
+    case noPeers = "no_peers"
+    /// Its repository is in `cluster.unshared`.
+    case policy
+    case noSpace = "no_space"
+    /// The registry delivers a single piece sooner than peers are found.
+    case smallPull = "small_pull"
+}
+
+/// How a layer came to this node, or why containerd pulled an image itself.
+package struct ExplainedPull: Codable, Equatable, Sendable {
+    /// The layer's diff ID; nil for an image that was left to containerd.
+    package var layer: Digest?
+    /// `lazy`, `peers` (rebuilt from their chunks), `download` or `containerd`.
+    package var method: String
+    /// `no_index`, `untrusted_index`, `unusable_index`, `index_unavailable` or `large_layer`; a sentence for `containerd`.
+    package var whyNotLazy: String?
+    /// `no_peers`, `policy`, `no_space` or `small_pull`; nil if peers were asked first.
+    package var whyNotShared: String?
+
+    package init(layer: Digest?, method: String, whyNotLazy: String? = nil, whyNotShared: String? = nil) {
+        (self.layer, self.method, self.whyNotLazy, self.whyNotShared) = (layer, method, whyNotLazy, whyNotShared)
+    }
+}
+
 /// Answer to `POST /v1/explain`.
 package struct ExplainReply: Codable, Equatable, Sendable {
     package var subject: String
     /// The kind of the subject: `image`, `blob` or `chunk`.
     package var kind: String
     package var blobs: [ExplainedBlob]
+    /// The layers that an image's pull added; nil unless it was among the last 256 since chunkd started.
+    package var pull: [ExplainedPull]?
 
-    package init(subject: String, kind: String, blobs: [ExplainedBlob]) {
+    package init(subject: String, kind: String, blobs: [ExplainedBlob], pull: [ExplainedPull]? = nil) {
+        self.pull = pull
         self.subject = subject
         self.kind = kind
         self.blobs = blobs

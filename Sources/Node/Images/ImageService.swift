@@ -28,11 +28,16 @@ package struct ImageDependencies: Sendable {
     package let logger: Logger
     /// Nil without peers.
     package let cluster: ClusterNode?
+    /// Nil without peers.
+    package let publicManifests: PublicManifests?
+    package let reports = PullReports()
 
     package init(
         registry: RegistryClient, gate: GateClient, pipeline: FetchPipeline, catalogue: Catalogue,
-        content: ContentStore, disk: WorkQueue, metrics: AgentMetrics, logger: Logger, cluster: ClusterNode?
+        content: ContentStore, disk: WorkQueue, metrics: AgentMetrics, logger: Logger, cluster: ClusterNode?,
+        publicManifests: PublicManifests? = nil
     ) {
+        self.publicManifests = publicManifests
         (self.registry, self.gate, self.pipeline, self.catalogue) = (registry, gate, pipeline, catalogue)
         (self.content, self.disk, self.metrics, self.logger, self.cluster) = (content, disk, metrics, logger, cluster)
     }
@@ -86,12 +91,15 @@ package struct ImageService: Sendable {
     package init(
         _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
         puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?,
+        readDeadline: Duration,
         shrinkMirror: @escaping SpaceManager.Shrink
     ) {
         (self.parts, self.exchange) = (parts, exchange)
         let loader: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
-        let indexes: LazyIndexLoader = LazyIndexLoader(node: parts, sources: sources, loader: loader, layers: layers)
-        let peers: ImagePeers = ImagePeers(parts: parts, policy: sharing)
+        let copies: LayerCopies? = parts.cluster.map { LayerCopies(keys: LayerKeys(parts, $0, policy: sharing)) }
+        let indexes = LazyIndexLoader(
+            node: parts, sources: sources, loader: loader, layers: layers, copies: copies, readDeadline: readDeadline)
+        let peers = ImagePeers(parts: parts, policy: sharing, copies: copies)
         recorder = ImageRecorder(parts)
         resolver = ImageResolver(parts: parts, table: table, recorder: recorder, loader: loader)
         queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
@@ -106,7 +114,7 @@ package struct ImageService: Sendable {
         space = SpaceManager(parts, evictor, hydrator, exchange, settings, shrinkMirror)
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
-            exchange: exchange, offers: offers)
+            exchange: exchange, offers: offers, table: table)
         stalls = puller.stalls
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: parts.content, disk: parts.disk),
@@ -140,6 +148,7 @@ package struct ImageService: Sendable {
     @ImageActor
     package func maintain() async {
         exchange?.dropExpired()
+        exchange?.kept?.maintain()
         guard sync.isSynced else { return }
         await recorder.noteUses(of: table.images(using: await parts.pipeline.snapshot().used))
         if let counters = try? await parts.gate.counters() {

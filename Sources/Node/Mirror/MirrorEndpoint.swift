@@ -33,7 +33,8 @@ package final class MirrorEndpoint: Sendable {
     package init(
         _ settings: AgentSettings.Mirror, directory: String, registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
-        mirrorMetrics: MirrorMetrics, logger: Logger, limit: @escaping @Sendable (Int) async throws -> Void
+        mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil,
+        limit: @escaping @Sendable (Int) async throws -> Void
     ) throws {
         self.settings = settings
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
@@ -51,7 +52,7 @@ package final class MirrorEndpoint: Sendable {
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
                 sharing: sharing, limit: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
-                logger: logger))
+                logger: logger, outages: outages))
         cluster?.wholes.wholeSupplier.withLock { $0 = service }
         limitRegistries(configuration)
     }

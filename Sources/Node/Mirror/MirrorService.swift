@@ -27,6 +27,7 @@ final class MirrorService: MirrorResponder {
         let metrics: AgentMetrics
         let mirrorMetrics: MirrorMetrics
         let logger: Logger
+        var outages: MirrorOutages?
     }
 
     let parts: Dependencies
@@ -54,7 +55,9 @@ final class MirrorService: MirrorResponder {
         await restoring.withLock { $0 }?.value
         let request: MirrorRequest
         do throws(MirrorRefusal) {
-            request = try MirrorRequest(method: call.method, target: call.target, registries: served.withLock { $0 })
+            request = try MirrorRequest(
+                method: call.method, target: call.target, registries: served.withLock { $0 },
+                resolvesTags: parts.outages?.manifests.resolvesTags == true)
         } catch {
             return refuse(.other, error.rawValue, status: error.status)
         }
@@ -64,6 +67,7 @@ final class MirrorService: MirrorResponder {
             return MirrorAnswer(200, headers: [("Content-Type", "application/json")], body: .bytes(Array("{}".utf8)))
         case .manifest(let reference):
             guard let access = access(reference, call) else { return refuse(.manifest, .denied) }
+            if reference.digest == nil { return await resolve(reference, access, isHead: request.isHead) }
             return await manifest(reference, access)
         case .blob(let digest, let reference):
             guard let access = access(reference, call) else { return refuse(.blob, .denied) }
@@ -83,12 +87,18 @@ final class MirrorService: MirrorResponder {
 
     // MARK: - Manifests
 
-    /// Gives the manifest, always from the registry: a client that gets it there has proved its right to the rest.
-    private func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
+    /// Gives the manifest from the registry: a client that gets it there has proved its right to the rest. Only a public
+    /// one can come from the cluster instead.
+    func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
         let found: FetchedManifest
         do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
-            return refuse(.manifest, error, reference, access)
+            return await manifest(reference, access, after: error)
         }
+        if await access.isAnonymous(at: reference) { await parts.outages?.manifests.note(found, of: reference) }
+        return await answer(with: found, of: reference, access)
+    }
+
+    func answer(with found: FetchedManifest, of reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
         book.withLock { $0.grant(access, reference, now: now) }
         await record(access, found, reference)
         manifests.note(found)
@@ -208,7 +218,10 @@ final class MirrorService: MirrorResponder {
                 let body = try await body(digest, size, range, image, reference, access)
                 answer.body = .stream(body, length: UInt64(range.count))
             } catch {
-                return refuse(.blob, error.reason, status: error.status)
+                guard let config = await config(digest, of: image), config.count == size else {
+                    return refuse(.blob, error.reason, status: error.status)
+                }
+                answer.body = .bytes(Array(config[Int(range.lowerBound)..<Int(range.upperBound)]))
             }
         }
         count(.blob, .ok)

@@ -9,6 +9,18 @@ package struct FetchedManifest: Sendable {
     package let descriptor: Descriptor
     package let bytes: [UInt8]
     package let document: ManifestDocument
+
+    /// Replaces the request for a manifest that an image index names.
+    package typealias Source = @Sendable (Reference) async throws(RegistryError) -> FetchedManifest
+}
+
+extension FetchedManifest {
+    /// - Parameter mediaType: nil to take it from the document.
+    package init(_ bytes: [UInt8], mediaType: String?) throws(RegistryError) {
+        let (document, type): (ManifestDocument, String) = try OCIJSON.document(bytes, mediaType: mediaType)
+        let descriptor = Descriptor(mediaType: type, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
+        self.init(descriptor: descriptor, bytes: bytes, document: document)
+    }
 }
 
 extension RegistryClient {
@@ -80,11 +92,12 @@ extension RegistryClient {
 
     /// The same, given the manifest or index that the reference names.
     package func imageManifest(
-        in named: FetchedManifest, of reference: Reference, platform: Platform
+        in named: FetchedManifest, of reference: Reference, platform: Platform,
+        from source: FetchedManifest.Source? = nil
     ) async throws(RegistryError) -> (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) {
         var fetched: FetchedManifest = named
         if case .index(let index) = fetched.document {
-            fetched = try await image(in: index, of: reference, platform: platform)
+            fetched = try await image(in: index, of: reference, platform: platform, from: source)
         }
         guard case .manifest(let manifest) = fetched.document else {
             throw RegistryError(.invalidDocument, "\(reference): an image index inside an image index")

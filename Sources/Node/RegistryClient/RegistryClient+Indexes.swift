@@ -5,7 +5,7 @@ extension RegistryClient {
     /// The image that containerd would choose from an image index: see `IndexWalk`. If there is none, the first model
     /// that names no platform.
     package func image(
-        in index: ImageIndex, of reference: Reference, platform: Platform
+        in index: ImageIndex, of reference: Reference, platform: Platform, from source: FetchedManifest.Source? = nil
     ) async throws(RegistryError) -> FetchedManifest {
         var walk: IndexWalk = IndexWalk(index, for: platform.runnable)
         var model: FetchedManifest?
@@ -20,7 +20,8 @@ extension RegistryClient {
                     error.code == .noMatchingPlatform ? .noMatchingPlatform : .invalidDocument,
                     "\(reference): \(error.message)")
             }
-            let fetched: FetchedManifest = try await manifest(reference.pinned(to: entry.digest))
+            let named: Reference = reference.pinned(to: entry.digest)
+            let fetched: FetchedManifest = if let source { try await source(named) } else { try await manifest(named) }
             switch fetched.document {
             case .index(let nested): walk.enter(nested)
             case .manifest(let manifest):

@@ -82,3 +82,8 @@ package enum RegistryEvent: Sendable {
         case ping, manifest, blob, range, upload, token, referrers
     }
 }
+
+extension RegistryError {
+    /// Whether the registry could not be reached, or answered 5xx or 429. It has then not refused anything.
+    package var isOutage: Bool { [.unreachable, .serverError, .circuitOpen, .rateLimited].contains(code) }
+}

@@ -145,6 +145,8 @@ package struct AgentSettings: Equatable, Sendable {
         package var publicImages: [RepositoryPattern] = []
         package var keyedImages: [RepositoryPattern] = []
         package var unsharedImages: [RepositoryPattern] = []
+        /// Zero if tags are resolved only by registries.
+        package var tagFallback: Duration = .zero
         /// The limits; nil for none.
         package var uploadBytesPerSecond: UInt64?
         package var uploadBytesPerSecondPerPeer: UInt64?

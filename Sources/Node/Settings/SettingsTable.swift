@@ -197,10 +197,14 @@ package enum SettingsTable {
         ),
         .protectedRepositories(
             "cluster.keyed", \.cluster.keyedImages,
-            "Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with credentials."
+            "Private repositories: share their data only with nodes that can pull the same image. By default, private layers are also shared with nodes that can pull them as part of another image."
         ),
         .protectedRepositories(
             "cluster.unshared", \.cluster.unsharedImages, "Repositories whose data is not shared with any node."),
+        .duration(
+            "cluster.tagFallback", \.cluster.tagFallback, "0", .zero ... .seconds(30 * 86_400),
+            "While a registry is unavailable, resolve public tags as this node or its peers did within this time. Peers then choose what runs. 0: never."
+        ),
         .rate(
             "cluster.uploadRate", \.cluster.uploadBytesPerSecond, "unlimited",
             "Maximum rate of uploads to all peers combined."

@@ -51,7 +51,7 @@ let fuzzTargets: [FuzzTarget] =
     + [
         layerFuzzTargets, deflateFuzzTargets, peerFuzzTargets, gossipFuzzTargets, traceFuzzTargets, textFuzzTargets,
         fstabFuzzTargets, preheatFuzzTargets, hostsFuzzTargets, credentialFuzzTargets, issuerFuzzTargets,
-        indexerFuzzTargets, installerFuzzTargets, dockerFuzzTargets, kubernetesFuzzTargets,
+        indexerFuzzTargets, installerFuzzTargets, dockerFuzzTargets, kubernetesFuzzTargets, sharedLayerFuzzTargets,
     ].joined()
 
 /// Ends the program where libFuzzer reports it as a crash.

@@ -5,6 +5,7 @@ import Concurrency
 import ControlAPI
 import Fetching
 import Images
+import OCISpec
 
 /// Tells which sources would serve a read, and what blocked readers are waiting for.
 struct ReadDiagnostics {
@@ -18,6 +19,13 @@ struct ReadDiagnostics {
 
     func explain(_ request: ExplainRequest) async throws -> ExplainReply {
         try await images.sync.waitUntilSynced()
+        let image: ImageManifest? = try? await images.resolver.stored(request.subject)
+        let name: String = (try? Reference(request.subject)).map(ImageResolver.canonical) ?? request.subject
+        if image == nil,
+            let pull = [request.subject, name].lazy.compactMap(images.parts.reports.leftToContainerd).first
+        {
+            return ExplainReply(subject: request.subject, kind: "image", blobs: [], pull: pull)
+        }
         let (kind, targets) = try await images.queries.find(request.subject)
         let infos = try await gate.list()
         var blobs: [ExplainedBlob] = []
@@ -39,7 +47,9 @@ struct ReadDiagnostics {
             blob.file = await images.queries.file(in: Int(clamping: blob.chunk), of: target.key)
             blobs.append(blob)
         }
-        return ExplainReply(subject: request.subject, kind: kind, blobs: blobs)
+        return ExplainReply(
+            subject: request.subject, kind: kind, blobs: blobs,
+            pull: kind == "image" ? image.flatMap { images.parts.reports.layers(of: $0.digest) } : nil)
     }
 
     func faults() async throws -> FaultsReply {

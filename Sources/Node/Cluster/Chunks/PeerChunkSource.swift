@@ -125,7 +125,7 @@ package final class PeerChunkSource: PeerFetcher {
         let (plan, layout) = (asked.plan, asked.description.layout)
         guard let endpoint = view.endpoint(of: name) else { return nil }
         let offer = CompressionOffer(
-            linkRate: client.linkRate(from: name), isOtherZone: isInOtherZone(name),
+            linkRate: client.linkRate(from: name), isOtherZone: view.isInOtherZone(name),
             isReaderBlocked: plan.rank == .demand)
         return blobs.table.withLock { table in
             guard let swarm = table.swarms[asked.blob],
@@ -144,14 +144,6 @@ package final class PeerChunkSource: PeerFetcher {
                     trace: asked.trace, compression: offer),
                 endpoint: endpoint, segment: layout.segment(of: plan.chunks.lowerBound),
                 sizes: plan.chunks.map { layout.index[$0].size })
-        }
-    }
-
-    /// False when the zone of either node is not known.
-    private func isInOtherZone(_ peer: NodeName) -> Bool {
-        view.state.withLock { state in
-            let (own, other) = (state.membership.own.zone, state.membership.member(peer)?.record.zone ?? "")
-            return !own.isEmpty && !other.isEmpty && own != other
         }
     }
 

@@ -37,23 +37,50 @@ package final class ImageSharing: Sendable {
     /// little. Other blobs replace those with which the image has joined before.
     package func join(
         _ image: Digest, from repository: String, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
-        fileKeys: [Digest: ManifestKey] = [:], isMounting: Bool = true
+        fileKeys: [Digest: ManifestKey] = [:], layers: Set<HeldLayer> = [], isMounting: Bool = true
     ) async {
-        guard
-            let shared = SharedImage(
-                image, from: repository, keys: keys, digests: digests, key: key, fileKeys: fileKeys)
-        else { return images.withLock { blobs.withdraw($0.set(nil, for: image), and: []) } }
+        var new = SharedImage(image, from: repository, keys: keys, digests: digests, key: key, fileKeys: fileKeys)
+        new?.layers = layers
+        guard let shared = new else { return images.withLock { replace(image, by: nil, in: &$0) } }
         let isNew: Bool = images.withLock { images in
             guard images.all[image]?.keys != keys else { return false }
-            blobs.withdraw(images.set(shared, for: image), and: [])
+            replace(image, by: shared, in: &images)
             metadata.keep(image)
-            blobs.register(shared.blobs)
             return true
         }
-        guard isNew, isMounting else { return }
-        blobs.publish(shared.blobs)
-        await trackers.seekAndConfirm(shared.blobs)
-        trackers.seekAgain(shared.blobs) { [blobs] in blobs.publish(shared.blobs) }
+        guard isNew else { return add(layers, to: image) }
+        guard isMounting else { return }
+        let ids: [WireID] = shared.ids
+        blobs.publish(ids)
+        await trackers.seekAndConfirm(ids)
+        trackers.seekAgain(ids) { [blobs] in blobs.publish(ids) }
+    }
+
+    /// Shares further layers of a joined image by themselves.
+    package func add(_ layers: Set<HeldLayer>, to image: Digest) {
+        images.withLock { images in
+            guard var shared = images.all[image], !layers.isSubset(of: shared.layers) else { return }
+            shared.layers.formUnion(layers.filter { $0.blob.map(shared.keys.contains) ?? true })
+            replace(image, by: shared, in: &images)
+            shareLayers(of: shared)
+        }
+    }
+
+    private func replace(_ image: Digest, by new: SharedImage?, in images: inout SharedImages, alone: [BlobKey] = []) {
+        let unused: (ids: [WireID], layers: [LayerKey]) = images.set(new, for: image)
+        blobs.withdraw(unused.ids, and: alone)
+        for layer in unused.layers { metadata.withdraw(layer.name) }
+        for layer in new?.layers ?? [] { metadata.keep(layer.key.name) }
+        blobs.register(new?.ids ?? [])
+    }
+
+    private func shareLayers(of image: SharedImage) {
+        blobs.table.withLock { table in
+            for layer in image.layers {
+                guard let blob = layer.blob, let layout = table.swarms[blob]?.layout else { continue }
+                table.share(blob, as: layer.key.id(of: blob), key: layer.key.key, layout: layout)
+            }
+        }
     }
 
     /// The time to wait before a joined image is downloaded as a whole: see `TrackerSchedule.headStart`.
@@ -70,6 +97,7 @@ package final class ImageSharing: Sendable {
                 self.blobs.table.withLock { $0.share(blob.key, as: id, key: key, layout: blob.layout) }
                 if let content = blob.layout.index.file { files.noteStored(SharedFile(content, key: key), as: id) }
             }
+            shareLayers(of: shared)
         }
     }
 
@@ -78,7 +106,7 @@ package final class ImageSharing: Sendable {
         images.withLock { images in
             let shared: SharedImage? = images.all[image]
             // An id goes with the last image that has it: the images that stay may be private.
-            blobs.withdraw(images.set(nil, for: image), and: alone)
+            replace(image, by: nil, in: &images, alone: alone)
             metadata.withdraw(image)
             for case let part? in shared?.digests ?? [] { waiting.wake(.part(part)) }
         }

@@ -57,8 +57,23 @@ package final class MetadataSharing: Sendable {
         of manifest: Digest, bytes: [UInt8], repository: String, supplier: @escaping @Sendable (Int) async -> File?
     ) {
         guard policy.policy(of: repository) != .none else { return }
-        let new: SharedMetadata = SharedMetadata(manifest, key: ManifestKey(manifest: bytes), supplier: supplier)
-        state.withLock { [end = now + Self.metadataLifetime] state in
+        add(SharedMetadata(manifest, key: ManifestKey(manifest: bytes), supplier: supplier))
+    }
+
+    /// The same for a layer. All other calls take the name of its key in place of a manifest's digest.
+    package func shareMetadata(ofLayer key: LayerKey, supplier: @escaping @Sendable (Int) async -> File?) {
+        shareMetadata(named: key.name, key: key.key, supplier: supplier)
+    }
+
+    /// Shares documents that are announced only while one of them is here.
+    func shareMetadata(named name: Digest, key: ManifestKey, supplier: @escaping @Sendable (Int) async -> File?) {
+        var new = SharedMetadata(name, key: key, supplier: supplier)
+        new.seeksPeers = false
+        add(new)
+    }
+
+    private func add(_ new: SharedMetadata) {
+        state.withLock { [end = now + Self.metadataLifetime, manifest = new.manifest] state in
             state.shared[manifest, default: new].keptUntil = end
             state.byID[new.id] = manifest
             state.expire(manifest, at: end)
@@ -94,8 +109,13 @@ package final class MetadataSharing: Sendable {
             guard var shared = state.shared[manifest] else { return }
             change(&shared)
             state.shared[manifest] = shared
-            view.noteOwn(shared.id, shared.record)
+            publish(shared)
         }
+    }
+
+    private func publish(_ shared: SharedMetadata) {
+        let isSilent: Bool = !shared.seeksPeers && shared.present.isEmpty
+        view.noteOwn(shared.id, isSilent ? ContentRecord(.gone) : shared.record, seeksPeers: shared.seeksPeers)
     }
 
     /// Withdraws the documents, and the images that never arrived, whose time is over.
@@ -106,7 +126,7 @@ package final class MetadataSharing: Sendable {
                 guard var shared: SharedMetadata = state.shared[manifest] else { continue }
                 shared.present = shared.present.filter { time < $0.value }
                 state.shared[manifest] = shared
-                view.noteOwn(shared.id, shared.record)
+                publish(shared)
                 for end in shared.present.values + [shared.keptUntil] where time < end && end < Self.forever {
                     state.expire(manifest, at: end)
                 }
@@ -145,6 +165,12 @@ package final class MetadataSharing: Sendable {
         else { return }
         await trackers.seek([shared.id])
         if now - began > Self.quickTrackers { changeMetadata(of: manifest) { $0.hasSlowTrackers = true } }
+    }
+
+    /// Asks trackers for the holders of several layers or public manifests, all at once. Earlier failures no longer count.
+    package func seekMetadata(named names: [Digest]) async {
+        for name in names { changeMetadata(of: name) { $0.avoided = [] } }
+        if !view.isAlone { await trackers.seekAndConfirm(names.compactMap { shared($0)?.id }) }
     }
 
     private func hasHolder(of document: MetadataDocument, _ shared: SharedMetadata) -> Bool {
@@ -198,6 +224,8 @@ package final class MetadataSharing: Sendable {
             switch result {
             case .delivered: return bytes.withLock { $0 }
             case .absent, .refused: return nil
+            // That peer's registry is slow, which is no fault of the peer.
+            case .busy where request.at == MetadataDocument.layerKeys.rawValue: return nil
             case .busy(let retryAfter, _): try await Task.sleep(for: max(retryAfter, .milliseconds(50)))
             }
         }
@@ -227,7 +255,10 @@ package final class MetadataSharing: Sendable {
 }
 
 /// Requests one document from peers, one peer at a time, so that a caller stops at the first answer that it can use.
-package struct MetadataSearch {
+package struct MetadataSearch: Sendable {
+    /// Any peer may be waited for while it derives keys, since it then waits only for the registry.
+    private static let keysWait: Duration = .milliseconds(700)
+
     private let sharing: MetadataSharing
     private let document: MetadataDocument
     private let manifest: Digest
@@ -256,8 +287,8 @@ package struct MetadataSearch {
             let (asked, _) = await sharing.view.next(in: &search, avoiding: shared.avoided)
         {
             let bytes: [UInt8]? = await sharing.metadata(
-                document.rawValue, of: manifest, from: asked.peer, limit: limit, wait: asked.wait, within: asked.timeout
-            )
+                document.rawValue, of: manifest, from: asked.peer, limit: limit,
+                wait: document == .layerKeys ? Self.keysWait : asked.wait, within: asked.timeout)
             search.note(.answered, of: asked, now: sharing.view.now)
             if let bytes { return (asked.peer, bytes) }
         }

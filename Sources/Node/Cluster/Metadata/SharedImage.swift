@@ -23,6 +23,8 @@ struct SharedImage {
     let digests: [Digest?]
     /// Opens the parts that are here.
     var parts: [Digest: Opener] = [:]
+    /// Its layers that are also shared by themselves.
+    var layers: Set<HeldLayer> = []
 
     /// Nil for an image without blobs.
     init?(
@@ -35,6 +37,9 @@ struct SharedImage {
         (self.repository, self.keys, self.digests, self.key) = (repository, keys, digests, key)
         if blobs.isEmpty { return nil }
     }
+
+    /// The ids of its blobs, and those that they have as layers.
+    var ids: [WireID] { blobs + layers.compactMap(\.id) }
 
     /// The first blob. Nodes that have the parts are found by their interest in it.
     var first: WireID { blobs[0] }

@@ -7,19 +7,23 @@ struct SharedImages {
     private(set) var all: [Digest: SharedImage] = [:]
     private var byBlob: SetTable<WireID, Digest> = SetTable()
     private var byPart: SetTable<Digest, Digest> = SetTable()
+    private var byLayer: SetTable<LayerKey, Digest> = SetTable()
 
     /// The number of items in all tables.
-    var footprint: Int { all.count + byBlob.count + byPart.count }
+    var footprint: Int { all.count + byBlob.count + byPart.count + byLayer.count }
 
-    /// Adds, replaces or removes an image. Returns the ids that no image has any more.
-    mutating func set(_ new: SharedImage?, for manifest: Digest) -> [WireID] {
+    /// Adds, replaces or removes an image. Returns the ids and the layers that no image has any more.
+    mutating func set(_ new: SharedImage?, for manifest: Digest) -> (ids: [WireID], layers: [LayerKey]) {
         let old: SharedImage? = all[manifest]
         all[manifest] = new
         for (image, isMember) in [(old, false), (new, true)] {
-            for id in image?.blobs ?? [] { byBlob.set(manifest, at: id, isMember: isMember) }
+            for id in image?.ids ?? [] { byBlob.set(manifest, at: id, isMember: isMember) }
             for case let part? in image?.digests ?? [] { byPart.set(manifest, at: part, isMember: isMember) }
+            for layer in image?.layers ?? [] { byLayer.set(manifest, at: layer.key, isMember: isMember) }
         }
-        return old?.blobs.filter { byBlob[$0].isEmpty } ?? []
+        return (
+            old?.ids.filter { byBlob[$0].isEmpty } ?? [], old?.layers.map(\.key).filter { byLayer[$0].isEmpty } ?? []
+        )
     }
 
     mutating func offer(_ part: Digest, of manifest: Digest, open: @escaping SharedImage.Opener) {

@@ -7,15 +7,19 @@ import LinuxSystem
 package enum MetadataDocument: Int, Sendable, CaseIterable {
     case config, index, trace
     case learnedTrace = 65_536
+    case layerKeys
+
+    /// The documents of a single layer: its description, and the same with an indexer's attestation.
+    package static let (layer, signedLayer) = (config, index)
 
     /// The numbers from here up to `learnedTrace` are the parts that the index document names.
     package static let firstIndexPart: Int = 3
 
-    /// The chunk that stands for the document in a node's content record.
-    var chunk: Int { self == .learnedTrace ? 3 : rawValue }
+    /// The chunk that stands for the document in a node's content record. Keys have none, and are sought with the config.
+    var chunk: Int { self == .learnedTrace ? 3 : self == .layerKeys ? 0 : rawValue }
 }
 
-/// The metadata of one image as peers know it: docs/internals/formats/lazy.md, "Metadata among peers". A value.
+/// The metadata of one image or layer as peers know it: docs/internals/formats/lazy.md, "Metadata among peers". A value.
 ///
 /// The content index treats it as a blob whose chunks are the documents.
 struct SharedMetadata {
@@ -25,6 +29,7 @@ struct SharedMetadata {
     /// Every release divides the record into this many chunks.
     static let chunkCount: Int = 4
 
+    /// The manifest's digest, or the name of a layer's key.
     let manifest: Digest
     let key: ManifestKey
     let id: WireID
@@ -39,6 +44,8 @@ struct SharedMetadata {
     var hasSlowTrackers: Bool = false
     /// The time until which it is shared even if the image is not on this node.
     var keptUntil: Duration = .zero
+    /// Whether trackers name other nodes without being asked. A node has too many layers for that.
+    var seeksPeers: Bool = true
 
     init(_ manifest: Digest, key: ManifestKey, supplier: @escaping Supplier) {
         (self.manifest, self.key, self.supplier) = (manifest, key, supplier)
@@ -47,7 +54,7 @@ struct SharedMetadata {
 
     /// Never complete, so that it does not count among a node's complete blobs, which scripts wait for.
     var record: ContentRecord {
-        let bits: UInt8 = present.keys.reduce(0) { $0 | 1 << UInt8($1.chunk) }
+        let bits: UInt8 = present.keys.reduce(0) { $1 == .layerKeys ? $0 : $0 | 1 << UInt8($1.chunk) }
         return bits == 0
             ? ContentRecord(.registered)
             : ContentRecord(.partial, coverage: Coverage(residency: [bits], chunkCount: Self.chunkCount))

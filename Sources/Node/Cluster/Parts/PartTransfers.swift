@@ -50,7 +50,7 @@ package final class PartTransfers: Sendable {
     let client: PeerClient
     /// The one for chunks. A mount waits for its metadata, which goes to memory.
     private let urgentClient: PeerClient
-    private let view: ClusterView
+    let view: ClusterView
 
     init(_ view: ClusterView, client: PeerClient, urgentClient: PeerClient) {
         (self.view, self.client, self.urgentClient) = (view, client, urgentClient)
@@ -61,10 +61,21 @@ package final class PartTransfers: Sendable {
     package func fetch(
         _ part: PeerPart, of repository: String, into file: File, within timeout: Duration, isLastResort: Bool
     ) async throws(SystemError) -> NodeName? {
+        try await search(
+            for: part, of: repository, in: isLastResort ? .last : .first, within: timeout, isLastResort: isLastResort
+        ) { try await attempt(part, $0, $1, into: file, within: $2) }
+    }
+
+    /// Asks one peer after the other, until `attempt` returns nil instead of an outcome. Returns that peer.
+    func search(
+        for part: PeerPart, of repository: String, in round: PeerSearch.Round, within timeout: Duration,
+        isLastResort: Bool,
+        _ attempt: (PeerSearch.Request, PeerEndpoint, _ limit: Duration) async throws -> PeerSearch.Outcome?
+    ) async throws(SystemError) -> NodeName? {
         let time: Duration = part.timeLimit ?? timeout
         let deadline: Duration = view.now + time
         var search = PeerSearch(
-            part.kind, isLastResort ? .last : .first, number: part.kind.isRelayed ? part.number : 0, of: part.count,
+            part.kind, round, number: part.kind.isRelayed ? part.number : 0, of: part.count,
             in: part.id, bytes: Int(min(part.size, LayerPieces.size)), within: time, segment: part.tree)
         func avoided() -> Set<NodeName> {
             skipped.withLock { $0.peers(of: repository, isLastResort: isLastResort, now: view.now) }
@@ -79,7 +90,7 @@ package final class PartTransfers: Sendable {
             last = peer.name
             do {
                 let limit: Duration = part.timeLimit == nil ? asked.timeout : max(asked.timeout, deadline - view.now)
-                guard let outcome = try await attempt(part, asked, peer, into: file, within: limit) else {
+                guard let outcome = try await attempt(asked, peer, limit) else {
                     skipped.withLock { $0.noteSuccess(of: peer.name, in: repository) }
                     return peer.name
                 }
@@ -112,11 +123,7 @@ package final class PartTransfers: Sendable {
                 request, from: peer, size: part.size, priority: asked.fetch ? .prefetch : .onDemand
             ) { writer.write($0, to: file) }
         }
-        switch result {
-        case .delivered: break
-        case .absent, .refused: return .answered
-        case .busy(let retryAfter, _): return .busy(retryAfter: retryAfter)
-        }
+        if let outcome = Self.outcome(of: result) { return outcome }
         if let failure = writer.failure { throw failure }
         let found: Digest = writer.digest() ?? part.digest
         if writer.count == part.size, found == part.digest { return nil }
@@ -130,6 +137,15 @@ package final class PartTransfers: Sendable {
         // A node verifies metadata itself before each response.
         if part.kind.isRelayed { complain(about: [part], to: peer.name) }
         return .answered
+    }
+
+    /// Nil if the peer has delivered.
+    static func outcome(of result: ChunkFetchResult) -> PeerSearch.Outcome? {
+        switch result {
+        case .delivered: nil
+        case .absent, .refused: .answered
+        case .busy(let retryAfter, _): .busy(retryAfter: retryAfter)
+        }
     }
 
     /// Skips a peer whose pieces differed from the verified blob, and tells it so.

@@ -67,6 +67,8 @@ package struct WholeImage: Sendable {
         if isHere { residency[number / 8] |= bit } else { residency[number / 8] &= ~bit }
     }
 
+    package mutating func noteComplete() { for number in blobs.indices { note(number, isHere: true) } }
+
     /// Whether its blobs are being fetched.
     func isFetching(_ now: Duration) -> Bool {
         pulled.map { now - $0 < Self.pullFor && record.state != .complete } ?? false

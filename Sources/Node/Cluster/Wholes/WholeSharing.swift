@@ -40,13 +40,16 @@ package final class WholeSharing: Sendable {
 
     /// Declares the interest of this node in an ordinary image. Returns once the trackers have named other interested
     /// nodes.
-    package func join(_ image: WholeImage) async {
-        guard announce(image, isPulled: true) else { return }
-        await trackers.seek([image.id])
+    package func join(_ images: WholeImage...) async { await join(images) }
+
+    package func join(_ images: [WholeImage]) async {
+        let ids: [WireID] = images.filter { announce($0, isPulled: true) }.map(\.id)
+        guard !ids.isEmpty else { return }
+        await trackers.seek(ids)
         // If it is cancelled, the result is no longer needed.
         try? await Task.sleep(for: TrackerSchedule.settling)
-        await trackers.seekAndConfirm([image.id])
-        trackers.seekAgain([image.id])
+        await trackers.seekAndConfirm(ids)
+        trackers.seekAgain(ids)
     }
 
     /// Leaves an image that the mirror has forgotten.

@@ -12,6 +12,17 @@ import Logging
 import OCISpec
 import RegistryClient
 
+/// What a pull can use besides the registry.
+struct LayerRoutes: Sendable {
+    /// The downloads that are divided with peers, by the digest of the compressed layer.
+    var pieces: [Digest: SharedPull] = [:]
+    /// By diff ID.
+    var copies: [Digest: [PeerCopy]] = [:]
+    /// Called when this pull has given the gate a layer.
+    var onWritten: @Sendable (OrdinaryImage.Layer, _ origin: Reference, _ isRebuilt: Bool) async -> Void = { _, _, _ in
+    }
+}
+
 /// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
 /// files and checked there.
 package struct LayerPuller: Sendable {
@@ -25,15 +36,11 @@ package struct LayerPuller: Sendable {
     private static let backgroundLayersAtOnce: Int = 3
     /// How long a layer waits for its last repository to recover. It is short, since containerd may have other mirrors.
     private static let patience: Duration = .seconds(15)
-    /// Files with decompressed bytes per layer. While the gate reads one, the next is filled.
-    private static let files = 2
-    /// Bytes in one file, about. The gate takes at most 16 MiB.
-    private static let fileSize = 4 << 20
 
     /// Limit of bytes that a compressed layer may give while peers have a part in it. Their pieces are checked only at
     /// the layer's end, and a few false ones could fill the disk before. Real layers give two to five times their size.
-    private static func limitForPeers(_ size: UInt64) -> UInt64 { 10 * min(size, 1 << 50) + 32 << 20 }
-    private struct TooLong: Error {}
+    static func limitForPeers(_ size: UInt64) -> UInt64 { 10 * min(size, 1 << 50) + 32 << 20 }
+    struct TooLong: Error {}
     private struct WrongStart: Error {}
 
     private let fetcher: LayerFetcher
@@ -42,6 +49,7 @@ package struct LayerPuller: Sendable {
     let work: WorkQueue
     let layers: KnownLayers
     let metrics: AgentMetrics
+    let logger: Logger?
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
     let priority: PullPriority
@@ -62,6 +70,7 @@ package struct LayerPuller: Sendable {
         self.layers = layers
         self.work = work
         self.metrics = metrics
+        self.logger = logger
     }
 
     /// - Parameter manifest: nil for the node's own work.
@@ -73,23 +82,23 @@ package struct LayerPuller: Sendable {
 
     /// Brings layers that the gate does not have. `progress` gets the number of compressed bytes that have come, each
     /// time.
-    /// - Parameter shared: divides the work with peers; nil when only the registry is asked.
     func pull(
-        _ layers: [OrdinaryImage.Layer], of origins: [PieceSource], with shared: SharedPull?,
+        _ layers: [OrdinaryImage.Layer], of origins: [PieceSource], with routes: LayerRoutes,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let width: Int = PullPriority.background == nil ? Self.layersAtOnce : Self.backgroundLayersAtOnce
         try await priority.pulling(layers.map(\.archive), isPrefetch: origins.contains(where: \.isPrefetch)) {
-            _ = try await layers.concurrentMap(width: width) { try await pull($0, of: origins, shared, progress) }
+            _ = try await layers.concurrentMap(width: width) { try await pull($0, of: origins, routes, progress) }
         }
     }
 
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
     /// so that a command that is repeated finds more of it here.
     private func pull(
-        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ shared: SharedPull?,
+        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
+        let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
         // The gate takes one copy of an archive at a time.
         let (flight, isNew) = flights.begin("\(layer.archive)") {
             // The call that began this may be cancelled before it ends.
@@ -99,22 +108,32 @@ package struct LayerPuller: Sendable {
             let source: Reference? = origins.first?.origin
             let queue: String? = PullPriority.background == nil ? source?.registry : source?.description
             try await turns.run(queue ?? "") {
-                try await fetch(layer, of: origins, shared, progress)
+                try await fetch(layer, of: origins, routes, progress)
             }
         }
         if isNew { return try await flight.wait() }
         do { try await flight.wait() } catch {
             // Another image's repository did not give it. This image's may.
             try Task.checkCancellation()
-            return try await pull(layer, of: origins, shared, progress)
+            return try await pull(layer, of: origins, routes, progress)
         }
         progress(layer.descriptor.size)
     }
 
     private func fetch(
-        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ shared: SharedPull?,
+        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
+        let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
+        func isRebuilt(isLastResort: Bool) async throws -> Bool {
+            guard let copies = routes.copies[layer.archive], let source = origins.first,
+                let isWritten = try await rebuild(from: copies, source, isLastResort: isLastResort, progress)
+            else { return false }
+            if isWritten { await routes.onWritten(layer, source.origin, true) }
+            return true
+        }
+        // Compressed pieces are fewer bytes, and the indexer needs them.
+        if shared?.isCompleteOnPeer != true, try await isRebuilt(isLastResort: false) { return }
         var first: (any Error)?
         for (number, var source) in origins.enumerated() where !Task.isCancelled {
             source.patience = number == origins.count - 1 ? Self.patience : .zero
@@ -122,7 +141,12 @@ package struct LayerPuller: Sendable {
                 table: shared?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor), store: shared,
                 source: source)
             while true {
-                do { return try await fetch(layer, download, progress) } catch {
+                do {
+                    if try await fetch(layer, download, progress) {
+                        await routes.onWritten(layer, source.origin, false)
+                    }
+                    return
+                } catch {
                     // Another repository helps only if this one did not give the layer.
                     if error is RegistryError {
                         first = first ?? error
@@ -137,11 +161,12 @@ package struct LayerPuller: Sendable {
                 }
             }
         }
+        if (first as? RegistryError)?.isOutage == true, try await isRebuilt(isLastResort: true) { return }
         throw first ?? CancellationError()
     }
 
     /// Whether wrong bytes may have led to this error.
-    private static func isOfBytes(_ error: any Error) -> Bool {
+    static func isOfBytes(_ error: any Error) -> Bool {
         switch error {
         case is RegistryError, is CancellationError, is SystemError: false
         case let error as AgentError: error.code == .gateRefused && ![ENOSPC, EDQUOT, EAGAIN].contains(error.errno)
@@ -149,31 +174,34 @@ package struct LayerPuller: Sendable {
         }
     }
 
+    /// False if the gate had the layer.
     private func fetch(
         _ layer: OrdinaryImage.Layer, _ download: PieceDownload,
         _ progress: @escaping @Sendable (UInt64) -> Void
-    ) async throws {
-        guard try await gate.beginLayer(layer.archive) else { return progress(layer.descriptor.size) }
-        var sending: [Task<Void, any Error>] = []
-        let notes: LayerPlaces.Notes?
-        do { notes = try await write(layer, download, &sending, progress) } catch {
-            // A piece that is under way would go into the next try.
-            for send in sending { _ = await send.result }
-            await gate.giveUpLayer(layer.archive)
-            throw error
+    ) async throws -> Bool {
+        let written: LayerPlaces.Notes?? = try await LayerFeed.writing(layer.archive, to: gate, on: work) {
+            try await write(layer, download, to: &$0, progress)
         }
-        try await gate.endLayer(layer.archive)
-        layers.noteObtained(layer.pair)
-        layers.forget(layer.archive)
+        guard let notes = written else {
+            progress(layer.descriptor.size)
+            return false
+        }
+        noteWritten(layer)
         download.confirm()
         // Without places, chunks that are removed later are only reached from the layer's beginning.
         if let notes { try? await layers.keep(notes, of: layer) }
+        return true
+    }
+
+    func noteWritten(_ layer: OrdinaryImage.Layer) {
+        layers.noteObtained(layer.pair)
+        layers.forget(layer.archive)
     }
 
     /// Gives the gate a whole layer. Returns the places where it can be entered.
     private func write(
-        _ layer: OrdinaryImage.Layer, _ download: PieceDownload,
-        _ sending: inout [Task<Void, any Error>], _ progress: @escaping @Sendable (UInt64) -> Void
+        _ layer: OrdinaryImage.Layer, _ download: PieceDownload, to feed: inout LayerFeed,
+        _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> LayerPlaces.Notes? {
         let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing))
         let size = layer.descriptor.size
@@ -185,8 +213,6 @@ package struct LayerPuller: Sendable {
             table.freeBuffers()
         }
         var window: PieceWindow = PieceWindow()
-        let files = try (0..<Self.files).map { _ in try File.memory(name: "layer") }
-        var (turn, written) = (0, UInt64(0))
         while let piece = try await pieces.next(window: window.pieces) {
             window.note(piece.elapsed, wasAwaited: piece.wasAwaited)
             let bytes: [UInt8] = piece.value
@@ -198,32 +224,10 @@ package struct LayerPuller: Sendable {
                 guard bytes.starts(with: start) else { throw WrongStart() }
             }
             decoder.add(bytes)
-            while true {
-                // This file was sent `files` turns ago.
-                if sending.count == Self.files { try await sending.removeFirst().value }
-                let file = files[turn % Self.files]
-                let count = try await work.run {
-                    var count = 0
-                    _ = try decoder.next(Self.fileSize) { piece in
-                        try file.writeAll(piece, at: UInt64(count))
-                        count += piece.count
-                    }
-                    return count
-                }
-                if count == 0 { break }
-                turn += 1
-                written += UInt64(count)
-                if written > Self.limitForPeers(size), table.isFromPeers { throw TooLong() }
-                let previous = sending.last
-                sending.append(
-                    Task { [gate] in
-                        // The gate needs the bytes in order.
-                        try await previous?.value
-                        try await gate.appendLayer(layer.archive, file, count: count)
-                    })
-            }
+            try await feed.drain(
+                { _ = try decoder.next($0, $1) },
+                check: { if $0 > Self.limitForPeers(size), table.isFromPeers { throw TooLong() } })
         }
-        for send in sending { try await send.value }
         return try await work.run { try decoder.finishNotes() }
     }
 }

@@ -39,6 +39,10 @@ package final class ContainerImages {
     }
 
     package nonisolated func log(_ plan: PullPlan, _ name: String, _ manifest: Digest) {
+        if plan.method == .containerd {
+            parts.reports.note(
+                ExplainedPull(layer: nil, method: "containerd", whyNotLazy: plan.reason), of: manifest, name: name)
+        }
         parts.logger.info(
             "pull planned",
             metadata: [

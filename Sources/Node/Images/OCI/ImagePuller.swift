@@ -1,5 +1,8 @@
 import AgentTelemetry
+import Catalogue
+import ChunkModel
 import Cluster
+import Concurrency
 import ControlAPI
 import Fetching
 import Logging
@@ -20,6 +23,9 @@ struct ImagePuller {
     let exchange: LayerExchange?
     /// Nil unless the cluster's indexer receives layers from nodes.
     let offers: IndexOffers?
+    let table: ImageTable
+    /// After an upgrade, the keys of all stored layers are derived.
+    let backgroundTurns = Turns(each: 2, all: 2)
 
     /// The manifest with all its layers. Those with a trusted lazy index are fetched when they are read, all others now.
     func pull(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
@@ -47,11 +53,17 @@ struct ImagePuller {
         let origins: [PieceSource] = manifest.origins.map {
             puller.source($0.reference, for: manifest, peers: parts.cluster)
         }
-        let shared: SharedPull? = await share(manifest, missing)
-        defer { shared?.end() }
+        let (pulls, pieces, unshared) = await share(manifest, missing)
+        defer { for pull in pulls { pull.end() } }
+        let routes = LayerRoutes(pieces: pieces, copies: manifest.peerCopies) { layer, origin, isRebuilt in
+            let reason: UnsharedReason? = unshared ?? (pieces[layer.descriptor.digest] == nil ? .noSpace : nil)
+            report(layer, of: manifest, isRebuilt: isRebuilt, unshared: isRebuilt ? nil : reason)
+            // A copy was found under the key of the requested repository.
+            await peers.copies?.keys.noteObtained(layer, from: isRebuilt ? manifest.requested : origin, in: manifest)
+        }
         try await space.inGate { [missing] in
             done.store(0, ordering: .relaxed)
-            try await puller.pull(missing, of: origins, with: shared) { [downloads = space.downloads] in
+            try await puller.pull(missing, of: origins, with: routes) { [downloads = space.downloads] in
                 let sum: UInt64 = min(total, done.add($0, ordering: .relaxed).newValue)
                 downloads.note(download, done: sum, of: total)
                 progress(sum, total)
@@ -75,12 +87,69 @@ struct ImagePuller {
         if let offers, await peers.sharing(of: manifest) != nil { offers.begin(manifest) }
     }
 
-    /// Finds peers that pull the image too. Nil when the registry alone gives its layers.
-    private func share(_ manifest: ImageManifest, _ missing: [OrdinaryImage.Layer]) async -> SharedPull? {
-        guard let exchange, let sharing = await peers.sharing(of: manifest) else { return nil }
-        return await exchange.join(
-            manifest.digest, manifest.allLayers.filter { !$0.isFile }.map(\.descriptor),
-            missing: missing.map(\.descriptor.digest),
-            from: puller.source(manifest.reference, for: nil, peers: parts.cluster), key: sharing.key)
+    /// Shares the layers of an open image whose keys were not known, and has those indexed that have no attestation.
+    func shareLayers(of manifest: ImageManifest) async {
+        guard let copies = peers.copies, copies.keys.applies(to: manifest) else { return }
+        _ = try? await backgroundTurns.run("") { @Sendable in
+            guard await table.states[manifest.digest] != nil else { return }
+            guard await copies.keys.complete(manifest, unclaimed: await unclaimed(in: manifest)) else { return }
+            parts.cluster?.images.add(await copies.announce(manifest), to: manifest.digest)
+            // An earlier release kept attestations only with the image.
+            for layer in await indexes.sources.exchange?.storedIndex(of: manifest.digest)?.layers ?? [] {
+                if await !copies.hasVoucher(layer.pair) {
+                    await copies.keep(voucher: Array(layer.voucher.utf8), of: layer.pair)
+                }
+            }
+        }
+        await offers?.begin(layersOf: manifest, copies)
+    }
+
+    /// The layers of a restored image that only its registry lists. Nothing else shows where an earlier release got them.
+    private func unclaimed(in manifest: ImageManifest) -> Set<Digest> {
+        guard manifest.isRestored else { return [] }
+        let contested: [BlobKey] = manifest.keys.filter { key in
+            table.states.images(with: key).contains {
+                table.states[$0]?.repository?.registry != manifest.requested.registry
+            }
+        }
+        return Set(manifest.storedLayers.map(\.archive)).subtracting(contested.map(\.blob))
+    }
+
+    private nonisolated func report(
+        _ layer: OrdinaryImage.Layer, of manifest: ImageManifest, isRebuilt: Bool, unshared: UnsharedReason?
+    ) {
+        let reason: FullPullReason = manifest.fullReasons[layer.archive] ?? .noIndex
+        parts.metrics.fullLayers[reason.rawValue].increment()
+        if let unshared { parts.metrics.unsharedLayers[unshared.rawValue].increment() }
+        let pull = ExplainedPull(
+            layer: layer.archive, method: isRebuilt ? "peers" : "download", whyNotLazy: reason.rawValue,
+            whyNotShared: unshared?.rawValue)
+        parts.reports.note(pull, of: manifest.digest)
+    }
+
+    /// Finds peers that pull the same layers. Returns the pulls to end, the one for each layer that has any, and why
+    /// peers are not asked.
+    private func share(
+        _ manifest: ImageManifest, _ missing: [OrdinaryImage.Layer]
+    ) async -> (pulls: [SharedPull], pieces: [Digest: SharedPull], UnsharedReason?) {
+        guard let exchange, let cluster = parts.cluster else { return ([], [:], .noPeers) }
+        guard let sharing = await peers.sharing(of: manifest) else { return ([], [:], .policy) }
+        // Older members find pieces only by image, and all nodes must divide the same ones.
+        let keys: LayerKeys.Keys = cluster.hasOlderMembers ? [:] : manifest.layerKeys
+        var units: [LayerExchange.Unit] = missing.compactMap { layer in
+            keys[layer.pair].map {
+                .init(name: $0.name, key: $0.key, layers: [layer.descriptor], missing: [layer.descriptor.digest])
+            }
+        }
+        let rest: [Digest] = missing.filter { keys[$0.pair] == nil }.map(\.descriptor.digest)
+        if !rest.isEmpty {
+            let all: [Descriptor] = manifest.allLayers.filter { !$0.isFile }.map(\.descriptor)
+            units.append(.init(name: manifest.digest, key: sharing.key, layers: all, missing: rest))
+        }
+        let origin: Reference = rest.isEmpty ? manifest.requested : manifest.reference
+        let (pulls, reason) = await exchange.join(units, from: puller.source(origin, for: nil, peers: cluster))
+        var pieces: [Digest: SharedPull] = [:]
+        for (unit, pull) in zip(units, pulls) { for layer in unit.missing { pieces[layer] = pull } }
+        return (pulls.compactMap(\.self), pieces, reason)
     }
 }

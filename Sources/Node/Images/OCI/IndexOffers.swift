@@ -5,6 +5,7 @@ import Concurrency
 import ControlAPI
 import Fetching
 import Glibc
+import Integrity
 import LazyIndex
 import LinuxSystem
 import Logging
@@ -13,17 +14,29 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-/// Offers images that this node has pulled in full to the cluster's indexer, and uploads the layers that it asks for:
+/// Offers the layers that this node has to the cluster's indexer, and uploads those that it asks for:
 /// docs/internals/formats/lazy.md, "The cluster store". No pull waits for this. Thread-safe.
 package final class IndexOffers: Sendable {
     /// One offer's knowledge of a layer.
     private struct Progress {
-        let layer: OrdinaryImage.Layer
+        var layer: OrdinaryImage.Layer
         var proof: Digest?
         /// Proofs and uploads that were begun.
         var attempts: Int = 0
+        /// What is uploaded if the compressed layer is no longer on this node.
+        var fallback: Fallback
+        var isIndexed: Bool = false
 
         var isAbandoned: Bool { attempts >= IndexOffers.maxAttempts }
+    }
+
+    private enum Fallback {
+        /// The layer is downloaded again.
+        case registry
+        /// Its uncompressed archive is put together from the stored layer.
+        case archive(StoredArchive)
+        /// It is left to its own offer.
+        case nothing
     }
 
     enum Outcome { case finished, advanced, waiting }
@@ -33,7 +46,7 @@ package final class IndexOffers: Sendable {
     private static let lifetime: Duration = .seconds(1800)
     /// The pause between two offers doubles within this range while nothing advances.
     private static let pauses: ClosedRange<Duration> = Duration.milliseconds(250)...Duration.seconds(15)
-    /// Time for which nodes that still have a compressed layer go before those that would have to download it again.
+    /// Time for which nodes that still have a compressed layer go before all others.
     private static let downloadDelay: Duration = .seconds(5)
     static let maxAttempts: Int = 4
     /// Limit of images that are offered at once. Further ones are left to later pulls.
@@ -45,6 +58,10 @@ package final class IndexOffers: Sendable {
     private let node: ImageDependencies
     /// By manifest digest.
     private let offers: SingleFlight<Digest, Void> = SingleFlight()
+    /// By the name of the layer's key.
+    private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
+    /// An upgraded node offers all its layers, a few at a time.
+    private let layerTurns = Turns(each: 4, all: 4)
     private let isStopped: Mutex<Bool> = Mutex(false)
 
     package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, node: ImageDependencies) {
@@ -59,41 +76,96 @@ package final class IndexOffers: Sendable {
         }
     }
 
+    /// Begins to offer each layer of an open image that has a key and no attestation, until it has one or is removed.
+    func begin(layersOf manifest: ImageManifest, _ copies: LayerCopies) async {
+        for layer in manifest.storedLayers where await !copies.hasVoucher(layer.pair) {
+            guard let key = await copies.keys.held(layer.pair).first, !isStopped.withLock({ $0 }) else { continue }
+            let source: PieceSource = puller.source(manifest.requested, for: manifest, peers: nil)
+            layerOffers.begin(key.name) { [image = manifest.digest] in
+                try? await self.offers.running[image]?.wait()
+                try await self.layerTurns.run("") { await self.run(layer, key, source, copies) }
+            }
+        }
+    }
+
     package func stop() {
         isStopped.withLock { $0 = true }
-        for offer in offers.running.values { offer.cancel() }
+        for offer in Array(offers.running.values) + layerOffers.running.values { offer.cancel() }
     }
 
     private func run(_ manifest: ImageManifest) async {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
         let source: PieceSource = puller.source(reference, for: manifest, peers: nil)
+        // Older members find an index only by its image.
+        let mayDownload: Bool = manifest.layerKeys.isEmpty || node.cluster?.hasOlderMembers == true
         for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             // The layers that containerd has unpacked are left to a node that pulls them.
             var progress: [Progress] = layers.filter { manifest.scope?.contains($0.archive) != false }
-                .map { Progress(layer: $0) }
-            await repeatOffer(of: reference, isModel: manifest.isModel) { mayDownload in
-                try await offer(
-                    &progress, of: image, source, pieces: exchange.keep(manifest.digest), mayDownload: mayDownload)
+                .map { Progress(layer: $0, fallback: mayDownload ? .registry : .nothing) }
+            await repeatOffer(of: reference, manifest.isModel ? .model : .image) { isLate in
+                try await offer(&progress, of: image, source, isOfLayer: false, isLate: isLate)
             }
         }
         guard var files = await IndexFileOffer(manifest, indexer: indexer, node: node) else { return }
-        await repeatOffer(of: reference, isModel: true) { _ in try await files.step() }
+        await repeatOffer(of: reference, .model) { _ in try await files.step() }
     }
 
+    /// Links a layer to its key, or has it indexed, and keeps the attestation for peers.
+    private func run(_ layer: OrdinaryImage.Layer, _ key: LayerKey, _ source: PieceSource, _ copies: LayerCopies) async
+    {
+        var progress: [Progress] = [Progress(layer: layer, fallback: .nothing)]
+        await repeatOffer(of: source.origin, .layer) { isLate in
+            guard await copies.keys.held(layer.pair).contains(key) else { return .finished }
+            let outcome: Outcome = try await offer(
+                &progress, of: key.indexerID, source, isOfLayer: true, isLate: isLate)
+            if progress[0].isIndexed {
+                try await keepVoucher(of: progress[0].layer, as: layer.pair, key, copies)
+                return .finished
+            }
+            guard outcome == .finished, !progress[0].isAbandoned, case .nothing = progress[0].fallback else {
+                return outcome
+            }
+            guard isLate else { return .waiting }
+            // An incomplete layer is left to the nodes that have all of it.
+            guard let archive = try await StoredArchive(layer.archive, node, on: puller.work) else { return .finished }
+            progress = [Progress(layer: layer.uncompressed(size: archive.size), fallback: .archive(archive))]
+            return .advanced
+        }
+    }
+
+    private func keepVoucher(
+        of layer: OrdinaryImage.Layer, as pair: LayerPair, _ key: LayerKey, _ copies: LayerCopies
+    ) async throws {
+        guard let parts = try await indexer.index(of: key.indexerID, layers: [layer])?.layers[layer.archive] else {
+            return
+        }
+        func read(_ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8] {
+            try await indexer.part(part, of: layer.archive, in: key.indexerID, limit: kind.limit)
+        }
+        let stored: File = try await puller.gate.layerHeaders(layer.archive)
+        let own: Digest = try await puller.work.run { SHA256.hash(try stored.contents(limit: Limits.maxBootstrapSize)) }
+        await copies.keep(
+            voucher: try await read(.voucher, parts.voucher),
+            headers: own == parts.headers.digest ? nil : try await read(.headers, parts.headers), of: pair)
+    }
+
+    private enum Subject { case image, model, layer }
+
+    /// - Parameter step: is told whether nodes with the compressed layer have had their turn.
     private func repeatOffer(
-        of reference: Reference, isModel: Bool, _ step: (_ mayDownload: Bool) async throws -> Outcome
+        of reference: Reference, _ subject: Subject, _ step: (_ isLate: Bool) async throws -> Outcome
     ) async {
-        var deadline: ContinuousClock.Instant? = isModel ? nil : .now + Self.lifetime
+        var deadline: ContinuousClock.Instant? = subject == .image ? .now + Self.lifetime : nil
         var pause: Duration = Self.pauses.lowerBound
         var firstAnswer: ContinuousClock.Instant?
         var hasFailed: Bool = false
         while deadline.map({ .now < $0 }) ?? true, !Task.isCancelled {
             do {
                 let outcome: Outcome = try await step(firstAnswer.map { .now > $0 + Self.downloadDelay } ?? false)
-                if isModel { deadline = nil }
+                if subject == .model { deadline = nil }
                 if firstAnswer == nil {
                     firstAnswer = .now
-                    puller.metrics.indexes["asked"].increment()
+                    if subject != .layer { puller.metrics.indexes["asked"].increment() }
                 }
                 if outcome == .finished { return }
                 if outcome == .advanced {
@@ -102,13 +174,14 @@ package final class IndexOffers: Sendable {
                 }
             } catch {
                 if !hasFailed, !Task.isCancelled {
-                    puller.metrics.indexes["unasked"].increment()
-                    node.logger.warning(
+                    if subject != .layer { puller.metrics.indexes["unasked"].increment() }
+                    node.logger.log(
+                        level: subject == .layer ? .info : .warning,
                         "offering an image to the indexer failed, and is retried",
                         metadata: ["image": "\(reference)", "error": "\(error)"])
                 }
                 hasFailed = true
-                deadline = deadline ?? .now + Self.lifetime
+                if subject == .model { deadline = deadline ?? .now + Self.lifetime }
             }
             // The jitter spreads out nodes that pulled at the same moment. Cancellation ends the loop.
             try? await Task.sleep(for: pause * Double.random(in: 0.5...1))
@@ -118,29 +191,42 @@ package final class IndexOffers: Sendable {
 
     /// Sends one offer, and does what the answer asks for.
     private func offer(
-        _ progress: inout [Progress], of image: Digest, _ source: PieceSource, pieces: SharedPull?, mayDownload: Bool
+        _ progress: inout [Progress], of image: Digest, _ source: PieceSource, isOfLayer: Bool, isLate: Bool
     ) async throws -> Outcome {
-        let offered: [IndexProtocol.OfferedLayer] = progress.map { entry in
-            let hasBytes: Bool = mayDownload || pieces?.has(entry.layer.descriptor.digest) == true
+        let pieces: [SharedPull?] = progress.map { exchange.keep($0.layer.descriptor.digest, from: source.origin) }
+        let hasSource: [Bool] = zip(progress, pieces).map { if case .nothing = $0.fallback { $1 != nil } else { true } }
+        let offered: [IndexProtocol.OfferedLayer] = progress.enumerated().map { number, entry in
+            let hasBytes: Bool = pieces[number] != nil || isLate && hasSource[number]
             return IndexProtocol.OfferedLayer(
                 entry.layer, proof: entry.proof, canUpload: hasBytes && !entry.isAbandoned)
         }
-        let states: [IndexProtocol.LayerState] = try await indexer.offer(offered, of: image, named: source.origin)
+        let states: [IndexProtocol.LayerState] = try await indexer.offer(
+            offered, of: image, named: source.origin, isOfLayer: isOfLayer)
         // The right to upload expires, so it is used first.
-        if let number = states.firstIndex(of: .upload), !progress[number].isAbandoned {
+        if let number = states.firstIndex(of: .upload), offered[number].canUpload {
             progress[number].attempts += 1
-            let layer: Descriptor = progress[number].layer.descriptor
-            try await upload(layer, from: pieces?.has(layer.digest) == true ? pieces : nil, orElse: source)
+            if pieces[number] == nil, case .archive(let archive) = progress[number].fallback {
+                try await archive.read { try await indexer.upload($0, of: progress[number].layer.archive, at: $1) }
+            } else {
+                try await upload(progress[number].layer.descriptor, from: pieces[number], orElse: source)
+            }
             return .advanced
         }
         var outcome: Outcome = .finished
-        for (number, state) in states.enumerated() where !progress[number].isAbandoned {
-            if state == .wait, outcome == .finished { outcome = .waiting }
+        for (number, state) in states.enumerated() {
+            progress[number].isIndexed = state == .indexed
+            if state == .failed { progress[number].attempts = Self.maxAttempts }
+            guard !progress[number].isAbandoned else { continue }
+            if state == .wait, hasSource[number], outcome == .finished { outcome = .waiting }
             guard state == .prove else { continue }
             progress[number].attempts += 1
             do {
-                progress[number].proof = try await secret(of: progress[number].layer, in: source, pieces)
-                    .proof(for: image)
+                // A layer that came with another image may be private, and this manifest may only name its digest. So the
+                // repository has to show that it has the layer. A key has shown that already.
+                if pieces[number] == nil, !isOfLayer {
+                    _ = try await source.fetcher.piece(0..<1, of: progress[number].layer.descriptor, in: source.origin)
+                }
+                progress[number].proof = try await secret(of: progress[number].layer).proof(for: image)
             } catch let error as AgentError where error.errno == ENOENT {
                 // The layer was removed with its image.
                 progress[number].attempts = Self.maxAttempts
@@ -160,14 +246,7 @@ package final class IndexOffers: Sendable {
         }
     }
 
-    private func secret(
-        of layer: OrdinaryImage.Layer, in source: PieceSource, _ pieces: SharedPull?
-    ) async throws -> LayerSecret {
-        // A layer that came with another image may be private, and this manifest may only name its digest. So the
-        // repository has to show that it has the layer.
-        if pieces?.has(layer.descriptor.digest) != true {
-            _ = try await source.fetcher.piece(0..<1, of: layer.descriptor, in: source.origin)
-        }
+    private func secret(of layer: OrdinaryImage.Layer) async throws -> LayerSecret {
         let headers: File = try await puller.gate.layerHeaders(layer.archive)
         let chunks: File? = try await puller.gate.layerIndex(layer.archive)
         return try await puller.work.run {

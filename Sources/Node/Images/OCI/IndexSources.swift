@@ -1,6 +1,7 @@
 import AgentTelemetry
 import ChunkModel
 import Cluster
+import Concurrency
 import ControlAPI
 import Fetching
 import Integrity
@@ -37,7 +38,10 @@ package struct IndexSources: Sendable {
         var isRefused: Bool = false
         /// A source answered with something that is not an index.
         var isUnusable: Bool = false
+        var isIndexerDown: Bool = false
     }
+
+    private static let lookupsAtOnce: Int = 4
 
     private let parts: ImageDependencies
     /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
@@ -67,7 +71,10 @@ package struct IndexSources: Sendable {
     ) async -> Failures {
         var failures: Failures = Failures()
         if await visitPeers(of: manifest, isLastResort: false, use) { return failures }
-        if let source = await indexerSource(of: manifest, &failures), await use(source) { return failures }
+        let stored: IndexSource? = await indexerSource(of: manifest, &failures) {
+            try await layers(of: manifest, at: $0)
+        }
+        if let stored, await use(stored) { return failures }
         // The Hub stores no indexes, and a request for one would count against its rate limit.
         if manifest.indexOrigins[0].isHub { return failures }
         let published: Digest = manifest.publishedDigest
@@ -135,10 +142,31 @@ package struct IndexSources: Sendable {
         }
     }
 
-    private func indexerSource(of manifest: ImageManifest, _ failures: inout Failures) async -> IndexSource? {
+    /// What the indexer has of these layers from other images.
+    func indexerSource(
+        ofLayers layers: [OrdinaryImage.Layer], in manifest: ImageManifest, _ failures: inout Failures
+    ) async -> IndexSource? {
+        let keyed: [(OrdinaryImage.Layer, Digest)] = layers.compactMap { layer in
+            manifest.layerKeys[layer.pair].map { (layer, $0.indexerID) }
+        }
+        guard !keyed.isEmpty, !failures.isIndexerDown else { return nil }
+        return await indexerSource(of: manifest, &failures) { indexer in
+            let found: [(Digest, StoredLayer)?] = try await keyed.concurrentMap(width: Self.lookupsAtOnce) {
+                layer, id in
+                try await indexer.index(of: id, layers: [layer])?.layers[layer.archive]
+                    .map { (layer.archive, StoredLayer(id: id, parts: $0)) }
+            }
+            return Dictionary(found.compactMap(\.self)) { first, _ in first }
+        }
+    }
+
+    private func indexerSource(
+        of manifest: ImageManifest, _ failures: inout Failures,
+        _ lookUp: (IndexerClient) async throws -> [Digest: StoredLayer]
+    ) async -> IndexSource? {
         guard let indexer else { return nil }
         do {
-            let found: [Digest: StoredLayer] = try await layers(of: manifest, at: indexer)
+            let found: [Digest: StoredLayer] = try await lookUp(indexer)
             guard !found.isEmpty else { return nil }
             return IndexSource(name: "indexer", index: LazyIndex(layers: found.mapValues(\.parts))) { _ in
                 { archive, kind, part in
@@ -154,7 +182,7 @@ package struct IndexSources: Sendable {
         } catch {
             parts.logger.warning(
                 "the indexer is unavailable", metadata: ["image": "\(manifest.reference)", "error": "\(error)"])
-            failures.isRefused = true
+            (failures.isRefused, failures.isIndexerDown) = (true, true)
             return nil
         }
     }
@@ -203,8 +231,8 @@ package struct IndexSources: Sendable {
             }
             let source: IndexSource = IndexSource(name: "peer \(peer)", index: document.index) { _ in
                 { archive, kind, part in
-                    let size: UInt64 = manifest.layers.first { $0.archive == archive }?.descriptor.size ?? 0
-                    return try await read(kind, part, of: archive, size, in: document, manifest.digest, peer, cluster)
+                    let layer: OrdinaryImage.Layer? = manifest.layers.first { $0.archive == archive }
+                    return try await read(kind, part, of: layer, in: document, manifest.digest, peer, cluster)
                 }
             }
             if await use(source) { return true }
@@ -212,30 +240,57 @@ package struct IndexSources: Sendable {
         return false
     }
 
+    private func read(
+        _ kind: LazyIndex.Kind, _ part: Descriptor, of layer: OrdinaryImage.Layer?, in document: IndexDocument,
+        _ image: Digest, _ peer: NodeName, _ cluster: ClusterNode
+    ) async throws -> [UInt8] {
+        guard let layer, let position = document.layers.firstIndex(where: { $0.archive == layer.archive }) else {
+            throw PeerLacksPart(description: "\(peer) does not list the layer")
+        }
+        return try await cluster.metadata.indexPart(
+            kind, part, number: IndexDocument.number(of: kind, at: position), of: layer, under: image, from: peer,
+            parts.metrics, inline: document.layers[position].voucher)
+    }
+
+    /// The config of an image from peers, verified.
+    package func config(ofManifest bytes: [UInt8], in repository: Reference) async -> [UInt8]? {
+        guard let part = try? OCIJSON.decode(Manifest.self, from: bytes).config else { return nil }
+        let image: Digest = SHA256.hash(bytes)
+        exchange?.share(image, manifest: bytes, of: repository)
+        return await exchange?.config(part, of: image, isLastResort: true)
+    }
+}
+
+extension MetadataSharing {
     /// A peer's part may exceed its compressed layer by this much. Nothing else limits what a peer claims.
     private static let partAllowance: UInt64 = 4 << 20
 
-    private func read(
-        _ kind: LazyIndex.Kind, _ part: Descriptor, of archive: Digest, _ layerSize: UInt64, in document: IndexDocument,
-        _ image: Digest, _ peer: NodeName, _ cluster: ClusterNode
+    /// A part of a layer's index from the peer whose document describes it, verified.
+    /// - Parameter number: nil for the attestation, which is `inline` in the document.
+    func indexPart(
+        _ kind: LazyIndex.Kind, _ part: Descriptor, number: Int?, of layer: OrdinaryImage.Layer, under name: Digest,
+        from peer: NodeName, _ metrics: AgentMetrics, inline: String
     ) async throws -> [UInt8] {
-        guard let position = document.layers.firstIndex(where: { $0.archive == archive }),
-            part.size <= min(UInt64(kind.limit), layerSize + Self.partAllowance)
-        else { throw AgentError(.cluster, "the \(kind) that \(peer) has for layer \(archive) are too large") }
-        var bytes: [UInt8]? = Array(document.layers[position].voucher.utf8)
-        if let number = IndexDocument.number(of: kind, at: position) {
-            bytes = await cluster.metadata.metadataPart(number, size: Int(part.size), of: image, from: peer)
+        guard part.size <= min(UInt64(kind.limit), min(layer.descriptor.size, 1 << 50) + Self.partAllowance) else {
+            throw AgentError(.cluster, "the \(kind) that \(peer) has for layer \(layer.archive) are too large")
         }
+        var bytes: [UInt8]? = Array(inline.utf8)
+        if let number { bytes = await metadataPart(number, size: Int(part.size), of: name, from: peer) }
         guard let bytes else {
-            throw PeerLacksPart(description: "\(peer) does not serve the \(kind) of layer \(archive)")
+            throw PeerLacksPart(description: "\(peer) does not serve the \(kind) of layer \(layer.archive)")
         }
         guard SHA256.hash(bytes) == part.digest else {
-            cluster.metadata.noteWrongMetadata(of: image, from: peer)
-            throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(archive)")
+            noteWrongMetadata(of: name, from: peer)
+            throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(layer.archive)")
         }
-        parts.metrics.imageParts["peer"].increment(by: part.size)
+        metrics.imageParts["peer"].increment(by: part.size)
         return bytes
     }
+}
+
+extension LayerKey {
+    /// To the indexer, a layer with its key is an image of its own.
+    var indexerID: Digest { IndexProtocol.imageID(manifest: secret.rawBytes) }
 }
 
 extension ImageManifest {

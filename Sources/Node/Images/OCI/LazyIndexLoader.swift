@@ -1,7 +1,9 @@
 import AgentTelemetry
 import ChunkModel
 import Cluster
+import Catalogue
 import Concurrency
+import ControlAPI
 import Fetching
 import LazyIndex
 import LinuxSystem
@@ -16,6 +18,10 @@ struct LazyIndexLoader: Sendable {
     let sources: IndexSources
     let loader: ManifestLoader
     let layers: KnownLayers
+    /// Nil without peers.
+    var copies: LayerCopies?
+    /// The longest that a read may wait.
+    var readDeadline: Duration = .zero
 
     /// Limit of layers whose parts are requested at once, three each: a peer sends one node 16 answers at a time.
     private static let peerLayersAtOnce: Int = 5
@@ -24,8 +30,10 @@ struct LazyIndexLoader: Sendable {
 
     /// The result of offering a layer to the gate.
     private enum Offered: Sendable {
-        case taken(voucher: [UInt8])
+        case taken(voucher: [UInt8], isNew: Bool)
         case untrusted
+        /// It was not offered, since a reader could wait too long for it.
+        case tooLarge
         case failed(any Error)
     }
 
@@ -37,8 +45,16 @@ struct LazyIndexLoader: Sendable {
         /// What this node can pass on to peers, by archive.
         var shared: [Digest: IndexDocument.Layer] = [:]
         var isRefused: Bool = false
+        /// The keys of the missing layers are derived while indexes are looked for.
+        var keys: Task<LayerKeys.Keys, Never>?
+        /// The large zstd layers that may be lazy if a peer has all of them.
+        var streamable: Set<Digest> = []
+        /// The layers that the gate did not have, and has taken by their index.
+        var added: Set<Digest> = []
 
-        var missing: [OrdinaryImage.Layer] { manifest.missingLayers.filter(\.mayBeLazy) }
+        var missing: [OrdinaryImage.Layer] {
+            manifest.missingLayers.filter { $0.mayBeLazy || streamable.contains($0.archive) }
+        }
     }
 
     /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
@@ -46,31 +62,91 @@ struct LazyIndexLoader: Sendable {
     func indexed(_ manifest: ImageManifest) async -> ImageManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         var progress: Progress = Progress(manifest: manifest)
-        if !progress.missing.isEmpty {
-            sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        if let keys = copies?.keys, keys.applies(to: manifest) {
+            progress.keys = Task { await keys.keys(of: manifest.missingArchives, in: manifest) }
+            let large: [OrdinaryImage.Layer] = manifest.missingArchives.filter { $0.isStreamed(within: readDeadline) }
+            progress.streamable = Set(large.map(\.archive))
+        }
+        var failures = IndexSources.Failures()
+        let mayBeLazy: Bool = !progress.missing.isEmpty
+        if mayBeLazy {
             node.cluster?.metadata.expect([.index], of: manifest.digest)
-            var failures: IndexSources.Failures = await sources.visitIndexes(of: manifest, isPull: true) {
-                await use($0, &progress)
-            }
+            failures = await sources.visitIndexes(of: manifest, isPull: true) { await use($0, &progress) }
             failures.isRefused = failures.isRefused || progress.isRefused
             if failures.isRefused, !progress.missing.isEmpty {
                 _ = await sources.visitPeers(of: manifest, isLastResort: true) { await use($0, &progress) }
             }
-            if !Task.isCancelled { conclude(progress, failures) }
-            await keepForPeers(progress)
         }
+        await findByLayer(&progress, &failures)
+        if mayBeLazy, !Task.isCancelled { conclude(progress, failures) }
+        explain(&progress, failures)
+        await keepForPeers(progress)
         await sources.exchange?.announce(manifest)
         return progress.manifest
+    }
+
+    /// Looks for the layers that are still missing among those of other images: first among peers, then at the indexer.
+    private func findByLayer(_ progress: inout Progress, _ failures: inout IndexSources.Failures) async {
+        guard let copies, let keys = progress.keys else { return }
+        // Peers find the chunks of a public image without keys, so its start does not wait for them.
+        if progress.manifest.missingLayers.isEmpty,
+            await ImagePeers(parts: node, policy: copies.keys.policy).sharing(of: progress.manifest)?.key == nil
+        {
+            return
+        }
+        progress.manifest.layerKeys = await keys.value
+        await copies.search(progress.manifest.missingArchives, progress.manifest.layerKeys) { found in
+            for copy in found { progress.manifest.peerCopies[copy.layer.archive, default: []].append(copy) }
+            _ = await use(IndexSource(found), &progress)
+            return Set(progress.manifest.missingLayers.map(\.archive))
+        }
+        if let stored = await sources.indexerSource(ofLayers: progress.missing, in: progress.manifest, &failures) {
+            _ = await use(stored, &progress)
+        }
+    }
+
+    /// Whether a layer that can only be read from its beginning is complete on a peer.
+    private func isOnPeer(_ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ progress: Progress) async -> Bool {
+        guard !layer.mayBeLazy, let index = parts.chunks?.digest, let key = await progress.keys?.value[layer.pair]
+        else {
+            return false
+        }
+        return await node.cluster?.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.archive, index: index))])
+            == true
+    }
+
+    /// Records why each layer that is still missing cannot be lazy.
+    private func explain(_ progress: inout Progress, _ failures: IndexSources.Failures) {
+        for archive in progress.added {
+            node.reports.note(ExplainedPull(layer: archive, method: "lazy"), of: progress.manifest.digest)
+        }
+        for layer in progress.manifest.missingArchives {
+            progress.manifest.fullReasons[layer.archive] =
+                switch progress.results[layer.archive] {
+                case .untrusted: .untrustedIndex
+                case .failed: .unusableIndex
+                case .tooLarge: .largeLayer
+                default:
+                    !layer.mayBeLazy && !progress.streamable.contains(layer.archive)
+                        ? .largeLayer
+                        : failures.isRefused ? .indexUnavailable : failures.isUnusable ? .unusableIndex : .noIndex
+                }
+        }
     }
 
     /// Offers the missing layers with one index. Returns whether none is missing any more.
     private func use(_ source: IndexSource, _ progress: inout Progress) async -> Bool {
         let layers: [Digest: LazyIndex.Layer] = source.index.layers
-        let missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = progress.missing.compactMap { layer in
-            guard let parts = layers[layer.archive],
-                layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil)
-            else { return nil }
-            return (layer, parts)
+        var missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = []
+        for layer in progress.missing {
+            guard let parts = layers[layer.archive] else { continue }
+            let isOnPeer: Bool = await isOnPeer(layer, parts, progress)
+            if isOnPeer || layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil) {
+                missing.append((layer, parts))
+            } else {
+                progress.results[layer.archive] = .tooLarge
+            }
         }
         // Peers may lack the layers that this node has from other images, and need vouchers for those too.
         let others: [OrdinaryImage.Layer] = progress.manifest.layers.filter { layer in
@@ -88,8 +164,10 @@ struct LazyIndexLoader: Sendable {
             }
             progress.results[layer.archive] = result
             switch result {
-            case .taken(let voucher):
+            case .tooLarge: break
+            case .taken(let voucher, let isNew):
                 isTrusted = true
+                if isNew { progress.added.insert(layer.archive) }
                 progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
             case .untrusted: isTrusted = isTrusted ?? false
             case .failed(let error):
@@ -117,6 +195,7 @@ struct LazyIndexLoader: Sendable {
         var result: IndexLookupResult = failures.isUnusable ? .unusable : .none
         for offered in progress.results.values {
             switch offered {
+            case .tooLarge: break
             case .taken: node.metrics.layers["lazy"].increment()
             case .untrusted:
                 node.metrics.layers["untrusted"].increment()
@@ -127,7 +206,10 @@ struct LazyIndexLoader: Sendable {
             }
         }
         if failures.isRefused { result = .refused }
-        if progress.missing.isEmpty { result = .found }
+        let isIndexed: Bool = progress.missing.allSatisfy { layer in
+            if case .tooLarge? = progress.results[layer.archive] { !layer.mayBeLazy } else { false }
+        }
+        if isIndexed { result = .found }
         node.metrics.indexLookups[result.rawValue].increment()
         guard result != .found else { return }
         node.logger.log(
@@ -143,6 +225,11 @@ struct LazyIndexLoader: Sendable {
     private func keepForPeers(_ progress: Progress) async {
         guard let exchange = sources.exchange, !progress.shared.isEmpty else { return }
         let image: Digest = progress.manifest.digest
+        for layer in progress.manifest.layers where !layer.isFile && progress.added.contains(layer.archive) {
+            await copies?.keys.noteObtained(layer, from: progress.manifest.requested, in: progress.manifest)
+            guard let voucher = progress.shared[layer.archive]?.voucher else { continue }
+            await copies?.keep(voucher: Array(voucher.utf8), of: layer.pair)
+        }
         let earlier: [IndexDocument.Layer] = await exchange.storedIndex(of: image)?.layers ?? []
         let layers: [IndexDocument.Layer] =
             earlier.filter { progress.shared[$0.archive] == nil } + progress.shared.values
@@ -207,13 +294,13 @@ struct LazyIndexLoader: Sendable {
             let checkpoints: [UInt8]? = try await places
             switch try await node.gate.offerLayer(layer.archive, files) {
             case .untrusted: return .untrusted
-            case .present: break
+            case .present: return .taken(voucher: try await voucher, isNew: false)
             case .taken:
                 layers.noteObtained(layer.pair)
                 layers.forget(layer.archive)
                 if let checkpoints { try await layers.add(places: checkpoints, of: layer.pair) }
             }
-            return .taken(voucher: try await voucher)
+            return .taken(voucher: try await voucher, isNew: true)
         } catch { return .failed(error) }
     }
 }

@@ -209,7 +209,7 @@ final class MetadataExchange: Sendable {
     }
 
     /// The file is parsed before it is served, since a peer avoids a node that sends a torn one.
-    private func storedLearnedTrace(of image: Digest) async -> AccessTrace? {
+    func storedLearnedTrace(of image: Digest) async -> AccessTrace? {
         await disk.run { [content] in
             try? AccessTrace(decoding: content.file(.trace, image).contents(limit: LearnedTrace.maxBytes))
         }
@@ -266,6 +266,9 @@ final class MetadataExchange: Sendable {
             document.secondsLeft = (known.end - .now).components.seconds
             return try? OCIJSON.encode(document)
         case .learnedTrace: return sharesLearnedTraces ? await storedLearnedTrace(of: image)?.encoded() : nil
+        case .layerKeys:
+            return await disk.run { [content] in try? content.file(.keys, image).contents(limit: KeysDocument.maxBytes)
+            }
         case nil: return await part(number, of: image)
         }
     }

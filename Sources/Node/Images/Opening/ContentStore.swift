@@ -16,8 +16,12 @@ package struct ContentStore: Sendable {
         case parents
         /// The learned access trace that peers get, named by the image's manifest.
         case trace
-        /// The rights under which a model's file was obtained, named by its layer ID.
+        /// The rights under which a model's file or a tar layer was obtained, named by its layer ID or its pair.
         case access
+        /// The keys of an image's layers, named by its manifest.
+        case keys
+        /// A layer's attestation, and the tar metadata that it covers if chunkgate's differs. Named by its pair.
+        case voucher, headers
     }
 
     let directory: String
@@ -119,11 +123,13 @@ package struct ContentStore: Sendable {
             switch item {
             case .config(let digest): remove(.config, digest)
             case .seekTable(let digest): remove(.seek, digest)
-            case .places(let pair): removePlaces(of: pair)
+            case .places(let pair):
+                removePlaces(of: pair)
+                for kind in [Kind.access, .voucher, .headers] { remove(kind, pair.id) }
             case .access, .chain: break
             }
         }
-        for kind in [Kind.lazy, .parents, .trace, .manifest] { remove(kind, manifest) }
+        for kind in [Kind.lazy, .keys, .parents, .trace, .manifest] { remove(kind, manifest) }
     }
 
     /// Removes the files of manifests that were last fetched before `time`, in Unix seconds, and never became an image.

@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import Cluster
 import ControlAPI
 import Fetching
 import Integrity
@@ -48,6 +49,13 @@ package struct ImageManifest: Sendable {
     var requester: Requester?
     /// The key of each file of a model, by layer ID. Empty for a public model, and before `ModelPuller` has set it.
     var fileKeys: [Digest: ManifestKey] = [:]
+    /// What the lookup of indexes has found out for the download of the layers that are still missing: their keys, the
+    /// copies that peers have, and why each is not lazy. The last two are by diff ID.
+    var layerKeys: LayerKeys.Keys = [:]
+    var peerCopies: [Digest: [PeerCopy]] = [:]
+    var fullReasons: [Digest: FullPullReason] = [:]
+    /// Whether an earlier process opened it.
+    var isRestored: Bool = false
     /// Whether `requested` has shown access to all files of the model.
     var isAdmitted: Bool = false
     /// Whether its full downloads yield to blocked readers.
@@ -181,6 +189,13 @@ package struct ImageManifest: Sendable {
         guard case .ordinary(_, _, let indexes) = content else { return [] }
         var seen: Set<Digest> = []
         return layers.filter { indexes[$0.archive] == nil && seen.insert($0.archive).inserted }
+    }
+
+    /// The tar layers that the gate has: the devices, and those without file data, which no scope lists.
+    var storedLayers: [OrdinaryImage.Layer] {
+        guard case .ordinary(_, _, let indexes) = content else { return [] }
+        let empty: [OrdinaryImage.Layer] = allLayers.filter { indexes[$0.archive].map { $0 == nil } ?? false }
+        return (devices.map(\.layer) + empty).filter { !$0.isFile }
     }
 
     /// The missing layers that are tar archives.

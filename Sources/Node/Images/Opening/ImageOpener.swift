@@ -4,6 +4,7 @@ import Cluster
 import ControlAPI
 import Fetching
 import Glibc
+import LazyIndex
 import LinuxSystem
 
 /// Has the gate open an image of any kind, and tells the pipeline, the catalogue and peers about it.
@@ -108,6 +109,7 @@ package struct ImageOpener {
         (state.repository, state.isPublic) = (
             manifest.reference, parts.cluster?.images.isPublic(manifest.digest) == true
         )
+        state.leansOnPeers = manifest.devices.contains { !$0.layer.mayBeLazy }
         table.states[manifest.digest] = state
         // Otherwise the next removal would read the documents of all images that came since the last one.
         if table.states.unlisted.contains(manifest.digest) {
@@ -252,7 +254,8 @@ package struct ImageOpener {
 
     /// Joins the peers of an image that the gate already has, and offers it to them.
     func share(_ stored: ImageManifest) async throws {
-        let manifest: ImageManifest = stored.isModel ? await kinds.models.withKeys(stored) : stored
+        var manifest: ImageManifest = stored.isModel ? await kinds.models.withKeys(stored) : stored
+        manifest.isRestored = true
         let kind: any ImageKind = kinds.of(manifest)
         await peers.join(manifest, isMounting: table.isMounted(manifest.digest))
         let blobs: [BlobParts] = try await kind.blobs(isNew: false)

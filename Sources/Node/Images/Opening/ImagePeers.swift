@@ -7,13 +7,16 @@ import RegistryClient
 struct ImagePeers: Sendable {
     let parts: ImageDependencies
     let policy: SharingPolicy
+    /// Nil without peers.
+    var copies: LayerCopies?
 
     /// Tells peers that this node is interested in the image, and learns which others are, before any part is fetched.
     func join(_ manifest: ImageManifest, isMounting: Bool) async {
         guard let cluster = parts.cluster, let sharing = await sharing(of: manifest) else { return }
         await cluster.images.join(
             manifest.digest, from: manifest.reference.name, blobs: manifest.keys, digests: manifest.sharedParts,
-            key: sharing.key, fileKeys: manifest.fileKeys, isMounting: isMounting)
+            key: sharing.key, fileKeys: manifest.fileKeys, layers: await copies?.announce(manifest) ?? [],
+            isMounting: isMounting)
     }
 
     /// Nil when the image is not shared with peers. The repository that decides is `origin`, or else its best one.

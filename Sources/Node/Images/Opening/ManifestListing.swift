@@ -7,7 +7,7 @@ struct ManifestListing: Sendable {
     enum Item: Hashable, Sendable {
         case config(Digest)
         case seekTable(Digest)
-        /// The places of a layer.
+        /// The places of a layer, and what is kept of it for peers.
         case places(LayerPair)
         /// The image has shown that it may use this content, or this chain of layers.
         case access(LayerPair)

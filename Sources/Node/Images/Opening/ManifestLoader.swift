@@ -22,7 +22,7 @@ package struct RawManifest: Sendable {
     }
 }
 
-/// Gets manifests and configs from the content store, else from peers (configs only), else from the registry.
+/// Gets manifests and configs from the content store, else from peers (configs), else from the registry.
 struct ManifestLoader: Sendable {
     let parts: ImageDependencies
     /// Nil without peers.
@@ -38,7 +38,7 @@ struct ManifestLoader: Sendable {
         return try await origins.asking { try await load(download(digest, from: $0)) }.adding(origins)
     }
 
-    /// The manifest that a reference stands for now. An index leads to this platform's image. The manifest always comes
+    /// The manifest that a reference stands for now. An index leads to this platform's image. The manifest comes
     /// from the registry, because getting it there proves the right to pull the image.
     func fetchManifest(_ reference: Reference) async throws -> ImageManifest { try await load(download(reference)) }
 
@@ -52,11 +52,33 @@ struct ManifestLoader: Sendable {
     }
 
     private func download(_ reference: Reference) async throws -> RawManifest {
-        let named: FetchedManifest = try await registry.manifest(reference)
-        let found = try await registry.imageManifest(in: named, of: reference, platform: .current)
+        let named: FetchedManifest = try await fetch(reference)
+        let found = try await registry.imageManifest(in: named, of: reference, platform: .current) {
+            (entry) throws(RegistryError) in try await fetch(entry)
+        }
         return RawManifest(
             digest: found.descriptor.digest, bytes: found.bytes,
             origins: [ImageOrigin(reference: reference, provenAt: WallClock.seconds)], named: named.descriptor.digest)
+    }
+
+    /// During an outage, a public manifest can come from the cluster. A tenant's request always needs the registry.
+    private func fetch(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
+        guard let known = parts.publicManifests, requester == nil, !reference.isHub else {
+            return try await registry.manifest(reference)
+        }
+        let found: FetchedManifest
+        do throws(RegistryError) { found = try await registry.manifest(reference) } catch {
+            guard let found = await known.manifest(reference, after: error) else { throw error }
+            await registry.visibility?.note(.anonymous, on: reference.byDigest(found.descriptor.digest))
+            return found
+        }
+        // A registry may show a model's manifest and still protect its files.
+        if !FileList.isModel(manifest: found.bytes),
+            await registry.isAnonymous(reference.byDigest(found.descriptor.digest))
+        {
+            await known.note(found, of: reference)
+        }
+        return found
     }
 
     /// Checks a manifest and stores it. For an OCI image, this fetches its config, and asks the gate which layers it has.

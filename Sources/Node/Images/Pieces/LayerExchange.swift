@@ -1,6 +1,7 @@
 import ChunkModel
 import Cluster
 import Concurrency
+import ControlAPI
 import Glibc
 import Integrity
 import LinuxSystem
@@ -8,14 +9,27 @@ import Logging
 import OCISpec
 import Synchronization
 
-/// The images whose layers this node pulls whole, and those that it pulled a while ago, for its peers:
+/// The compressed layers that this node pulls whole, and those that it pulled a while ago, for its peers:
 /// docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
 package final class LayerExchange: PieceSupplier {
-    /// Limit of bytes on the disk, for all images.
+    /// Layers whose pieces peers find under one id: a single one with its key, or all of an image.
+    struct Unit {
+        /// The name of the layer's key, or the manifest's digest.
+        let name: Digest
+        /// Nil for a public image.
+        let key: ManifestKey?
+        let layers: [Descriptor]
+        /// Those of the layers that are pulled.
+        let missing: [Digest]
+    }
+
+    /// Bytes on the disk above which finished pulls make room for a new one.
     private static let maxBytes: UInt64 = 16 << 30
-    /// Limit of images that are kept after their pull. Each has an open file.
+    /// Limit of a unit's size. It bounds the table of pieces for a size that a manifest merely claims.
+    static let maxUnitBytes: UInt64 = 256 << 30
+    /// Limit of units that are kept after their pull. Each has an open file.
     static let maxKept: Int = 64
-    /// Time for which the pieces of an image are kept after their last use.
+    /// Time for which pieces are kept after their last use.
     private static let keptFor = Duration.seconds(600)
 
     private struct Pulls {
@@ -31,10 +45,14 @@ package final class LayerExchange: PieceSupplier {
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool
     private let pulls = Mutex(Pulls())
+    /// Nil unless the agent can read containerd's blobs.
+    let kept: KeptLayers?
 
     package init(
-        cluster: ClusterNode, directory: String, work: WorkQueue, logger: Logger, keepsAll: Bool = false
+        cluster: ClusterNode, directory: String, work: WorkQueue, logger: Logger, keepsAll: Bool = false,
+        kept: KeptLayers? = nil
     ) {
+        self.kept = kept
         (self.cluster, self.work) = (cluster, work)
         self.directory = directory
         self.logger = logger
@@ -42,39 +60,44 @@ package final class LayerExchange: PieceSupplier {
         cluster.wholes.pieceSupplier.withLock { $0 = self }
     }
 
-    /// Tells peers that this node pulls layers of an image. Returns once others that pull it are known; nil when the pull
-    /// has to do without peers.
-    /// - Parameters:
-    ///   - layers: all layers of the image, in the manifest's order.
-    ///   - missing: those that are pulled.
-    ///   - source: for the pieces that peers request.
-    ///   - key: nil for a public image.
-    func join(
-        _ manifest: Digest, _ layers: [Descriptor], missing: [Digest], from source: PieceSource, key: ManifestKey?
-    ) async -> SharedPull? {
-        guard let pieces = LayerPieces(layers, limit: Self.maxBytes) else { return nil }
+    /// Tells peers that this node pulls these layers. Returns once others that pull them are known. The caller ends each
+    /// of the pulls.
+    /// - Parameter source: for the pieces that peers request.
+    /// - Returns: the pull of each unit that has one, and why layers without one, or all, do without peers.
+    func join(_ units: [Unit], from source: PieceSource) async -> (pulls: [SharedPull?], reason: UnsharedReason?) {
         // A single piece comes from the registry sooner than peers are found. A cluster that indexes every pull shares it
         // anyway, since its purpose is one copy per image.
-        let isLarge: Bool = pieces.all.count(where: { missing.contains($0.layer) }) > 1
-        let isShared: Bool = !cluster.isAlone && (isLarge || keepsAll)
-        guard isShared || keepsAll else { return nil }
-        let image = WholeImage(manifest, pieces, key: key)
-        var pull = use(image.id, for: missing)
-        if pull == nil, reserve(pieces.totalSize) {
-            if let file = await makeFile() {
-                let new = SharedPull(image, pieces, in: file, from: source, cluster.wholes)
-                pull = use(image.id, for: missing, orElse: new)
-                dropExpired()
-            }
-            pulls.withLock { $0.reserved -= pieces.totalSize }
-        }
-        if pull != nil, isShared { await cluster.wholes.join(image) }
-        return pull
+        let isLarge: Bool = units.flatMap(Self.sizes).reduce(0) { $0 + LayerPieces.count(in: $1) } > 1
+        let reason: UnsharedReason? = cluster.isAlone ? .noPeers : isLarge || keepsAll ? nil : .smallPull
+        guard reason == nil || keepsAll else { return (units.map { _ in nil }, reason) }
+        var found: [SharedPull?] = []
+        for unit in units { found.append(await begin(unit, source)) }
+        if reason == nil { await cluster.wholes.join(found.compactMap { $0?.image }) }
+        return (found, reason)
     }
 
-    /// The pieces of an image, which are then kept for longer; nil when they are gone.
-    func keep(_ manifest: Digest) -> SharedPull? {
-        let pull: SharedPull? = pulls.withLock { $0.all.values.first { $0.source.origin.digest == manifest } }
+    private static func sizes(_ unit: Unit) -> [UInt64] {
+        unit.layers.filter { unit.missing.contains($0.digest) }.map { min($0.size, maxUnitBytes + 1) }
+    }
+
+    private func begin(_ unit: Unit, _ source: PieceSource) async -> SharedPull? {
+        if let known = use(.layers(unit.name, key: unit.key), for: unit.missing) { return known }
+        let size: UInt64 = Self.sizes(unit).reduce(0, +)
+        reserve(size)
+        defer { pulls.withLock { $0.reserved -= size } }
+        guard let file = await makeFile(), let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else {
+            return nil
+        }
+        let image = WholeImage(unit.name, pieces, key: unit.key)
+        defer { dropExpired() }
+        return use(
+            image.id, for: unit.missing, orElse: SharedPull(image, pieces, in: file, from: source, cluster.wholes))
+    }
+
+    /// The verified pieces of a layer from this repository, which are then kept for longer; nil when they are gone.
+    func keep(_ layer: Digest, from repository: Reference) -> SharedPull? {
+        let pull: SharedPull? = pulls.withLock { Array($0.all.values) }
+            .first { $0.has(layer) && $0.source.origin.name == repository.name }
         pull?.touch()
         return pull
     }
@@ -103,7 +126,7 @@ package final class LayerExchange: PieceSupplier {
             for id in dropped.keys { pulls.all[id] = nil }
             return dropped
         }
-        for id in dropped.keys { cluster.wholes.leave(whole: id) }
+        for id in dropped.keys where kept?.has(id) != true { cluster.wholes.leave(whole: id) }
         return !dropped.isEmpty
     }
 
@@ -114,20 +137,12 @@ package final class LayerExchange: PieceSupplier {
         _ = drop { since in since + Self.keptFor <= .now || lastSurplus.map { since <= $0 } == true }
     }
 
-    /// Reserves part of the limit for a file. False when there is no room.
-    private func reserve(_ size: UInt64) -> Bool {
-        func isReserved() -> Bool {
-            pulls.withLock { pulls in
-                guard pulls.all.values.reduce(pulls.reserved + size, { $0 + $1.size }) <= Self.maxBytes else {
-                    return false
-                }
-                pulls.reserved += size
-                return true
-            }
+    private func reserve(_ size: UInt64) {
+        let total: UInt64 = pulls.withLock { pulls in
+            pulls.reserved += size
+            return pulls.all.values.reduce(pulls.reserved) { $0 + $1.size }
         }
-        if isReserved() { return true }
-        dropUnused()
-        return isReserved()
+        if total > Self.maxBytes { dropUnused() }
     }
 
     /// Nil when the disk has no room for what is
@@ -141,7 +156,7 @@ package final class LayerExchange: PieceSupplier {
                 return try File.scratch(in: directory)
             }
         } catch {
-            logger.warning("an image is pulled without peers", metadata: ["error": "\(error)"])
+            logger.warning("a layer is pulled without peers", metadata: ["error": "\(error)"])
             return nil
         }
     }
@@ -149,10 +164,14 @@ package final class LayerExchange: PieceSupplier {
     // MARK: - For peers
 
     package func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-        await pulls.withLock { $0.all[image] }?.piece(number, mayFetch: mayFetch, wait: wait) ?? .absent
+        if let kept, kept.has(image) { return await kept.piece(number, of: image) }
+        return await pulls.withLock { $0.all[image] }?.piece(number, mayFetch: mayFetch, wait: wait) ?? .absent
     }
 
-    package func withdraw(_ number: Int, of image: WireID) { pulls.withLock { $0.all[image] }?.withdraw(number) }
+    package func withdraw(_ number: Int, of image: WireID) {
+        kept?.withdraw(image)
+        pulls.withLock { $0.all[image] }?.withdraw(number)
+    }
 }
 
 extension File {

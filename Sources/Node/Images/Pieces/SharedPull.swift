@@ -5,7 +5,7 @@ import LinuxSystem
 import OCISpec
 import Synchronization
 
-/// Keeps the compressed layers of one image in a file, for peers and the indexer: docs/internals/formats/lazy.md, "Full
+/// Keeps a compressed layer, or all of one image, in a file, for peers and the indexer: docs/internals/formats/lazy.md, "Full
 /// pulls among peers". Thread-safe.
 final class SharedPull: PieceStore {
     private struct State {
@@ -37,8 +37,15 @@ final class SharedPull: PieceStore {
         tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
     }
 
-    /// Bytes on the disk at most.
-    var size: UInt64 { isLost ? 0 : pieces.totalSize }
+    /// Bytes on the disk, once the wanted layers have arrived.
+    var size: UInt64 {
+        let wanted: Set<Digest>? = state.withLock { $0.isLost ? nil : $0.wanted }
+        guard let wanted else { return 0 }
+        return tables.reduce(0) { $0 + (wanted.contains($1.key) || !$1.value.held.isEmpty ? $1.value.blob.size : 0) }
+    }
+
+    /// Whether a peer is known to have all pieces.
+    var isCompleteOnPeer: Bool { source.peers?.knowsCompleteCopy(of: image.id) == true }
 
     /// Bytes that are still to be written.
     var unwritten: UInt64 {

@@ -14,7 +14,7 @@ final class Hydrator {
     var settings: AgentSettings.Hydrate {
         didSet {
             for (digest, state) in table.states {
-                if delay(state.repository) != nil { start(digest) } else { stop(digest) }
+                if delay(state) != nil { start(digest) } else { stop(digest) }
             }
         }
     }
@@ -29,14 +29,17 @@ final class Hydrator {
     }
 
     /// Time from the mount of an image until the rest of it is fetched. Nil when it is not fetched.
-    private func delay(_ repository: Reference?) -> Duration? {
-        if let repository, settings.wholeImages.contains(where: { $0.matches(repository.name) }) { return .zero }
+    private func delay(_ state: ImageTable.State) -> Duration? {
+        if state.leansOnPeers { return .zero }
+        if let repository = state.repository, settings.wholeImages.contains(where: { $0.matches(repository.name) }) {
+            return .zero
+        }
         return settings.enabled ? settings.delay : nil
     }
 
     /// Starts to fetch the rest of a mounted image, unless that is under way or the image is complete.
     func start(_ digest: Digest) {
-        guard let state = table.states[digest], let delay = delay(state.repository), state.info.mounted,
+        guard let state = table.states[digest], let delay = delay(state), state.info.mounted,
             state.isDescribed,
             jobs[digest] == nil, state.info.blobs.contains(where: { !$0.graduated && $0.residentCount < $0.chunkCount })
         else { return }

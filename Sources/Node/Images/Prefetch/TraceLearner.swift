@@ -14,6 +14,8 @@ import OCISpec
 final class TraceLearner {
     /// Limit of recordings at once: 64 × 8,192 runs × 24 bytes = 12 MiB at worst.
     private static let maxRecordings: Int = 64
+    /// Limit of repositories whose last trace is remembered. When it is reached, all are forgotten.
+    private static let maxRepositories: Int = 1024
     /// Time from the first read until the recording ends.
     private static let startTime: Duration = .seconds(60)
     /// Time from the mount until a recording without any read ends.
@@ -31,6 +33,9 @@ final class TraceLearner {
     private let policy: SharingPolicy
     /// A recording stays here until its last write has ended.
     private var recordings: [Digest: (id: UInt64, task: Task<Void, Never>)] = [:]
+
+    /// The image of each repository whose trace was stored last.
+    private var latest: [String: Digest] = [:]
 
     nonisolated init(
         _ parts: ImageDependencies, _ table: ImageTable, _ exchange: MetadataExchange?, policy: SharingPolicy,
@@ -50,11 +55,37 @@ final class TraceLearner {
         exchange?.sharesLearnedTraces == true && policy.policy(of: manifest.reference.name) != .none ? exchange : nil
     }
 
-    /// This node's learned trace of the image, or else a peer's. The caller must apply the limits of `LearnedTrace`.
+    /// This node's learned trace of the image, or else a peer's, or else that of the previous build. The caller must
+    /// apply the limits of `LearnedTrace`.
     func find(for manifest: ImageManifest) async -> AccessTrace? {
         guard let exchange = exchange(for: manifest) else { return nil }
         if let stored: AccessTrace = await exchange.storedLearnedTrace(of: manifest) { return stored }
-        return await exchange.learnedTrace(of: manifest)
+        let received: AccessTrace? = await exchange.learnedTrace(of: manifest)
+        guard let trace = received == nil ? await carriedOver(to: manifest, exchange) : received else { return nil }
+        // A node that has all of the image records nothing, but passes this on to the next build.
+        if let checked = manifest.traceRules?.trace(of: trace.runs) { await store(checked, of: manifest, exchange) }
+        return trace
+    }
+
+    /// The part of the repository's last trace that concerns layers of this image.
+    private func carriedOver(to manifest: ImageManifest, _ exchange: MetadataExchange) async -> AccessTrace? {
+        guard let previous = latest[manifest.reference.name], let rules = manifest.traceRules,
+            let old = await exchange.storedLearnedTrace(of: previous), let blobs = try? manifest.traceBlobs()
+        else { return nil }
+        return rules.trace(
+            of: old.runs.compactMap { run in
+                blobs.firstIndex(of: old.blobs[run.blob]).map { AccessTrace.Run(blob: $0, chunks: run.chunks) }
+            })
+    }
+
+    private func store(_ trace: AccessTrace, of manifest: ImageManifest, _ exchange: MetadataExchange) async {
+        await exchange.store(learned: trace, of: manifest)
+        noteLatest(manifest)
+    }
+
+    private func noteLatest(_ manifest: ImageManifest) {
+        if latest.count >= Self.maxRepositories { latest = [:] }
+        latest[manifest.reference.name] = manifest.digest
     }
 
     /// Offers peers the trace that an earlier run of chunkd has stored.
@@ -63,6 +94,7 @@ final class TraceLearner {
             return
         }
         exchange.announceLearnedTrace(of: manifest)
+        if latest[manifest.reference.name] == nil { noteLatest(manifest) }
     }
 
     /// Begins to record at once. The recording is dropped if the lookup finds a published trace.
@@ -123,7 +155,7 @@ final class TraceLearner {
                 chunksRead = recorded.chunks
                 own = rules.trace(of: own + recorded.runs.filter { !hidden.contains($0.blob) })?.runs ?? []
                 if let trace = rules.trace(of: own + known), trace != stored {
-                    await exchange.store(learned: trace, of: manifest)
+                    await store(trace, of: manifest, exchange)
                     stored = trace
                 }
             }
@@ -139,5 +171,14 @@ final class TraceLearner {
         parts.logger.info(
             "access trace learned",
             metadata: ["image": "\(image)", "chunks": "\(stored.chunkCount)", "bytes": "\(stored.bytes)"])
+    }
+}
+
+extension ImageManifest {
+    /// Nil for a native image, whose chunk indexes the manifest does not carry.
+    fileprivate var traceRules: LearnedTrace? {
+        let indexes: [ChunkIndex] = devices.map(\.index.index)
+        guard !indexes.isEmpty, let blobs = try? traceBlobs() else { return nil }
+        return LearnedTrace(image: digest, blobs: blobs) { indexes[$0][$1].size }
     }
 }

@@ -21,6 +21,8 @@ package final class ImageTable {
         var repository: Reference?
         /// Whether it is known to be shared with every node of the cluster.
         var isPublic: Bool = false
+        /// Whether it has a layer that the registry alone would take minutes to deliver to a reader.
+        var leansOnPeers: Bool = false
 
         var hasPrivateReaders: Bool { info.mounted && !isPublic }
 

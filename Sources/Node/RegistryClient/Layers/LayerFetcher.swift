@@ -87,6 +87,15 @@ package struct LayerFetcher: Sendable {
         return nil
     }
 
+    /// Runs a request that only peers can answer, under the same limits as a piece. `request` gets its timeout.
+    package func fromPeers<Value>(size: UInt64, _ request: (Duration) async throws -> Value?) async throws -> Value? {
+        let start: ContinuousClock.Instant = .now
+        guard let value = try await request(Self.peerTimeout.piece) else { return nil }
+        meter?.record(size, nil, .now - start)
+        try await meter?.admit(size, nil)
+        return value
+    }
+
     /// Downloads a piece into memory, without peers. It is **not** verified.
     package func piece(
         _ range: Range<UInt64>, of layer: Descriptor, in repository: Reference, bypassingCaches: Bool = false

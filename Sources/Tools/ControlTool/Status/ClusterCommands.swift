@@ -1,4 +1,5 @@
 import ArgumentParser
+import ChunkModel
 import ControlAPI
 
 struct ExplainCommand: AsyncParsableCommand {
@@ -11,7 +12,8 @@ struct ExplainCommand: AsyncParsableCommand {
               chunkctl explain -o json registry.example/models/llama:1 | jq '.blobs[].sources'
 
             Takes an image by reference or manifest digest, a blob by digest, or a chunk by digest. For an image or
-            blob, it explains the first chunk that is not cached. Nothing is fetched, and no peer is contacted.
+            blob, it explains the first chunk that is not cached. For a recent pull, it also says why a layer was not lazy
+            or not shared. Nothing is fetched, and no peer is contacted.
             """)
 
     @Argument(help: "Image, or digest of an image, blob or chunk.", completion: .images)
@@ -28,7 +30,40 @@ struct ExplainCommand: AsyncParsableCommand {
 /// The output of `chunkctl explain` for people.
 enum ExplainText {
     static func text(_ reply: ExplainReply) -> String {
-        reply.blobs.map(blob).joined(separator: "\n\n")
+        ([reply.pull.map(pull)].compactMap(\.self) + reply.blobs.map(blob)).joined(separator: "\n\n")
+    }
+
+    private static func pull(_ layers: [ExplainedPull]) -> String {
+        let rows: [[String]] = layers.map { layer in
+            let reasons: [String] = [layer.whyNotLazy.map(whyNotLazy), layer.whyNotShared.map(whyNotShared)]
+                .compactMap(\.self)
+            let method: String =
+                ["peers": "in full, from peers' chunks", "download": "in full", "containerd": "by containerd"][
+                    layer.method] ?? "lazily"
+            return [layer.layer?.short ?? "all", method, reasons.joined(separator: "; ")]
+        }
+        return Table.render(header: ["LAYER", "PULLED", "WHY"], rows: rows, right: [])
+    }
+
+    private static func whyNotLazy(_ reason: String) -> String {
+        switch FullPullReason(rawValue: reason) {
+        case .noIndex: "it had no lazy index"
+        case .untrustedIndex: "the signer of its index is not trusted"
+        case .unusableIndex: "its index could not be used: see chunkd's log"
+        case .indexUnavailable: "the indexer or the registry did not answer the lookup of its index"
+        case .largeLayer: "it is too large to be read from its beginning within a read's deadline"
+        case nil: reason
+        }
+    }
+
+    private static func whyNotShared(_ reason: String) -> String {
+        switch UnsharedReason(rawValue: reason) {
+        case .noPeers: "this node had no peers"
+        case .policy: "its repository is in cluster.unshared"
+        case .noSpace: "the disk had no room to keep it for peers"
+        case .smallPull: "it was too small to look for peers"
+        case nil: reason
+        }
     }
 
     private static func blob(_ blob: ExplainedBlob) -> String {
@@ -64,7 +99,7 @@ enum ExplainText {
     private static func sharing(_ blob: ExplainedBlob) -> String {
         switch blob.sharing {
         case "public": "with every node of the cluster"
-        case "manifest": "with nodes that could pull the manifest"
+        case "manifest": "with nodes that could pull it"
         default: "with no other node"
         }
     }

@@ -19,9 +19,11 @@ struct DerivedHosts {
 
     private let root: NodeRoot
     private let mirror: AgentSettings.ListenAddress
+    private let resolvesTags: Bool
 
     /// `sources` are directories of the node, in the order of containerd's `config_path`.
-    init(root: NodeRoot, sources: [String], mirror: AgentSettings.ListenAddress) throws {
+    init(root: NodeRoot, sources: [String], mirror: AgentSettings.ListenAddress, resolvesTags: Bool = false) throws {
+        self.resolvesTags = resolvesTags
         self.root = root
         self.mirror = mirror
         var registries: Set<String> = []
@@ -77,7 +79,8 @@ struct DerivedHosts {
         var hosts: RegistryHosts = hosts
         hosts.mirrors.removeAll { [port = mirror.port] in $0.isLoopback(port: port) }
         forAgent[name] = selfContained(hosts)
-        hosts.mirrors.insert(RegistryHosts.Host(address: "http://\(mirror)", capabilities: ["pull"]), at: 0)
+        let capabilities: [String] = resolvesTags ? ["pull", "resolve"] : ["pull"]
+        hosts.mirrors.insert(RegistryHosts.Host(address: "http://\(mirror)", capabilities: capabilities), at: 0)
         forContainerd[name] = [RegistryHosts.fileName: Self.file(hosts)]
     }
 

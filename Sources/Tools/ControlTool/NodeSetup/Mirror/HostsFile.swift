@@ -18,6 +18,8 @@ package struct HostsFile: Equatable, Sendable {
     package var endpoint: String
     /// Number of directories that were made for this file. They are removed with it if they are empty.
     package var madeDirectories: Int
+    /// Whether containerd asks the mirror for tags too.
+    package var resolvesTags: Bool = false
 
     private static let mark = "# chunkctl mirror 1, directories made: "
     private static let sum = ", checksum of what follows: "
@@ -26,13 +28,13 @@ package struct HostsFile: Equatable, Sendable {
 
     /// The lines to add to a file that is not ours.
     package var lines: String {
-        "[host.\(RegistryHosts.quoted(endpoint))]\n  capabilities = [\"pull\"]\n"
+        "[host.\(RegistryHosts.quoted(endpoint))]\n  capabilities = [\"pull\"\(resolvesTags ? ", \"resolve\"" : "")]\n"
     }
 
     package var text: String {
         var body = """
             # Made by `chunkctl mirror install`; `chunkctl mirror remove` removes it unless it was changed.
-            # Pulls of \(registry) by digest go to chunkd first. All else comes from the registry.
+            # Pulls of \(registry) by digest\(resolvesTags ? " or tag" : "") go to chunkd first. All else comes from the registry.
 
             """
         if !server.isEmpty { body += "server = \(RegistryHosts.quoted(server))\n" }

@@ -1,0 +1,94 @@
+import Catalogue
+import ChunkModel
+import ChunkResolution
+import Concurrency
+import HTTPTransfer
+import Integrity
+import PeerNetwork
+import Synchronization
+
+/// The file data of a layer as peers have it.
+package struct PeerBlob: Sendable {
+    package let id: WireID
+    package let index: ChunkIndex
+    let key: ManifestKey
+
+    /// The id covers the index's digest, so a false index never leads to an honest peer.
+    package init(_ blob: BlobKey, index: ChunkIndex, key: LayerKey) {
+        (id, self.index, self.key) = (key.id(of: blob), index, key.key)
+    }
+
+    /// Consecutive chunks that one request can ask for, of up to a piece's size each.
+    package var runs: [Range<Int>] {
+        var (runs, first): ([Range<Int>], Int) = ([], 0)
+        for chunk in 0..<index.count {
+            let size: UInt64 = index[chunk].range.upperBound - index[first].range.lowerBound
+            guard chunk > first, size > LayerPieces.size || chunk - first == PeerProtocol.maxCount else { continue }
+            runs.append(first..<chunk)
+            first = chunk
+        }
+        return first < index.count ? runs + [first..<index.count] : runs
+    }
+
+    func part(_ chunk: Int) -> PeerPart {
+        PeerPart(
+            kind: .piece, id: id, number: chunk, count: index.count, key: key, digest: index[chunk].digest,
+            size: LayerPieces.size)
+    }
+}
+
+extension PartTransfers {
+    /// Fetches one of the blob's `runs` from the peers that have it, and verifies each chunk.
+    /// - Returns: nil if no peer has them.
+    package func fetch(
+        _ run: Range<Int>, of blob: PeerBlob, in repository: String, within timeout: Duration, isLastResort: Bool,
+        on work: WorkQueue
+    ) async throws -> [UInt8]? {
+        var (bytes, rest): ([UInt8], Range<Int>) = ([], run)
+        while true {
+            let part: PeerPart = blob.part(rest.lowerBound)
+            let sender: NodeName? = try await search(
+                for: part, of: repository, in: .last, within: timeout, isLastResort: isLastResort
+            ) { _, peer, time in
+                let (result, response): (ChunkFetchResult, ChunkRun) = try await request(rest, blob, peer, time)
+                if let outcome = Self.outcome(of: result) { return outcome }
+                let found = await work.run { [rest] in response.verified(rest, of: blob.index) }
+                if found.isWrong {
+                    let chunk: Int = min(rest.lowerBound + found.count, rest.upperBound - 1)
+                    view.quarantine(peer.name, because: "sent corrupt data for chunk \(chunk) of a layer")
+                    report([blob.part(chunk)], of: blob.index[chunk].digest, in: repository, from: peer.name)
+                    return .answered
+                }
+                bytes += found.bytes
+                rest = rest.dropFirst(found.count)
+                return nil
+            }
+            if sender == nil { return nil }
+            if rest.isEmpty { return bytes }
+        }
+    }
+
+    private func request(
+        _ chunks: Range<Int>, _ blob: PeerBlob, _ peer: PeerEndpoint, _ time: Duration
+    ) async throws -> (ChunkFetchResult, ChunkRun) {
+        let offer = CompressionOffer(
+            linkRate: client.linkRate(from: peer.name), isOtherZone: view.isInOtherZone(peer.name),
+            isReaderBlocked: false)
+        let request = ChunkRequest(
+            chunk: blob.part(chunks.lowerBound).request(asker: view.own, holder: peer.name).part, blob: blob.id,
+            at: chunks.lowerBound, count: chunks.count, rank: .ahead, wait: .zero, fetch: false, trace: nil,
+            compression: offer)
+        let sizes: [Int] = chunks.map { blob.index[$0].size }
+        return try await withPeerTimeout(time, peer.name) { [client] in
+            let response = Mutex(ChunkRun())
+            let take: @Sendable (UnsafeRawBufferPointer, Int?) -> SinkDecision = { piece, frameSize in
+                response.withLock { $0.append(piece, frameSize: frameSize) }
+                return .continue
+            }
+            let result: ChunkFetchResult = try await client.fetch(
+                request, from: peer, limit: UInt64(sizes.reduce(0, +)), handle: try client.begin(),
+                frames: FrameSink(sizes: sizes) { take($0, $1) }, sink: { take($0, nil) })
+            return (result, response.withLock { $0 })
+        }
+    }
+}

@@ -1,0 +1,212 @@
+import AgentTelemetry
+import Catalogue
+import ChunkModel
+import Cluster
+import Concurrency
+import ControlAPI
+import Fetching
+import ImageFormat
+import Integrity
+import LazyIndex
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Telemetry
+
+/// What a node has of one layer, as it tells peers that have the layer's key.
+struct LayerDocument: Codable, Sendable {
+    /// The attestation is text of up to 32 KiB.
+    static let maxBytes: Int = 64 << 10
+
+    var headers: Descriptor
+    var chunks: Descriptor?
+    var places: Descriptor?
+    /// An indexer's attestation of these headers and chunks; nil if the node has none.
+    var voucher: String?
+
+    var signed: LazyIndex.Layer? {
+        voucher.map { text in
+            LazyIndex.Layer(
+                voucher: Descriptor(LayerVoucher.mediaType, of: Array(text.utf8)), headers: headers, chunks: chunks,
+                places: places)
+        }
+    }
+}
+
+extension Descriptor {
+    fileprivate init(_ mediaType: String, of bytes: [UInt8]) {
+        self.init(mediaType: mediaType, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
+    }
+}
+
+/// A layer that a peer claims to have. Nothing of it is trusted.
+struct PeerCopy: Sendable {
+    let layer: OrdinaryImage.Layer
+    let key: LayerKey
+    let peer: NodeName
+    let document: LayerDocument
+    let cluster: ClusterNode
+    let metrics: AgentMetrics
+
+    /// Nil for a layer without file data.
+    var blob: BlobKey? { document.chunks.map { BlobKey(blob: layer.archive, index: $0.digest) } }
+
+    /// Downloads a part, and checks it against the document.
+    func read(_ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8] {
+        try await cluster.metadata.indexPart(
+            kind, part, number: IndexDocument.number(of: kind, at: 0), of: layer, under: key.name, from: peer, metrics,
+            inline: document.voucher ?? "")
+    }
+}
+
+/// Gives peers the indexes of single layers, signed or not, and finds theirs: docs/internals/formats/lazy.md, "Layers
+/// among peers". Thread-safe.
+struct LayerCopies: Sendable {
+    private static let layersAtOnce: Int = 5
+
+    let keys: LayerKeys
+    private var parts: ImageDependencies { keys.parts }
+    private var metadata: MetadataSharing { keys.cluster.metadata }
+
+    // MARK: - For peers
+
+    /// Announces the stored layers of an image under their keys, and returns them.
+    func announce(_ manifest: ImageManifest) async -> Set<HeldLayer> {
+        guard keys.applies(to: manifest) else { return [] }
+        let blobs: [BlobKey] = manifest.keys
+        var held: Set<HeldLayer> = []
+        for layer in manifest.storedLayers {
+            for key in await keys.held(layer.pair) {
+                share(layer.pair, under: key)
+                metadata.settle(.layer, of: key.name, isHere: true)
+                metadata.settle(.signedLayer, of: key.name, isHere: await hasVoucher(layer.pair))
+                held.insert(HeldLayer(key, blob: blobs.first { $0.blob == layer.archive }))
+            }
+        }
+        return held
+    }
+
+    func hasVoucher(_ pair: LayerPair) async -> Bool {
+        await parts.disk.run { [content = parts.content] in (try? content.file(.voucher, pair.id)) != nil }
+    }
+
+    /// Stores an attestation for peers. If that fails, they ask other sources.
+    /// - Parameter headers: the signed tar metadata, if chunkgate has compressed it differently.
+    func keep(voucher: [UInt8], headers: [UInt8]? = nil, of pair: LayerPair) async {
+        if let headers, (try? await parts.store(.headers, pair.id, headers)) == nil { return }
+        guard (try? await parts.store(.voucher, pair.id, voucher)) != nil else { return }
+        for key in await keys.held(pair) { metadata.settle(.signedLayer, of: key.name, isHere: true) }
+    }
+
+    private func share(_ pair: LayerPair, under key: LayerKey) {
+        metadata.shareMetadata(ofLayer: key) { number in
+            // This node may only have looked for the layer under this key, and have it from elsewhere.
+            guard await keys.held(pair).contains(key) else { return nil }
+            if let kind = LazyIndex.Kind.allCases.first(where: { IndexDocument.number(of: $0, at: 0) == number }) {
+                return await file(kind, of: pair)
+            }
+            guard number == MetadataDocument.signedLayer.rawValue, let document = await document(of: pair) else {
+                return nil
+            }
+            return try? File.sealed(name: "layer", try OCIJSON.encode(document))
+        }
+    }
+
+    private func file(_ kind: LazyIndex.Kind, of pair: LayerPair) async -> File? {
+        let stored: File? = await parts.disk.run { [content = parts.content] in
+            switch kind {
+            case .headers: try? content.file(.headers, pair.id)
+            case .voucher: try? content.file(.voucher, pair.id)
+            case .places: content.places(of: pair)
+            case .chunks: nil
+            }
+        }
+        switch kind {
+        case .headers where stored == nil: return try? await parts.gate.layerHeaders(pair.content)
+        case .chunks: return try? await parts.gate.layerIndex(pair.content)
+        default: return stored
+        }
+    }
+
+    private func document(of pair: LayerPair) async -> LayerDocument? {
+        func contents(_ kind: LazyIndex.Kind) async -> [UInt8]? {
+            guard let file = await file(kind, of: pair) else { return nil }
+            return await parts.disk.run { try? file.contents(limit: kind.limit) }
+        }
+        func describe(_ kind: LazyIndex.Kind, _ mediaType: String) async -> Descriptor? {
+            guard let bytes = await contents(kind), !bytes.isEmpty else { return nil }
+            return await parts.disk.run { Descriptor(mediaType, of: bytes) }
+        }
+        // A stored copy of the headers can outlive the layer.
+        guard (try? await parts.gate.layerHeaders(pair.content)) != nil,
+            let headers = await describe(.headers, LazyIndex.headersType)
+        else { return nil }
+        var document = LayerDocument(
+            headers: headers, chunks: await describe(.chunks, MediaTypes.chunkIndex),
+            places: await describe(.places, LayerPlaces.mediaType))
+        if let bytes = await contents(.voucher), let voucher = LayerVoucher(decoding: bytes),
+            voucher.headers == headers.digest, voucher.index == document.chunks?.digest
+        {
+            document.voucher = String(decoding: bytes, as: UTF8.self)
+        }
+        return document
+    }
+
+    // MARK: - From peers
+
+    /// Asks peers for the layers that have keys, one holder of each at a time, and passes the copies of each round to
+    /// `use`. It returns the layers that are still wanted.
+    func search(
+        _ layers: [OrdinaryImage.Layer], _ known: LayerKeys.Keys, _ use: ([PeerCopy]) async -> Set<Digest>
+    ) async {
+        typealias Search = (layer: OrdinaryImage.Layer, key: LayerKey, search: MetadataSearch)
+        var searches: [Search] = layers.compactMap { layer in
+            guard let key = known[layer.pair] else { return nil }
+            share(layer.pair, under: key)
+            return (
+                layer, key,
+                MetadataSearch(metadata, for: .signedLayer, of: key.name, limit: LayerDocument.maxBytes, mayWait: false)
+            )
+        }
+        await metadata.seekMetadata(named: searches.map(\.key.name))
+        while !searches.isEmpty {
+            let found: [(Search, PeerCopy)] = await searches.concurrentMap(width: Self.layersAtOnce) {
+                entry -> (Search, PeerCopy)? in
+                var entry: Search = entry
+                return await next(&entry.search, entry.layer, entry.key).map { (entry, $0) }
+            }.compactMap(\.self)
+            let wanted: Set<Digest> = found.isEmpty ? [] : await use(found.map(\.1))
+            searches = found.map(\.0).filter { wanted.contains($0.layer.archive) }
+        }
+    }
+
+    private func next(_ search: inout MetadataSearch, _ layer: OrdinaryImage.Layer, _ key: LayerKey) async -> PeerCopy?
+    {
+        while let (peer, bytes) = await search.next() {
+            if let document = try? OCIJSON.decode(LayerDocument.self, from: bytes) {
+                return PeerCopy(
+                    layer: layer, key: key, peer: peer, document: document, cluster: keys.cluster,
+                    metrics: parts.metrics)
+            }
+            metadata.noteWrongMetadata(of: key.name, from: peer)
+        }
+        return nil
+    }
+}
+
+extension IndexSource {
+    /// The signed ones among the copies.
+    init(_ copies: [PeerCopy]) {
+        let signed: [Digest: PeerCopy] = copies.reduce(into: [:]) {
+            if $1.document.voucher != nil { $0[$1.layer.archive] = $1 }
+        }
+        self.init(name: "peers", index: LazyIndex(layers: signed.compactMapValues(\.document.signed))) { _ in
+            { archive, kind, part in
+                guard let copy = signed[archive] else {
+                    throw PeerLacksPart(description: "no peer has layer \(archive)")
+                }
+                return try await copy.read(kind, part)
+            }
+        }
+    }
+}

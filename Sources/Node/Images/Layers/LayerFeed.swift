@@ -1,0 +1,68 @@
+import ChunkModel
+import Concurrency
+import Fetching
+import LinuxSystem
+
+/// Streams a layer's archive to the gate's draft. While the gate reads one file, the next is filled.
+struct LayerFeed {
+    /// Passes on about `size` further bytes of the archive, or none if it has none yet. It may block.
+    typealias Producer = @Sendable (_ size: Int, _ take: (UnsafeRawBufferPointer) throws -> Void) throws -> Void
+
+    /// Bytes in one file, about. The gate takes at most 16 MiB.
+    private static let fileSize: Int = 4 << 20
+
+    private let archive: Digest
+    private let gate: GateClient
+    private let work: WorkQueue
+    private var files: [File]
+    private var sending: [Task<Void, any Error>] = []
+    private(set) var written: UInt64 = 0
+
+    /// Writes a layer with `body`, and has the gate verify it. Nil if the gate has the layer already.
+    static func writing<Value>(
+        _ archive: Digest, to gate: GateClient, on work: WorkQueue, _ body: (inout LayerFeed) async throws -> Value
+    ) async throws -> Value? {
+        var feed = LayerFeed(
+            archive: archive, gate: gate, work: work, files: try (0..<2).map { _ in try File.memory(name: "layer") })
+        guard try await gate.beginLayer(archive) else { return nil }
+        let value: Value
+        do {
+            value = try await body(&feed)
+            for send in feed.sending { try await send.value }
+        } catch {
+            // A piece that is under way would go into the next try.
+            for send in feed.sending { _ = await send.result }
+            await gate.giveUpLayer(archive)
+            throw error
+        }
+        try await gate.endLayer(archive)
+        return value
+    }
+
+    /// Sends all that `produce` has.
+    /// - Parameter check: gets the size so far, before each piece is sent.
+    mutating func drain(_ produce: @escaping Producer, check: (UInt64) throws -> Void) async throws {
+        while true {
+            if sending.count == files.count { try await sending.removeFirst().value }
+            let file: File = files[0]
+            let count: Int = try await work.run {
+                var count: Int = 0
+                try produce(Self.fileSize) { piece in
+                    try file.writeAll(piece, at: UInt64(count))
+                    count += piece.count
+                }
+                return count
+            }
+            if count == 0 { return }
+            files.reverse()
+            written += UInt64(count)
+            try check(written)
+            sending.append(
+                Task { [gate, archive, previous = sending.last] in
+                    // The gate needs the bytes in order.
+                    try await previous?.value
+                    try await gate.appendLayer(archive, file, count: count)
+                })
+        }
+    }
+}

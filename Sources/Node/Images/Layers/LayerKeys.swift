@@ -1,0 +1,163 @@
+import AgentTelemetry
+import ChunkModel
+import Cluster
+import Concurrency
+import Integrity
+import LinuxSystem
+import Logging
+import OCISpec
+import RegistryClient
+import Telemetry
+
+/// The keys of an image's layers in one repository, as they are stored and sent to peers that have the manifest.
+struct KeysDocument: Codable, Sendable {
+    struct Entry: Codable, Sendable {
+        /// `LayerPair.id`.
+        let layer: Digest
+        let secret: Digest
+    }
+
+    /// An entry has 170 bytes.
+    static let maxBytes: Int = OCILimits.maxLayers * 256
+
+    /// SHA-256 of the repository's name.
+    let repository: Digest
+    var keys: [Entry] = []
+
+    func key(of layer: OrdinaryImage.Layer) -> LayerKey? {
+        let id: Digest = layer.pair.id
+        return keys.first { $0.layer == id }.map { LayerKey(secret: $0.secret) }
+    }
+}
+
+/// Derives the keys of tar layers, and records under which of them this node may give a layer to peers:
+/// docs/operate/security.md, "Layers among peers". Thread-safe.
+///
+/// Having a key lets a node ask for a layer. It serves the layer under that key only if the key's repository is where
+/// the layer came from, so a registry that merely lists a stored layer gains nothing.
+struct LayerKeys: Sendable {
+    typealias Keys = [LayerPair: LayerKey]
+
+    /// Limit of a pull's wait for samples. Layers without a key are shared by their image.
+    private static let patience: Duration = .seconds(3)
+    private static let samplesAtOnce: Int = 8
+
+    let parts: ImageDependencies
+    let cluster: ClusterNode
+    let policy: SharingPolicy
+    /// By `LayerPair.id`. An entry without a secret names a repository whose key is not known yet.
+    let ledger: FileLedger
+    /// Jobs for one manifest would repeat each other's requests.
+    private let turns = Turns(each: 1, all: .max)
+
+    init(_ parts: ImageDependencies, _ cluster: ClusterNode, policy: SharingPolicy) {
+        (self.parts, self.cluster, self.policy) = (parts, cluster, policy)
+        ledger = FileLedger(content: parts.content, disk: parts.disk)
+    }
+
+    func applies(to manifest: ImageManifest) -> Bool {
+        !manifest.isModel && [manifest.requested, manifest.reference].allSatisfy { policy.sharesLayers(of: $0.name) }
+    }
+
+    // MARK: - Deriving
+
+    /// The keys that the requested repository gives these layers. One peer samples them for all that pull the image.
+    func keys(of layers: [OrdinaryImage.Layer], in manifest: ImageManifest) async -> Keys {
+        guard applies(to: manifest), !layers.isEmpty else { return [:] }
+        let found: Keys? = try? await turns.run(manifest.digest.hex) { await derive(layers, manifest) }
+        return found ?? [:]
+    }
+
+    private func derive(_ layers: [OrdinaryImage.Layer], _ manifest: ImageManifest) async -> Keys {
+        let (image, repository): (Digest, Digest) = (manifest.digest, TraceDocument.id(of: manifest.requested))
+        var keys: Keys = [:]
+        var lacking: [OrdinaryImage.Layer] { layers.filter { keys[$0.pair] == nil } }
+        func take(_ bytes: [UInt8]?) {
+            guard let document = bytes.flatMap({ try? OCIJSON.decode(KeysDocument.self, from: $0) }),
+                document.repository == repository
+            else { return }
+            for layer in manifest.allLayers { keys[layer.pair] = keys[layer.pair] ?? document.key(of: layer) }
+        }
+        take(
+            await parts.disk.run { [content = parts.content] in
+                try? content.file(.keys, image).contents(limit: KeysDocument.maxBytes)
+            })
+        if lacking.isEmpty { return keys }
+        for layer in manifest.allLayers where keys[layer.pair] == nil {
+            let own: FileAccess? = await ledger.entries(of: layer.pair.id)
+                .last { $0.secret != nil && $0.repository == manifest.requested.name }
+            keys[layer.pair] = own?.secret.map(LayerKey.init(secret:))
+        }
+        await cluster.metadata.seekMetadata(.layerKeys, of: image, isFirst: false)
+        var search = MetadataSearch(cluster.metadata, for: .layerKeys, of: image, limit: KeysDocument.maxBytes)
+        while !lacking.isEmpty, let (_, bytes) = await search.next() { take(bytes) }
+        cluster.metadata.expect([.layerKeys], of: image)
+        let end: ContinuousClock.Instant = .now + Self.patience
+        let sampled: [OrdinaryImage.Layer] = lacking
+        let new: [LayerKey?] = await sampled.concurrentMap(width: Self.samplesAtOnce) {
+            await sample($0, manifest, until: end)
+        }
+        for (layer, key) in zip(sampled, new) { keys[layer.pair] = key }
+        let document = KeysDocument(repository: repository, keys: keys.map { .init(layer: $0.id, secret: $1.secret) })
+        // Without the file, peers take their own samples.
+        if !keys.isEmpty { try? await parts.store(.keys, image, try OCIJSON.encode(document)) }
+        cluster.metadata.settle(.layerKeys, of: image, isHere: !keys.isEmpty)
+        return keys
+    }
+
+    private func sample(
+        _ layer: OrdinaryImage.Layer, _ manifest: ImageManifest, until end: ContinuousClock.Instant
+    ) async -> LayerKey? {
+        let (origin, range) = (manifest.requested, LayerKey.sampleRange(ofSize: layer.descriptor.size))
+        guard .now < end, !range.isEmpty else { return nil }
+        do {
+            let bytes: [UInt8] = try await withTimeout(end - .now) { [registry = parts.registry(for: manifest)] in
+                try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
+                    try await registry.blob(layer.descriptor, range: range, of: origin, bypassingCaches: false)
+                }
+            }
+            parts.metrics.imageParts["registry"].increment(by: UInt64(bytes.count))
+            return LayerKey(host: origin.registry, layer, sample: bytes)
+        } catch {
+            parts.logger.info(
+                "a layer is shared only with nodes that pull the same image, since its key could not be derived",
+                metadata: ["image": "\(origin)", "layer": "\(layer.archive)", "error": "\(error)"])
+            return nil
+        }
+    }
+
+    // MARK: - Holding
+
+    /// Records that a layer has come from this repository, or on the strength of its index or key.
+    func noteObtained(_ layer: OrdinaryImage.Layer, from repository: Reference, in manifest: ImageManifest) async {
+        let key: LayerKey? = repository.name == manifest.requested.name ? manifest.layerKeys[layer.pair] : nil
+        // Without the record, other nodes get the layer elsewhere.
+        try? await ledger.record(FileAccess(secret: key?.secret, repository: repository.name), to: layer.pair.id)
+    }
+
+    /// The keys under which a stored layer is served.
+    func held(_ pair: LayerPair) async -> [LayerKey] {
+        let entries: [FileAccess] = await ledger.entries(of: pair.id).filter { policy.sharesLayers(of: $0.repository) }
+        return Set(entries.compactMap(\.secret)).sorted().map(LayerKey.init(secret:))
+    }
+
+    /// Derives the keys of the layers that came with this image while their keys were not known. Returns whether it did.
+    /// - Parameter unclaimed: layers that an earlier release may have stored, and that no other registry lists.
+    func complete(_ manifest: ImageManifest, unclaimed: Set<Digest>) async -> Bool {
+        var lacking: [OrdinaryImage.Layer] = []
+        for layer in manifest.storedLayers {
+            let entries: [FileAccess] = await ledger.entries(of: layer.pair.id)
+            let own: [FileAccess] = entries.filter { $0.repository == manifest.requested.name }
+            if entries.isEmpty
+                ? unclaimed.contains(layer.archive) : !own.isEmpty && own.allSatisfy({ $0.secret == nil })
+            {
+                lacking.append(layer)
+            }
+        }
+        var keyed: ImageManifest = manifest
+        keyed.layerKeys = await keys(of: lacking, in: manifest)
+        let found: [OrdinaryImage.Layer] = lacking.filter { keyed.layerKeys[$0.pair] != nil }
+        for layer in found { await noteObtained(layer, from: manifest.requested, in: keyed) }
+        return !found.isEmpty
+    }
+}
