@@ -112,6 +112,10 @@ spec:
             {{- if $is.snapshots }}
             - {name: UNPACKED, value: {{ join "," $configuration.snapshotter.unpacked | quote }}}
             {{- end }}
+            {{- if and $is.snapshots $is.peers }}
+            - {name: CONTAINERD_IMAGES, value: /etc/chunkd/node/images}
+            - {name: CONTAINERD_BLOBS, value: /run/containerd-blobs}
+            {{- end }}
             {{- if eq .Values.zone.from "podLabel" }}
             - {name: CHUNKD_CLUSTER_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ .Values.zone.label }}']"}}}
             {{- end }}
@@ -144,6 +148,9 @@ spec:
             - {name: state, mountPath: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}}
             - {name: node, mountPath: /etc/chunkd/node, readOnly: true}
             - {name: doctor, mountPath: /run/chunkd-doctor, readOnly: true}
+            {{- if and $is.snapshots $is.peers }}
+            - {name: blobs, mountPath: /run/containerd-blobs, readOnly: true}
+            {{- end }}
             {{- if eq $mode "issuer" }}
             {{- include "chunkd.issuerMounts" . | nindent 12 }}
             {{- else if ne $mode "none" }}
@@ -186,6 +193,10 @@ spec:
         - {name: state, hostPath: {path: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}, type: DirectoryOrCreate}}
         # The container `install` creates it, unless the node is not supported.
         - {name: node, hostPath: {path: {{ printf "%s/node" .Values.gate.hostDir | quote }}}}
+        {{- if and $is.snapshots $is.peers }}
+        # A link to containerd's blobs, wherever the platform keeps them.
+        - {name: blobs, hostPath: {path: {{ printf "%s/node/blobs" .Values.gate.hostDir | quote }}}}
+        {{- end }}
         - {name: host-tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         - {name: doctor, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- if $fromNode }}

@@ -136,7 +136,7 @@ final class HostMachine: Machine {
         case .forget: try await forget()
         case .purge: try await Snapshots(client: client).purge()
         case .trustIndexers: try trustIndexers()
-        case .shareSettings: try shareSettings()
+        case .shareSettings: try await shareSettings()
         case .installMirror:
             if !hasInstalledMirror { try mirror.install(releaseFiles) }
             hasInstalledMirror = true
@@ -277,12 +277,19 @@ final class HostMachine: Machine {
         try files.update(desired.paths.indexers, own + chart)
     }
 
-    private func shareSettings() throws {
+    private func shareSettings() async throws {
         // A run that waits for a quiet moment must not miss it over this.
         if let shared, shared.config == runtime.config, Monotonic.now < shared.until { return }
         let kubelet = try observer.kubelet(of: runtime.platform, Systemd(files))
-        try SharedSettings(desired: desired, files: files, releaseFiles: releaseFiles, runtime: runtime, log: log)
-            .update(containerd: runtimeObserver.pid, kubelet: kubelet)
+        let settings = SharedSettings(
+            desired: desired, files: files, releaseFiles: releaseFiles, runtime: runtime, log: log)
+        try settings.update(containerd: runtimeObserver.pid, kubelet: kubelet)
+        // Images that come later pass through the agent.
+        if shared == nil {
+            do { try settings.shareContent(of: try await client.storedImages()) } catch {
+                log.sayOnce("the node's earlier images are not shared with peers: \(error)")
+            }
+        }
         shared = (runtime.config, Monotonic.now.adding(milliseconds: 30_000))
     }
 }

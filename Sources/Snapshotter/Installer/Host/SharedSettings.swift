@@ -1,3 +1,4 @@
+internal import Containerd
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
@@ -33,6 +34,21 @@ struct SharedSettings {
         try shareProxy(variables)
         try shareHosts(config)
         if let kubelet { try shareProviders(of: kubelet) }
+    }
+
+    /// Lets the agent serve peers the layers that containerd has kept of the images on overlayfs.
+    func shareContent(of images: [StoredImage]) throws {
+        let (link, blobs) = (paths.shared + "/blobs", runtime.root + "/io.containerd.content.v1.content/blobs/sha256")
+        // The agent's container could not start with a link that leads nowhere. Without one, containerd makes a directory.
+        if files.kind(blobs) != S_IFDIR {
+            if files.linkTarget(link) != nil { try files.remove(link) }
+        } else if files.linkTarget(link) != blobs {
+            files.removeIfEmpty(link)
+            try files.link(link, to: blobs)
+        }
+        let kept: [StoredImage] = images.filter { $0.snapshots["overlayfs"] != nil && !$0.name.hasPrefix("sha256:") }
+        let lines = Set(kept.map { "\(ImageName.repository($0.name)) \($0.manifest)\n" })
+        try share("images", lines.sorted().joined().utf8)
     }
 
     /// The CA certificates that a Go program trusts on this node: the first bundle, and the files of the usual directories.

@@ -169,7 +169,7 @@ enum ImageName {
         images.contains { ("/" + repository(name)).hasSuffix("/" + repository($0)) }
     }
 
-    private static func repository(_ name: String) -> String {
+    static func repository(_ name: String) -> String {
         let untagged = name.prefix { $0 != "@" }
         guard !name.hasPrefix("sha256:"), let colon = untagged.lastIndex(of: ":"), !untagged[colon...].contains("/")
         else {
