@@ -53,6 +53,7 @@ TEST = [
     Job("tenants", 35, "Tests/Tenants/run --rounds 2", ROOT),
     *(Job(f"unattended-{version}", 120, f"Tests/Unattended/run {version}", ROOT) for version in ("1.7", "2.1")),
     Job("layers", 90, "Tests/Layers/run", ROOT),
+    Job("fleet", 130, "Tests/Fleet/run", ROOT),
     Job("first-round", 40, "Tests/FirstRound/run", ROOT),
     Job("readme", 60, "Tests/Readme/run", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
@@ -67,7 +68,7 @@ TEST = [
 ]
 
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
-KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150}
+KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
@@ -82,6 +83,8 @@ LONG = [
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
     # Its first run builds an earlier release.
     Job("layers-upgrade", 2400, "Tests/Layers/upgrade", ROOT, downloads=True),
+    Job("fleet-zstd", 90, "Tests/Fleet/run large_zstd", ROOT),
+    Job("fleet-mixed", 2400, 'Tests/Fleet/run --previous "$(Tests/Chaos/previous 45590e44)"', ROOT, downloads=True),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
     *(job for engine in OLDER_ENGINES for job in swift(f"engine-{engine}", 1600, SYSTEM, EXCLUSIVE, needs=FANOTIFY, engine=engine)),

@@ -93,8 +93,8 @@ def accepts(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-def mounts_beneath(path):
-    with open("/proc/self/mountinfo") as lines:
+def mounts_beneath(path, process="self"):
+    with open(f"/proc/{process}/mountinfo") as lines:
         points = [line.split()[4] for line in lines]
     return sorted((p for p in points if p == path or p.startswith(path + "/")), reverse=True)
 

@@ -52,15 +52,18 @@ class Host:
         self.state, self.sockets, self.config = directory / "state", directory / "run", directory / "config.yaml"
         self.prefix = ["env", f"CHUNKD_ENGINE={engine}"] if engine else []
         self.processes: dict[str, rig.Process] = {}
+        # A process whose mounts are the node's.
+        self.mounts_of: int | str = "self"
         self.log_ends: dict[str, int] = {}
         self.state.mkdir(parents=True)
         address = f"127.0.0.1:{rig.free_port()}"
-        self.config.write_text(json.dumps({
+        self.settings: dict[str, Any] = {
             "stateDir": str(self.state), "runDir": str(self.sockets), "metrics": {"address": f"127.0.0.1:{rig.free_port()}"},
             "registries": {registry.host: {"plainHTTP": True}},
             "snapshotter": {"enabled": True, "unpacked": [f"{registry.host}/unpacked/*"]},
             "cluster": {"certFile": f"{pki()}/node.crt", "keyFile": f"{pki()}/node.key", "caFile": f"{pki()}/ca.crt",
-                        "trustDomain": "test.local", "listen": address, "advertise": address}}))
+                        "trustDomain": "test.local", "listen": address, "advertise": address}}
+        self.config.write_text(json.dumps(self.settings))
         self.containerd = Containerd(directory / "containerd", registry)
         self.containerd.derive(self.sockets / "snapshotter.sock", self.state)
 
@@ -174,8 +177,8 @@ class Host:
         finally:
             for daemon in reversed(list(self.processes)):
                 self.kill(daemon)
-            for point in rig.mounts_beneath(str(self.directory)):
-                rig.run("umount", "--lazy", "--no-canonicalize", point)
+            for point in rig.mounts_beneath(str(self.directory), self.mounts_of):
+                rig.run(*self.prefix, "umount", "--lazy", "--no-canonicalize", point)
             shutil.rmtree(self.sockets, ignore_errors=True)
 
     def power_on(self, with_agent: bool = True) -> None:

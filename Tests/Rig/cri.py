@@ -17,7 +17,7 @@ from typing import Any
 import grpc  # type: ignore[import-untyped]
 
 import rig
-from rig.memory_registry import Image, Layer, MemoryRegistry, busybox
+from rig.memory_registry import LOGIN, Image, Layer, MemoryRegistry, busybox
 
 TIMEOUT = 120
 SLEEP = ("/busybox", "sleep", "100000")
@@ -135,6 +135,9 @@ class Containerd:
     def __init__(self, directory: Path, registry: MemoryRegistry) -> None:
         self.directory, self.snapshotter = directory, "overlayfs"
         self.config = directory / "config.toml"
+        # For a containerd in another mount namespace: the command that enters it, and its root as this process sees it.
+        self.prefix: list[str] = []
+        self.root = ""
         self.pods: dict[bool, tuple[str, Any]] = {}
         self.pause = registry.push("unpacked/pause:1", [Layer.of_files({"busybox": busybox(), "pause": b""})], Entrypoint=SLEEP)
         for name in ("cni", "logs", f"hosts/{registry.host}"):
@@ -156,7 +159,7 @@ class Containerd:
         self.snapshotter = "chunkd"
 
     def start(self) -> None:
-        self.process = rig.Process(["containerd", "--config", self.config], self.directory / "containerd.log")
+        self.process = rig.Process([*self.prefix, "containerd", "--config", self.config], self.directory / "containerd.log")
         # By default, gRPC reuses its connection to an earlier containerd with the same socket path.
         options = [("grpc.use_local_subchannel_pool", 1), *((f"grpc.{name}_reconnect_backoff_ms", 100) for name in ("initial", "max"))]
         self.channel = grpc.insecure_channel(f"unix:{self.directory}/sock", options)
@@ -200,7 +203,8 @@ class Containerd:
         return self.call(f"/containerd.services.snapshots.v1.Snapshots/{method}", message)
 
     def pull(self, image: Image) -> None:
-        self.cri("Image", "PullImage", image={"image": image.reference})
+        login = {"auth": LOGIN} if image.repository.startswith("private/") else {}
+        self.cri("Image", "PullImage", image={"image": image.reference}, **login)
 
     def remove(self, image: Image) -> None:
         self.cri("Image", "RemoveImage", image={"image": image.reference})
@@ -264,7 +268,7 @@ class Containerd:
                   "linux": {"security_context": {"namespace_options": namespaces(has_user_namespace)}}}
         created = self.cri("Runtime", "CreateContainer", pod_sandbox_id=pod, sandbox_config=pod_config, config=config).container_id
         self.cri("Runtime", "StartContainer", container_id=created)
-        return Container(created, self.directory / "state/io.containerd.runtime.v2.task/k8s.io" / created / "rootfs",
+        return Container(created, Path(f"{self.root}{self.directory}/state/io.containerd.runtime.v2.task/k8s.io", created, "rootfs"),
                          self.directory / "logs" / name)
 
     def end(self, container: Container) -> None:

@@ -1,5 +1,6 @@
 """A registry in memory, for tests with thousands of images, and the layers to fill it with."""
 
+import base64
 import collections
 import contextlib
 import functools
@@ -11,8 +12,10 @@ import json
 import os
 import re
 import shutil
+import subprocess
 import tarfile
 import threading
+import time
 import urllib.parse
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -20,6 +23,9 @@ from pathlib import Path
 from typing import Any
 
 OCI = "application/vnd.oci.image."
+# For the repositories `private/*`.
+LOGIN = {"username": "tenant", "password": "secret"}
+ZSTD_MAGIC = bytes.fromhex("28b52ffd")
 Entry = tuple[tarfile.TarInfo, bytes]
 
 
@@ -35,6 +41,14 @@ class Layer:
     @functools.cached_property
     def digest(self) -> str:
         return digest(self.blob)
+
+    @property
+    def compression(self) -> str:
+        return "zstd" if self.blob[:4] == ZSTD_MAGIC else "gzip"
+
+    def as_zstd(self) -> "Layer":
+        archive = gzip.decompress(self.blob)
+        return Layer(subprocess.run(["zstd", "-q"], input=archive, stdout=subprocess.PIPE, check=True, timeout=600).stdout, self.diff_id)
 
     @staticmethod
     def of_entries(entries: Iterable[Entry]) -> "Layer":
@@ -99,6 +113,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
         self.sent: collections.Counter[str] = collections.Counter()
         self.held: dict[str, threading.Event] = {}
         self.is_down = False
+        # Seconds before each response, and bytes per second for all of them together. 0: no limit.
+        self.latency, self.rate, self.link = 0.0, 0.0, threading.Lock()
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def __exit__(self, *_: object) -> None:
@@ -120,7 +136,7 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
             "rootfs": {"type": "layers", "diff_ids": [layer.diff_id for layer in layers]}}).encode()
         manifest = json.dumps({
             "schemaVersion": 2, "mediaType": OCI + "manifest.v1+json", "config": descriptor("config.v1+json", digest(document), document),
-            "layers": [descriptor("layer.v1.tar+gzip", layer.digest, layer.blob) for layer in layers]}).encode()
+            "layers": [descriptor(f"layer.v1.tar+{layer.compression}", layer.digest, layer.blob) for layer in layers]}).encode()
         self.content[repository] |= {layer.digest: layer.blob for layer in layers}
         self.content[repository] |= {tag: manifest, digest(manifest): manifest, digest(document): document}
         return Image(f"{self.host}/{name}", repository, tag, digest(manifest), digest(document), layers)
@@ -169,6 +185,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if self.server.is_down:
             self.close_connection = True
             return
+        time.sleep(self.server.latency)
+        login = base64.b64encode(":".join(LOGIN.values()).encode()).decode()
+        if repository.startswith("private/") and self.headers["Authorization"] != f"Basic {login}":
+            return self.respond(401, {"WWW-Authenticate": 'Basic realm="test"'})
         content = self.server.content.get(repository, {}).get(name)
         if content is None:
             return self.respond(200 if self.path == "/v2/" else 404, {})
@@ -179,9 +199,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
             first, last = int(span[1]), min(int(span[2] or len(content)), len(content) - 1)
             status, headers, body = 206, {"Content-Range": f"bytes {first}-{last}/{len(content)}"}, body[first:last + 1]
         self.respond(status, headers, len(body))
-        if self.command == "GET":
-            self.wfile.write(body)
-            self.server.sent[name] += len(body)
+        for start in range(0, len(body) if self.command == "GET" else 0, 1 << 18):
+            piece = body[start:start + (1 << 18)]
+            if self.server.rate:
+                with self.server.link:
+                    time.sleep(len(piece) / self.server.rate)
+            self.wfile.write(piece)
+            self.server.sent[name] += len(piece)
 
     do_HEAD = do_GET
 

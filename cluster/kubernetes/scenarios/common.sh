@@ -146,7 +146,7 @@ spec:
   ${4:-}
   containers:
     - name: app
-      image: "$3:1"
+      image: "$3${VERSION:-:1}"
       imagePullPolicy: ${PULL_POLICY:-IfNotPresent}
       ${5:-}
 YAML

@@ -1,0 +1,165 @@
+"""Nodes on loopback that form a cluster, each with containerd and the settings that the chart gives a default snapshotter."""
+
+import grp
+import itertools
+import json
+import re
+import shutil
+import urllib.request
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import rig
+from rig.container_host import Host, pki
+from rig.cri import TIMEOUT
+from rig.memory_registry import Image, Layer, MemoryRegistry
+
+
+def identity(name: str, *options: str) -> dict[str, str]:
+    rig.run(f"{rig.PROGRAMS}/chunkctl", "pki", "issue", pki(), name, "--force", *options)
+    rig.run("chown", "-R", "chunkd", pki())
+    return {"certFile": f"{pki()}/{name}.crt", "keyFile": f"{pki()}/{name}.key"}
+
+
+def metric(address: str, name: str) -> float:
+    """The sum of the series that begin with `name`."""
+    with urllib.request.urlopen(f"http://{address}/metrics", timeout=TIMEOUT) as response:
+        lines = response.read().decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
+
+
+def peak_bytes(pid: int) -> int:
+    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) * 1024
+
+
+class Indexer:
+    """Each start has an empty cache, as a new pod has."""
+
+    def __init__(self, directory: Path, programs: str) -> None:
+        self.directory, self.programs = directory, programs
+        self.address, self.metrics = (f"127.0.0.1:{rig.free_port()}" for _ in range(2))
+        self.process: rig.Process | None = None
+
+    def start(self) -> None:
+        shutil.rmtree(self.directory, ignore_errors=True)
+        (self.directory / "state").mkdir(parents=True)
+        config = self.directory / "config.yaml"
+        config.write_text(json.dumps({
+            "stateDir": f"{self.directory}/state", "runDir": f"{self.directory}/run", "metrics": {"address": self.metrics},
+            "cluster": identity("indexer") | {"caFile": f"{pki()}/ca.crt", "trustDomain": "test.local", "listen": self.address},
+            "indexer": identity("signer", "--indexer") | {"store": "cluster"}}))
+        rig.run("chown", "-R", "chunkd", self.directory)
+        self.process = rig.Process([f"{self.programs}/chunkd", "--role", "indexer", "--config", config], self.directory / "indexer.log")
+        rig.until(TIMEOUT, "the indexer starts", lambda: rig.accepts(int(self.address.split(":")[1])))
+
+    def stop(self) -> None:
+        if self.process:
+            self.process.stop()
+        self.process = None
+
+    def await_index(self, image: Image, seconds: float = TIMEOUT) -> None:
+        log = self.directory / "indexer.log"
+        rig.until(seconds, f"{image.reference} is indexed",
+                  lambda: any("index created" in line and image.manifest in line for line in log.read_text().splitlines()))
+
+
+class Node(Host):
+    """It has its own mounts, since chunkgate would take another node's containers for its own."""
+
+    def __init__(self, fleet: "Fleet", name: str, programs: str) -> None:
+        super().__init__(fleet.directory / name, fleet.registries[0], programs=programs)
+        self.name, self.fleet = name, fleet
+        self.machine = rig.Process(["unshare", "--mount", "sleep", "infinity"], self.directory / "machine.log")
+        rig.until(TIMEOUT, "the node has its mounts", lambda: Path(f"/proc/{self.machine.pid}/comm").read_text() == "sleep\n")
+        self.containerd.prefix, self.containerd.root = ["nsenter", f"--mount=/proc/{self.machine.pid}/ns/mnt"], f"/proc/{self.machine.pid}/root"
+        self.prefix, self.mounts_of = [*self.containerd.prefix], self.machine.pid
+        self.address = self.settings["cluster"]["listen"]
+        self.settings["cluster"] |= identity(name) | fleet.cluster_settings
+        self.settings |= {
+            "registries": {registry.host: {"plainHTTP": True} for registry in fleet.registries}, "gate": {"agentAwayDeadline": "10m"},
+            "mirror": {"enabled": True, "registries": "*", "quota": "2GiB", "listen": f"127.0.0.1:{rig.free_port()}"},
+            "hostsDir": f"{self.directory}/hosts-for-agent", "credentials": {"fromPulls": "disk"},
+            "indexer": {"store": "cluster", "address": fleet.indexer.address}}
+        self.configure()
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        try:
+            super().__exit__(failure)
+        finally:
+            self.machine.kill()
+
+    def configure(self) -> None:
+        """Writes the settings, and puts the mirror in front of the registries as the installer does."""
+        self.settings["cluster"]["seeds"] = [node.address for node in self.fleet.nodes if node is not self]
+        self.config.write_text(json.dumps(self.settings))
+        own, derived = self.directory / "certs.d", self.containerd.directory / "hosts"
+        if not own.exists():
+            shutil.rmtree(derived)
+        for registry in self.fleet.registries:
+            (own / registry.host).mkdir(parents=True, exist_ok=True)
+            (own / registry.host / "hosts.toml").write_text(f'server = "http://{registry.host}"\n')
+        self.text("mirror", "derive", "--root", "/", "--from", own, "--for-containerd", derived, "--for-agent", self.settings["hostsDir"],
+                  "--group", grp.getgrnam("chunkd").gr_gid)
+
+    def metric(self, name: str) -> float:
+        return metric(self.settings["metrics"]["address"], name)
+
+    def live_peers(self) -> set[str]:
+        return {peer["name"] for peer in self.request("/v1/peers")["peers"] if peer["state"] == "alive"}
+
+    def pulled(self, image: Image) -> dict[str, Any]:
+        """What `chunkctl explain` says of each layer, by diff ID."""
+        return {layer.get("layer"): layer for layer in self.control("explain", image.reference)["pull"]}
+
+    def has_attestations(self, layers: Sequence[Layer]) -> bool:
+        stored = "".join(path.read_text() for path in (self.state / "agent/content").glob("*.voucher"))
+        return all(layer.diff_id.removeprefix("sha256:") in stored for layer in layers)
+
+    def await_attestations(self, image: Image, seconds: float = TIMEOUT) -> None:
+        rig.until(seconds, f"{self.name} has attestations of {image.reference}", lambda: self.has_attestations(image.layers))
+
+
+class Fleet:
+    def __init__(self, directory: Path, registries: Sequence[MemoryRegistry], indexer_programs: str = rig.PROGRAMS) -> None:
+        self.directory, self.registries = directory, registries
+        self.indexer = Indexer(directory / "indexer", indexer_programs)
+        self.nodes: list[Node] = []
+        self.numbers = itertools.count(1)
+        # For the nodes that are added from now on.
+        self.cluster_settings: dict[str, object] = {}
+
+    def __enter__(self) -> "Fleet":
+        self.indexer.start()
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        while self.nodes:
+            self.nodes.pop().__exit__(failure)
+        self.indexer.stop()
+        shutil.rmtree(self.directory)
+
+    def add(self, programs: str = rig.PROGRAMS) -> Node:
+        node = Node(self, f"node-{next(self.numbers)}", programs)
+        self.nodes.append(node)
+        node.__enter__()
+        self.await_members()
+        return node
+
+    def remove(self, node: Node) -> None:
+        """It vanishes without a word, as a reclaimed machine does."""
+        self.nodes.remove(node)
+        node.__exit__(None)
+
+    def restart(self, *nodes: Node) -> None:
+        """Restarts their agents. That ends every short-lived cache, such as the compressed pieces of their last pulls."""
+        for node in nodes:
+            node.processes.pop("chunkd").stop()
+            node.configure()
+            node.start("chunkd")
+        self.await_members()
+
+    def await_members(self) -> None:
+        for node in self.nodes:
+            others = {other.name for other in self.nodes if other is not node}
+            rig.until(TIMEOUT, f"{node.name} knows its peers", lambda node=node, others=others: others <= node.live_peers())
