@@ -13,13 +13,18 @@ struct IndexCommand: ParsableCommand {
     @Option(help: "Images each node has.")
     var images = 250
 
+    @Option(help: "Distinct layers among them, of which a third are private. 0: each image is a single blob.")
+    var layers: Int = 0
+
     func validate() throws {
+        guard (0...4_000).contains(layers) else { throw ValidationError("--layers: 0...4000, not \(layers)") }
         guard (1...1_000).contains(images) else { throw ValidationError("--images: 1...1000, not \(images)") }
     }
 
     func run() throws {
         let report: SimulationReport = IndexMemory.run(
-            nodes: common.nodes, images: images, seed: common.announcedSeed(), residentBytes: Self.residentBytes)
+            nodes: common.nodes, images: images, layers: layers, seed: common.announcedSeed(),
+            residentBytes: Self.residentBytes)
         try common.finish([report])
     }
 

@@ -8,7 +8,7 @@ struct Chunksim: ParsableCommand {
         abstract: "Simulates a cluster of nodes: the same state machines, virtual time, a seeded network.",
         discussion: "The same seed gives the same run. Exit status 1: a checker complained or a target was missed.",
         subcommands: [
-            MembershipCommand.self, DistributionCommand.self, IndexCommand.self, SurveyCommand.self,
+            MembershipCommand.self, DistributionCommand.self, IndexCommand.self, FleetCommand.self, SurveyCommand.self,
             TunablesCommand.self,
         ])
 }

@@ -6,39 +6,43 @@ import PeerNetwork
 /// telling trackers about its own images.
 package enum IndexMemory {
 
-    /// Number of images which all nodes have and which this node tracks. Trackers are chosen by chance, and one node in
-    /// a thousand tracks this many.
-    private static let popular = 3
+    /// Layers of an average image.
+    private static let layersPerImage: Int = 8
     /// Number of images that all nodes are mounting at this moment.
     private static let mounting = 10
 
     /// Fills the tables of one node with the worst case that is likely. No image is complete here, so other nodes are
-    /// known for each. All nodes have the same images. This node tracks three of them besides its share of rare ones.
-    /// `images` is the number of images on each node, of one blob each. `residentBytes`
-    /// returns the present memory of this process.
-    package static func run(nodes: Int, images: Int, seed: UInt64, residentBytes: () -> Int) -> SimulationReport {
+    /// known for each. All nodes have the same images. This node tracks more of them than most do, besides its share of rare ones.
+    /// `images` is the number of images on each node, with `layers` distinct layers or else one blob each.
+    /// `residentBytes` returns the present memory of this process.
+    package static func run(
+        nodes: Int, images: Int, layers: Int = 0, seed: UInt64, residentBytes: () -> Int
+    ) -> SimulationReport {
         var report = SimulationReport(simulation: "index", scenario: "memory", nodes: nodes, seed: seed)
         var random = SplitMix64(seed: seed)
-        let blobs = (0..<images * 4).map { MembershipScenario.blob(seed &+ UInt64($0)) }
-        let own = Array(blobs.prefix(images))
+        let records: Int = recordCount(images: images, layers: layers)
+        let blobs = (0..<records * 4).map { MembershipScenario.blob(seed &+ UInt64($0)) }
+        let own = Array(blobs.prefix(records))
+        // Only these are being read or looked for. The others are complete, or documents that are only served.
+        let wanted = Array(own.prefix(images))
         let before = residentBytes()
         var members = membership(nodes, &random)
         var index = ContentIndex()
         for number in 0..<nodes { index.setMember(name(number), zone: "zone-\(number % 3)", now: .zero) }
         // Each node's records are applied twice.
         for version in 1...2 as ClosedRange<UInt32> {
-            for blob in own.prefix(popular) {
+            for blob in own.prefix(popular(among: records, nodes: nodes)) {
                 for number in 0..<nodes {
                     _ = index.apply(name(number), blob, version: version, partial(&random), now: .zero)
                 }
             }
-            for blob in blobs.dropFirst(images) {
+            for blob in blobs.dropFirst(records) {
                 let number = Int(random.next() % UInt64(nodes))
                 _ = index.apply(name(number), blob, version: version, partial(&random), now: .zero)
             }
         }
         let limits = Announcements.Limits()
-        for (place, blob) in own.enumerated() {
+        for (place, blob) in wanted.enumerated() {
             let count = min(nodes, place < mounting ? limits.named : limits.namedLater)
             let first = Int(random.next() % UInt64(nodes))
             let named = (0..<count).map {
@@ -47,32 +51,52 @@ package enum IndexMemory {
             }
             index.hear(blob, named, now: .zero)
         }
-        learnExactly(&index, own, nodes)
+        learnExactly(&index, wanted, nodes)
+        var announcements = Announcements(own: name(0), seed: seed)
+        for blob in own {
+            guard let version = announcements.set(blob, ContentRecord(.complete), now: .zero) else { continue }
+            _ = index.apply(name(0), blob, version: version + 2, ContentRecord(.complete), now: .zero)
+        }
         let growth = residentBytes() - before
         _ = members.handle(.tick, now: .seconds(1))
+        report.add("own records", Double(records), "")
         report.add("records", Double(index.recordCount), "")
         report.add("memory of membership and index", Double(growth) / 1_048_576, "MiB", target: 64)
         report.add("the index by its own count", Double(index.byteCount) / 1_048_576, "MiB")
         if index.refusedCount > 0 { report.violate("\(index.refusedCount) records were refused") }
-        upkeep(seed: seed, index, own, &report)
+        upkeep(&announcements, index, &report)
         return report
+    }
+
+    /// The ids that a node announces: docs/internals/formats/content.md, "Ids".
+    private static func recordCount(images: Int, layers: Int) -> Int {
+        guard layers > 0 else { return images }
+        let (privateImages, publicImages): (Int, Int) = (images / 3, images - images / 3)
+        let byImage: Int = images + privateImages * layersPerImage + publicImages * 2
+        return byImage + layers * 2 / 3 + layers * 2
+    }
+
+    /// How many of the ids that all nodes have are tracked by this node. Trackers are chosen by chance, so the number
+    /// has a Poisson distribution. Only one node in a thousand tracks more than this, and it is at least 3.
+    private static func popular(among records: Int, nodes: Int) -> Int {
+        let mean = Double(records * Rendezvous.trackerCount) / Double(nodes)
+        return min(records, max(3, Int(mean + 3.1 * mean.squareRoot() + 2)))
     }
 
     // MARK: - Announcements to trackers
 
-    /// Runs the announcements of one node. Reports the time after a start until all trackers know, and the cost of the
-    /// day after.
-    private static func upkeep(seed: UInt64, _ index: ContentIndex, _ blobs: [WireID], _ report: inout SimulationReport)
-    {
-        var announcements = Announcements(own: name(0), seed: seed)
-        for blob in blobs { _ = announcements.set(blob, ContentRecord(.complete), now: .zero) }
+    /// Runs the announcements of one node. Reports the time after a start until all trackers know, and the cost of
+    /// keeping them informed.
+    private static func upkeep(
+        _ announcements: inout Announcements, _ index: ContentIndex, _ report: inout SimulationReport
+    ) {
         guard let record = NodeRecord(name: name(0), boot: 1, incarnation: 1, address: "10.0.0.1:4710") else { return }
         var now = Duration.zero
         var last = Duration.zero
         var (calls, bytes) = (0, 0)
-        func run(until end: Duration) {
+        func run(until end: Duration, step: Duration = .milliseconds(500)) {
             while now < end {
-                now += .milliseconds(500)
+                now += step
                 for call in announcements.turn(index, now: now) {
                     last = now
                     calls += 1
@@ -81,14 +105,18 @@ package enum IndexMemory {
                 }
             }
         }
-        run(until: .seconds(600))
+        run(until: .seconds(max(600, announcements.count)))
         report.add("after a start: all trackers told after", last.inSeconds, "s")
         report.add("after a start: requests to trackers", Double(calls), "")
-        let day = 24 * 3600.0
+        // Renewals come in waves, so whole periods are measured, from the middle of one.
+        let stretch: Double = Announcements.stretch(nodes: index.liveCount, records: announcements.count)
+        let period: Duration = Announcements.Limits().renewal * stretch
+        let (step, span): (Duration, Duration) = (.seconds(stretch / 2), period * max(2, (12 / stretch).rounded()))
+        run(until: period / 2, step: step)
         (calls, bytes) = (0, 0)
-        run(until: now + .seconds(day))
-        report.add("then: requests to trackers per hour", Double(calls) / 24, "")
-        report.add("then: bytes per second, handshakes included", Double(bytes) / day, "B")
+        run(until: now + span, step: step)
+        report.add("then: requests to trackers per hour", Double(calls) / span.inSeconds * 3600, "")
+        report.add("then: bytes per second, handshakes included", Double(bytes) / span.inSeconds, "B")
     }
 
     /// Bytes of a call and its answer over a new connection.

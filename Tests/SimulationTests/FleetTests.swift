@@ -1,0 +1,10 @@
+import ClusterSimulator
+import Testing
+
+@Suite struct FleetTests {
+    @Test func layersAreFoundWhileNodesAreReplaced() {
+        let report = FleetSimulation.run(nodes: 80, builds: 40, churn: 0.5, seed: 1)
+        #expect(report.isGood, "\(report.text)")
+        #expect(report["replaced nodes"] == 53 && (report["registry copies"] ?? 0) >= 1)
+    }
+}
