@@ -22,6 +22,8 @@ struct FuseServer {
     let log: GateLog
     /// The files of the machine's loop devices when this process began. Some may belong to another chunkgate.
     let earlierLoopFiles: Set<String>
+    /// The device files that this process has given to a loop device. Looking for any other would read all devices in vain.
+    let loopFiles: Monitor<Set<String>> = Monitor([])
 
     init(_ context: EngineContext) throws(SystemError) {
         let slots: RequestSlots = RequestSlots(context.journal)
@@ -77,6 +79,7 @@ extension FuseBased {
     func forget(_ open: OpenBlob) {
         server.router.blobs.withLock { $0[open.blob.inode.inode] = nil }
         server.files.forget(inode: open.blob.inode.inode)
+        server.loopFiles.withLock { _ = $0.remove(open.blob.deviceName) }
         open.shard.forget(open)
     }
 
@@ -89,7 +92,18 @@ extension FuseBased {
         try move(blob, from: [blob.path, try blob.reader.path()], toItself: false)
     }
 
-    func bypass(_ blob: Blob) throws(SystemError) { try move(blob, from: ["/" + blob.deviceName], toItself: true) }
+    func bypass(_ blob: Blob) throws(SystemError) {
+        let name: String = blob.deviceName
+        guard server.loopFiles.withLock({ $0.contains(name) }) || server.earlierLoopFiles.contains("/" + name) else {
+            return
+        }
+        try move(blob, from: ["/" + name], toItself: true)
+    }
+
+    private func noteLoopDevices(on blobs: [Blob]) {
+        server.files.noteLoopDevices()
+        server.loopFiles.withLock { $0.formUnion(blobs.map(\.deviceName)) }
+    }
 
     /// Gives loop devices the files of this process, in place of those that went with an earlier one.
     func renew(_ blob: Blob) throws(SystemError) {
@@ -101,7 +115,7 @@ extension FuseBased {
         // The blob's file is opened by its descriptor, since another file may have its name by now.
         let new = toItself ? "/proc/self/fd/\(blob.reader.descriptor)" : server.files.path(blob.deviceName)
         for (number, path) in try LoopDevice.all() where old.contains(path) {
-            if !toItself { server.files.noteLoopDevices() }
+            if !toItself { noteLoopDevices(on: [blob]) }
             try Thread.aside { () throws(SystemError) in
                 try LoopDevice.change(number, to: try File(path: new, flags: O_RDONLY))
             }
@@ -122,7 +136,7 @@ extension FuseBased {
     ) throws(SystemError) {
         let paths: [String] = image.blobs.map { $0.isGraduated ? $0.path : server.files.path($0.deviceName) }
         let isComplete: Bool = paths == image.blobs.map(\.path)
-        if !isComplete { server.files.noteLoopDevices() }
+        if !isComplete { noteLoopDevices(on: image.blobs) }
         do throws(ErofsMounter.LoopFailure) { try server.erofs.mount(image, loopsOn: paths) } catch {
             if !isComplete || (try? mountOnDeviceFiles(image)) == nil { try fallback(error) }
             server.log.log(

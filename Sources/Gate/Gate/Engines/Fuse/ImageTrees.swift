@@ -150,6 +150,8 @@ final class ImageTrees: ReaderLoop {
             } catch  where AbortedConnection.isEnd(error) {
                 // The last mount and the last open file are gone, or the connection was aborted under them.
                 forget(number)
+                // After an ordinary unmount, a plain directory is there or nothing, and the mount table need not be read.
+                if !Mount.isMountPoint(mountPath), Self.isPlainOrGone(mountPath) { return }
                 let isMounted = (try? MountEntry.all())?.contains {
                     $0.mountPoint == mountPath && $0.type == MountEntry.treeType
                 }
@@ -159,6 +161,11 @@ final class ImageTrees: ReaderLoop {
                 log.log(.error, "a request for a file failed", ["image": "\(tree.image)", "error": "\(error)"])
             }
         }
+    }
+
+    private static func isPlainOrGone(_ path: String) -> Bool {
+        do throws(SystemError) { _ = try FileIdentity(path: path) } catch { return error.errno == ENOENT }
+        return true
     }
 
     func stop() -> Bool { table.withLock { $0.served.values.reduce(true) { $1.thread.stop() && $0 } } }
