@@ -121,7 +121,7 @@ import Testing
             run.output.hasSuffix(
                 """
                 cached:        500 of 2000 chunks
-                sharing:       with nodes that could pull the manifest
+                sharing:       with nodes that could pull it
                 tracked by:    b, c
                 also used by:  2 other nodes
                 chunk:         7, 512 KiB, segment 1

@@ -39,8 +39,7 @@ extension EndToEnd.Containers {
             let image = try cluster.makeContainerImage("app", megabytes: 16)
             try cluster.exec(1, "prefetch", image.ordinary)
             func fetch(_ reference: String, on node: Int, from holder: Int) throws {
-                // The pieces of node 1's whole pull count as one more blob.
-                let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count + (holder == 1 ? 1 : 0)
+                let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count
                 try cluster.expectKnown(blobs: blobs, of: holder, to: node)
                 try cluster.exec(node, "prefetch", reference)
                 #expect(try cluster.stat(node).bytes(from: "peer") >= 16 << 20)
@@ -58,8 +57,7 @@ extension EndToEnd.Containers {
             let image = try cluster.makeContainerImage("app", megabytes: 16)
             for reference in [image.ordinary, image.converted] { try cluster.exec(1, "prefetch", reference) }
             try cluster.exec(1, "image", "rm", image.ordinary)
-            // The pieces of the whole pull count as one more blob.
-            let blobs = try cluster.stat(1).images.flatMap(\.blobs).count + 1
+            let blobs = try cluster.stat(1).images.flatMap(\.blobs).count
             try cluster.expectKnown(blobs: blobs, of: 1, to: 2)
             try cluster.exec(2, "prefetch", image.converted)
             #expect(try cluster.stat(2).bytes(from: "peer") >= 16 << 20)

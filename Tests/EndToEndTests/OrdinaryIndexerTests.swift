@@ -99,16 +99,23 @@ extension EndToEnd {
             try expectFiles(of: image, on: 1, cluster)
             try remove(image.ordinary, cluster)
 
-            // The base layers stay on the node without their compressed form, so they are downloaded for the indexer.
+            // The base layers stay on the node without their compressed form, and this node keeps their attestations.
             try cluster.exec(1, "prefetch", image.base)
             try cluster.script("indexer", ["stop"])
             try Command.run("rm", "-r", cluster.directory + "/indexer/state/agent/indexes")
             try cluster.script("indexer", ["start", "cluster"])
             try cluster.scenario("restart", "1")
+            let before: Double = registryBytes(cluster, image)
+            try cluster.mount(1, image.ordinary)
+            #expect(try Wait.until(.seconds(40)) { try uploadedBytes(cluster) > 0 })
+            #expect(registryBytes(cluster, image) - before < 0.1 * copy, "base layers were downloaded for the indexer")
+
+            // Once no node has them, the next full pull restores their indexes.
+            try remove(image.ordinary, cluster)
+            try cluster.exec(1, "image", "rm", image.base)
             try cluster.mount(1, image.ordinary)
             try waitForIndexes(1, cluster)
             try remove(image.ordinary, cluster)
-            try cluster.exec(1, "image", "rm", image.base)
             #expect(try mountsLazily(image.ordinary, on: 1, cluster))
         }
     }

@@ -60,7 +60,8 @@ class Scene:
             self.check_files(container.root, image.layers)
 
     def sent(self, *layers):
-        return sum(self.registry.sent[layer.digest] for layer in layers)
+        """Without the samples for their keys."""
+        return sum(self.registry.sent[layer.digest] - self.registry.sampled[layer.digest] for layer in layers)
 
     def used_bytes(self):
         """As the kubelet sees them, so they include files that are deleted and still open."""

@@ -111,6 +111,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
         self.content: dict[str, dict[str, bytes]] = collections.defaultdict(dict)
         # The bytes of the responses, by the tag or digest in the request.
         self.sent: collections.Counter[str] = collections.Counter()
+        # Those among them that are the last 4 KiB of a larger blob, from which nodes derive a layer's key.
+        self.sampled: collections.Counter[str] = collections.Counter()
         self.held: dict[str, threading.Event] = {}
         self.is_down = False
         # Seconds before each response, and bytes per second for all of them together. 0: no limit.
@@ -192,12 +194,13 @@ class Handler(http.server.BaseHTTPRequestHandler):
         content = self.server.content.get(repository, {}).get(name)
         if content is None:
             return self.respond(200 if self.path == "/v2/" else 404, {})
-        status, headers, body = 200, {}, memoryview(content)
+        status, headers, body, is_sample = 200, {}, memoryview(content), False
         if kind == "manifests":
             headers = {"Content-Type": json.loads(content)["mediaType"], "Docker-Content-Digest": digest(content)}
         elif span := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers["Range"] or ""):
             first, last = int(span[1]), min(int(span[2] or len(content)), len(content) - 1)
             status, headers, body = 206, {"Content-Range": f"bytes {first}-{last}/{len(content)}"}, body[first:last + 1]
+            is_sample = 0 < first == len(content) - 4096 and len(body) == 4096
         self.respond(status, headers, len(body))
         for start in range(0, len(body) if self.command == "GET" else 0, 1 << 18):
             piece = body[start:start + (1 << 18)]
@@ -206,6 +209,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
                     time.sleep(len(piece) / self.server.rate)
             self.wfile.write(piece)
             self.server.sent[name] += len(piece)
+            self.server.sampled[name] += len(piece) * is_sample
 
     do_HEAD = do_GET
 

@@ -153,10 +153,12 @@
 #   seedsFile: ""
 #   # Public repositories: share their data with every node. A final `*` matches any suffix. Default: all registries without credentials.
 #   public: []
-#   # Private repositories: share their data only with nodes that can pull the image themselves. Default: all registries with credentials.
+#   # Private repositories: share their data only with nodes that can pull the same image. By default, private layers are also shared with nodes that can pull them as part of another image.
 #   keyed: []
 #   # Repositories whose data is not shared with any node.
 #   unshared: []
+#   # While a registry is unavailable, resolve public tags as this node or its peers did within this time. Peers then choose what runs. 0: never.
+#   tagFallback: 0
 #   # Maximum rate of uploads to all peers combined.
 #   uploadRate: unlimited
 #   # Maximum rate of uploads to one peer.

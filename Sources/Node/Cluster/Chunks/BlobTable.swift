@@ -21,6 +21,14 @@ struct BlobTable {
         byID[id] = blob
     }
 
+    /// Shares a blob that is shared already under the id that it has as a layer.
+    mutating func share(_ blob: BlobKey, asLayer key: LayerKey) {
+        guard swarms[blob] != nil else { return }
+        let id: WireID = key.id(of: blob)
+        swarms[blob]?.add(id, key: key.key, isOfLayer: true)
+        byID[id] = blob
+    }
+
     /// Ends the sharing of a blob under one id.
     mutating func withdraw(_ id: WireID) {
         guard let blob: BlobKey = byID.removeValue(forKey: id) else { return }

@@ -54,7 +54,7 @@ final class SharedBlobs: Sendable {
         table.withLock { table in
             for id in ids {
                 guard let key = table.byID[id], let swarm = table.swarms[key] else { continue }
-                if swarm.ids.count == 1 { publish(key, &table) } else { view.noteOwn(id, swarm.record) }
+                if swarm.ids.count == 1 { publish(key, &table) } else { announce(swarm.record, as: id, of: swarm) }
             }
         }
     }
@@ -81,6 +81,10 @@ final class SharedBlobs: Sendable {
         if isForAll { table.swarms[key]?.announced = swarm.residentCount }
         table.swarms[key]?.unannounced = []
         let record = swarm.record
-        for id in isForAll ? swarm.ids.map(\.id) : swarm.unannounced { view.noteOwn(id, record) }
+        for id in isForAll ? swarm.ids.map(\.id) : swarm.unannounced { announce(record, as: id, of: swarm) }
+    }
+
+    private func announce(_ record: ContentRecord, as id: WireID, of swarm: Swarm) {
+        if swarm.isOfLayer(id) { view.noteOwn(ofLayer: id, record) } else { view.noteOwn(id, record) }
     }
 }

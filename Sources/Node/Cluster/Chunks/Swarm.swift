@@ -8,9 +8,13 @@ import PeerNetwork
 
 /// One blob that this node shares: its ids among peers, and the chunks that are here. A value.
 struct Swarm {
-    /// The blob's ids on the wire: one for all public images that have it, and one for each private image, with the key
-    /// for the names of its chunks. It is announced and given under each. Never empty, and sorted with the public id first.
-    private(set) var ids: [(id: WireID, key: ManifestKey?)]
+    /// Among equals, the first kind is chosen. Older releases know only the first two.
+    enum Kind: CaseIterable, Comparable { case publicImage, privateImage, layer }
+
+    /// The blob's ids on the wire: one for all public images that have it, one for each private image, and those that it
+    /// has as a layer, with the key for the names of its chunks. It is announced and given under each. Never empty, and sorted
+    /// by kind.
+    private(set) var ids: [(id: WireID, key: ManifestKey?, kind: Kind)]
     /// The id under which this node asks for chunks.
     var id: WireID { ids[chosen].id }
     var key: ManifestKey? { ids[chosen].key }
@@ -40,27 +44,27 @@ struct Swarm {
     private static let maxRecent: Int = 16
 
     init(id: WireID, key: ManifestKey?, layout: BlobLayout) {
-        ids = [(id, key)]
+        ids = [(id, key, key == nil ? .publicImage : .privateImage)]
         self.layout = layout
         residency = [UInt8](repeating: 0, count: (layout.index.count + 7) / 8)
     }
 
     /// The place in `ids` that an id has, or would have.
-    private func position(of id: WireID, isPublic: Bool) -> Int {
-        let place = (isPublic ? 0 : 1, id.bigEndianWords)
-        return ids.firstSortedIndex {
-            let kind = $0.key == nil ? 0 : 1
-            return kind == place.0 ? $0.id.bigEndianWords >= place.1 : kind > place.0
-        }
+    private func position(of id: WireID, _ kind: Kind) -> Int {
+        let words = id.bigEndianWords
+        return ids.firstSortedIndex { $0.kind == kind ? $0.id.bigEndianWords >= words : $0.kind > kind }
     }
 
     private func index(of id: WireID) -> Int? {
-        [true, false].lazy.map { position(of: id, isPublic: $0) }.first { $0 < ids.count && ids[$0].id == id }
+        Kind.allCases.lazy.map { position(of: id, $0) }.first { $0 < ids.count && ids[$0].id == id }
     }
 
-    mutating func add(_ id: WireID, key: ManifestKey?) {
+    func isOfLayer(_ id: WireID) -> Bool { index(of: id).map { ids[$0].kind == .layer } ?? false }
+
+    mutating func add(_ id: WireID, key: ManifestKey?, isOfLayer: Bool = false) {
         guard index(of: id) == nil else { return }
-        ids.insert((id, key), at: position(of: id, isPublic: key == nil))
+        let kind: Kind = isOfLayer ? .layer : key == nil ? .publicImage : .privateImage
+        ids.insert((id, key, kind), at: position(of: id, kind))
         recent = recent.suffix(Self.maxRecent - 1) + [id]
         unannounced.append(id)
     }

@@ -45,10 +45,13 @@ extension PartTransfers {
         on work: WorkQueue
     ) async throws -> [UInt8]? {
         var (bytes, rest): ([UInt8], Range<Int>) = ([], run)
+        // One deadline in proportion to the size, so that a peer cannot stall a pull with many tiny chunks.
+        let size: UInt64 = blob.index[run.upperBound - 1].range.upperBound - blob.index[run.lowerBound].range.lowerBound
+        let end: Duration = view.now + timeout * max(0.2, Double(size) / Double(LayerPieces.size))
         while true {
             let part: PeerPart = blob.part(rest.lowerBound)
             let sender: NodeName? = try await search(
-                for: part, of: repository, in: .last, within: timeout, isLastResort: isLastResort
+                for: part, of: repository, in: .last, within: end - view.now, isLastResort: isLastResort
             ) { _, peer, time in
                 let (result, response): (ChunkFetchResult, ChunkRun) = try await request(rest, blob, peer, time)
                 if let outcome = Self.outcome(of: result) { return outcome }

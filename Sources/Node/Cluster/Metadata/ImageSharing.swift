@@ -76,10 +76,7 @@ package final class ImageSharing: Sendable {
 
     private func shareLayers(of image: SharedImage) {
         blobs.table.withLock { table in
-            for layer in image.layers {
-                guard let blob = layer.blob, let layout = table.swarms[blob]?.layout else { continue }
-                table.share(blob, as: layer.key.id(of: blob), key: layer.key.key, layout: layout)
-            }
+            for layer in image.layers { if let blob = layer.blob { table.share(blob, asLayer: layer.key) } }
         }
     }
 

@@ -29,16 +29,18 @@ package final class PublicManifests: Sendable {
     /// The times of the stored records, by their names.
     private let stored: Mutex<[Digest: UInt64]> = Mutex([:])
 
-    /// Reads the records of an earlier process, so it blocks.
+    /// Makes the directory, and takes over the records of an earlier process in the background.
     package init(_ cluster: ClusterNode, directory: String, policy: SharingPolicy) throws {
         (metadata, view, disk) = (cluster.metadata, cluster.view, cluster.parts.disk)
         (self.policy, self.directory, tagAge) = (policy, directory, cluster.parts.settings.tagFallback)
         try Directory.create(directory, mode: 0o700)
-        for entry in try Directory.names(directory) {
-            if let record = Digest(hex: entry).flatMap(read) {
-                announce(record)
-            } else {
-                unlink("\(directory)/\(entry)")
+        disk.post { [self] in
+            for entry in (try? Directory.names(directory)) ?? [] {
+                if let record = Digest(hex: entry).flatMap(read) {
+                    announce(record)
+                } else {
+                    unlink("\(directory)/\(entry)")
+                }
             }
         }
     }

@@ -43,7 +43,7 @@ extension ClusterState {
     func unconfirmed(_ blobs: [WireID], now: Duration) -> (blobs: [WireID], nodes: [NodeName]) {
         let own: NodeName = selector.own
         let open: [WireID] = blobs.filter {
-            index.record(of: own, about: $0)?.state != .complete && index.largestFraction(of: $0, besides: own) != 1
+            index.record(of: own, about: $0)?.fraction != 1 && index.largestFraction(of: $0, besides: own) != 1
         }
         guard !open.isEmpty else { return ([], []) }
         var nodes: [NodeName] = []

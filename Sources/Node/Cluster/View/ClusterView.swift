@@ -67,6 +67,15 @@ final class ClusterView: Sendable {
         state.withLock { [now] in $0.noteOwn(id, record, isRemembered: isRemembered, seeksPeers: seeksPeers, now: now) }
     }
 
+    /// The same for a layer's id by its own key. Scripts wait for a node's number of complete blobs, to which a further id
+    /// must not add. So all of it is announced as a partial blob in which nothing is missing.
+    func noteOwn(ofLayer id: WireID, _ record: ContentRecord, isRemembered: Bool = false) {
+        guard record.state == .complete else { return noteOwn(id, record, isRemembered: isRemembered) }
+        let whole = ContentRecord(.partial, coverage: Coverage(residency: [1], chunkCount: 1))
+        noteOwn(id, whole, isRemembered: isRemembered, seeksPeers: false)
+        state.withLock { $0.index.forgetHeard(id) }
+    }
+
     /// Whether a live peer has announced all of a blob.
     func isCompleteOnPeer(_ id: WireID) -> Bool {
         state.withLock { $0.index.largestFraction(of: id, besides: own) == 1 }

@@ -27,6 +27,8 @@ package struct WholeImage: Sendable {
     var pulled: Duration?
     /// Whether its blobs are pieces of layers. A piece can only be checked when the whole layer is here.
     let isInPieces: Bool
+    /// Whether it is a single layer, under its own key.
+    package var isOfLayer: Bool = false
 
     /// Longest assumed duration of a pull.
     static let pullFor = Duration.seconds(600)

@@ -87,7 +87,11 @@ package final class WholeSharing: Sendable {
     private func publish(_ id: WireID, _ state: inout State) {
         guard let image = state.wholes[id] else { return }
         state.wholes[id]?.announced = image.record
-        view.noteOwn(id, image.record, isRemembered: image.pulled == nil)
+        if image.isOfLayer {
+            view.noteOwn(ofLayer: id, image.record, isRemembered: image.pulled == nil)
+        } else {
+            view.noteOwn(id, image.record, isRemembered: image.pulled == nil)
+        }
     }
 
     /// Nil when the image is not shared.

@@ -138,7 +138,9 @@ struct ImagePuller {
         let keys: LayerKeys.Keys = cluster.hasOlderMembers ? [:] : manifest.layerKeys
         var units: [LayerExchange.Unit] = missing.compactMap { layer in
             keys[layer.pair].map {
-                .init(name: $0.name, key: $0.key, layers: [layer.descriptor], missing: [layer.descriptor.digest])
+                .init(
+                    name: $0.name, key: $0.key, layers: [layer.descriptor], missing: [layer.descriptor.digest],
+                    isOfLayer: true)
             }
         }
         let rest: [Digest] = missing.filter { keys[$0.pair] == nil }.map(\.descriptor.digest)

@@ -172,6 +172,9 @@ package final class IndexOffers: Sendable {
                     pause = Self.pauses.lowerBound
                     continue
                 }
+            } catch let error as AgentError where subject == .layer && error.errno == ENOENT {
+                // The layer was removed.
+                return
             } catch {
                 if !hasFailed, !Task.isCancelled {
                     if subject != .layer { puller.metrics.indexes["unasked"].increment() }

@@ -103,6 +103,7 @@ package final class KeptLayers: Sendable {
             else { continue }
             let key = LayerKey(host: origins[0].registry, layer, sample: sample)
             var image = WholeImage(key.name, pieces, key: key.key)
+            image.isOfLayer = true
             image.noteComplete()
             layers[image.id] = layer.descriptor
             cluster.wholes.announce(image)

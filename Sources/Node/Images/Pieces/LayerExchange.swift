@@ -21,6 +21,7 @@ package final class LayerExchange: PieceSupplier {
         let layers: [Descriptor]
         /// Those of the layers that are pulled.
         let missing: [Digest]
+        var isOfLayer: Bool = false
     }
 
     /// Bytes on the disk above which finished pulls make room for a new one.
@@ -88,7 +89,8 @@ package final class LayerExchange: PieceSupplier {
         guard let file = await makeFile(), let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else {
             return nil
         }
-        let image = WholeImage(unit.name, pieces, key: unit.key)
+        var image = WholeImage(unit.name, pieces, key: unit.key)
+        image.isOfLayer = unit.isOfLayer
         defer { dropExpired() }
         return use(
             image.id, for: unit.missing, orElse: SharedPull(image, pieces, in: file, from: source, cluster.wholes))
