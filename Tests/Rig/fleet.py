@@ -71,8 +71,9 @@ class Node(Host):
         super().__init__(fleet.directory / name, fleet.registries[0], programs=programs)
         self.name, self.fleet = name, fleet
         self.machine = rig.Process(["unshare", "--mount", "sleep", "infinity"], self.directory / "machine.log")
-        rig.until(TIMEOUT, "the node has its mounts", lambda: Path(f"/proc/{self.machine.pid}/comm").read_text() == "sleep\n")
-        self.containerd.prefix, self.containerd.root = ["nsenter", f"--mount=/proc/{self.machine.pid}/ns/mnt"], f"/proc/{self.machine.pid}/root"
+        process = f"/proc/{self.machine.pid}"
+        rig.until(TIMEOUT, "the node has its mounts", lambda: Path(process, "comm").read_text() == "sleep\n")
+        self.containerd.prefix, self.containerd.root = ["nsenter", f"--mount={process}/ns/mnt"], f"{process}/root"
         self.prefix, self.mounts_of = [*self.containerd.prefix], self.machine.pid
         self.address = self.settings["cluster"]["listen"]
         self.settings["cluster"] |= identity(name) | fleet.cluster_settings

@@ -7,4 +7,10 @@ import Testing
         #expect(report.isGood, "\(report.text)")
         #expect(report["replaced nodes"] == 53 && (report["registry copies"] ?? 0) >= 1)
     }
+
+    /// Above 100 nodes, each node asks only one of the three trackers.
+    @Test func nodesThatAskDifferentTrackersDivideALayer() {
+        let report = FleetSimulation.run(nodes: 160, builds: 30, churn: 0, seed: 1)
+        #expect(report["registry copies"] == 1, "\(report.text)")
+    }
 }

@@ -13,6 +13,9 @@ package enum TrackerSchedule {
     ]
     /// Time after which trackers are asked again, before the first whole blob is fetched.
     package static let settling: Duration = .milliseconds(120)
+    /// A tracker asks the others a second time after this pause. So it can name all nodes of a burst when they ask again,
+    /// after `settling`. Otherwise the nodes of each tracker would download the first pieces separately.
+    package static let secondExchange: Duration = .milliseconds(80)
     /// The time for which a prefetch waits when it joins a download that other nodes have begun. Meanwhile they learn
     /// of this node, finish the requests that they planned without it, and announce the result.
     package static func headStart(for blobs: [WireID], own: NodeName, _ index: ContentIndex) -> Duration {

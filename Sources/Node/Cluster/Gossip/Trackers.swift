@@ -141,7 +141,12 @@ final class Trackers: MountHandler {
             return answer.items.isEmpty ? [] : try? answer.encoded()
         }
         let (named, calls) = view.state.withLock { [now = view.now] in $0.answer(seek, for: peer, now: now) }
-        if !calls.isEmpty { Task { await make(calls, within: TrackerSchedule.trackerPatience) } }
+        for pause in calls.isEmpty ? [] : [.zero, TrackerSchedule.secondExchange] {
+            Task {
+                try await Task.sleep(for: pause)
+                await make(calls, within: TrackerSchedule.trackerPatience)
+            }
+        }
         return named.isEmpty ? [] : try? MountMessage(named: named).encoded()
     }
 

@@ -67,6 +67,8 @@ enum DistributionTimer {
     case mount(node: Int)
     /// A node asks its trackers once more.
     case again(node: Int, turn: Int)
+    /// A tracker repeats its question to another tracker.
+    case exchange(node: Int, Announcements.Call)
     /// A mount stops waiting for its trackers.
     case mounted(node: Int)
     /// The time that a tracker has to answer this request is over.

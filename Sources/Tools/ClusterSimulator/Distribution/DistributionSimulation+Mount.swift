@@ -48,7 +48,7 @@ extension DistributionSimulation {
         schedule(.announce(node: node.number), at: simulation.now + TrackerSchedule.announceInterval)
     }
 
-    private mutating func call(_ node: DistributionNode, _ call: Announcements.Call) -> UInt64 {
+    mutating func call(_ node: DistributionNode, _ call: Announcements.Call) -> UInt64 {
         let id = node.nextCall
         node.nextCall += 1
         node.calls[id] = call
@@ -74,6 +74,7 @@ extension DistributionSimulation {
             if !call.isTracker {
                 for other in node.announcements.exchange(call.sought, node.index, now: simulation.now) {
                     _ = self.call(node, other)
+                    schedule(.exchange(node: node.number, other), at: simulation.now + TrackerSchedule.secondExchange)
                 }
             }
         }

@@ -151,6 +151,7 @@ package struct DistributionSimulation {
         case .again(let number, let turn): seekAgain(nodes[number], turn: turn)
         case .mounted(let number): if nodes[number].isUp { beginReading(nodes[number]) }
         case .silent(let number, let id): noteUnanswered(id, at: nodes[number])
+        case .exchange(let number, let question): if nodes[number].isUp { _ = call(nodes[number], question) }
         case .announce(let number): tell(nodes[number])
         case .shaken(let from, let to, let connection, let message):
             guard nodes[to].isUp else { return }

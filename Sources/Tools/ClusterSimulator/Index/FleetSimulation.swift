@@ -43,6 +43,8 @@ package struct FleetSimulation {
     private var names: [NodeName] = []
     private var made: UInt64 = 0
     private var now: Duration = .zero
+    /// The questions between trackers that are still to be repeated.
+    private var exchanges: [(call: Announcements.Call, tracker: Node)] = []
     private var newPieces: Int = 0
     private var sentPieces: Int = 0
     private var pulls: Int = 0
@@ -104,6 +106,7 @@ package struct FleetSimulation {
     }
 
     private mutating func advance(noticing dead: [NodeName], retiring build: Int?) {
+        settle()
         now += Self.step
         let all: [Node] = names.compactMap { nodes[$0] }
         for node in all {
@@ -131,9 +134,9 @@ package struct FleetSimulation {
             let downloading: [Node] = chosen.filter { !$0.layers.contains(layer) && !findsHolder(of: layer, $0) }
             for node in downloading { node.note(layer.piecesID, .registered, now: now) }
             // As in `WholeSharing.join`, each asks again after a pause.
-            for pause in [Duration.zero, TrackerSchedule.settling] {
-                now += pause
+            for _ in 0..<2 {
                 for node in downloading { seek(layer.piecesID, node) }
+                settle()
             }
             for node in downloading { sentPieces += (0..<layer.pieces).count { isRoot(node, of: $0, in: layer) } }
             for node in downloading { node.note(layer.piecesID, .gone, now: now) }
@@ -144,7 +147,13 @@ package struct FleetSimulation {
         }
     }
 
-    private func findsHolder(of layer: Layer, _ node: Node) -> Bool {
+    private mutating func settle() {
+        now += TrackerSchedule.secondExchange
+        while let (call, tracker) = exchanges.popLast() { _ = make(call, of: tracker) }
+        now += TrackerSchedule.settling - TrackerSchedule.secondExchange
+    }
+
+    private mutating func findsHolder(of layer: Layer, _ node: Node) -> Bool {
         seek(layer.id, node)
         defer { node.index.forgetHeard(layer.id) }
         var search = PeerSearch(.document, .last, in: layer.id)
@@ -159,7 +168,7 @@ package struct FleetSimulation {
         node.index.above(node.name, layer.piecesID, segment: UInt64(piece), fanOut: 4) { nodes[$0] != nil }.isEmpty
     }
 
-    private func seek(_ id: WireID, _ node: Node) {
+    private mutating func seek(_ id: WireID, _ node: Node) {
         for turn in 0..<node.announcements.turns(node.index) {
             let calls: [Announcements.Call] = node.announcements.ask([id], turn: turn, node.index, now: now)
             if calls.map({ make($0, of: node) }).contains(true) { return }
@@ -167,7 +176,7 @@ package struct FleetSimulation {
     }
 
     /// Returns whether the tracker has named a node.
-    private func make(_ call: Announcements.Call, of node: Node) -> Bool {
+    private mutating func make(_ call: Announcements.Call, of node: Node) -> Bool {
         node.announcements.ended(call, isGood: nodes[call.tracker] != nil, now: now)
         guard let tracker = nodes[call.tracker] else { return false }
         for item in call.items {
@@ -182,7 +191,10 @@ package struct FleetSimulation {
             isNamed = isNamed || !named.isEmpty
         }
         guard !call.isTracker else { return isNamed }
-        for next in tracker.announcements.exchange(call.sought, tracker.index, now: now) { _ = make(next, of: tracker) }
+        for next in tracker.announcements.exchange(call.sought, tracker.index, now: now) {
+            _ = make(next, of: tracker)
+            exchanges.append((next, tracker))
+        }
         return isNamed
     }
 }
