@@ -6,8 +6,8 @@ struct BlobHistory {
     /// Limit of blobs in each table. A full table starts again, which costs only time.
     static let maxBlobs: Int = 4096
 
-    /// Blobs whose ranges may be requested in parallel.
-    private var probed: Set<Key> = []
+    /// Blobs whose ranges may be requested in parallel. Every blob gets an entry, so only its hash is kept.
+    private var probed: Set<Int> = []
     /// Blobs whose first range request awaits its answer.
     private var probing: Set<Key> = []
     /// Requests in a row that got no answer in time.
@@ -23,7 +23,7 @@ struct BlobHistory {
     /// Asks to send a range request. Nil while another one finds out whether the blob comes whole. Otherwise, whether
     /// this one is that probe, which must be ended with `endProbe`.
     mutating func admit(_ key: Key) -> Bool? {
-        if probed.contains(key) { return false }
+        if probed.contains(key.hashValue) { return false }
         return probing.insert(key).inserted ? true : nil
     }
 
@@ -32,7 +32,7 @@ struct BlobHistory {
     /// Notes a successful answer. A blob that is being copied is probed again once the copy is gone.
     mutating func noteAnswer(_ key: Key, isSpooled: Bool, isPrompt: Bool) {
         if probed.count >= Self.maxBlobs { probed = [] }
-        if isSpooled { probed.remove(key) } else { probed.insert(key) }
+        if isSpooled { probed.remove(key.hashValue) } else { probed.insert(key.hashValue) }
         timeouts[key] = nil
         if isPrompt { delays[key] = nil }
     }
