@@ -134,7 +134,10 @@ package final class PeerHTTP: Sendable {
         let result: TransferResult
         do throws(TransferError) {
             result = try await handle.client.perform(request, control: handle.control, sink: sink)
-        } catch { throw PeerError(error, tls) }
+        } catch {
+            let message: String = error.message.replacing("\(number).seed", with: address.text)
+            throw PeerError(TransferError(error.code, message, bytesDelivered: error.bytesDelivered), tls)
+        }
         guard let name = tls.name else { throw PeerError(.unexpected, "\(address): no certificate was seen") }
         return (name, result)
     }
