@@ -47,7 +47,7 @@ def cluster_settings(scene, **settings):
 def check_protected_repositories(scene):
     first, second, _ = scene.nodes
     with cluster_settings(scene, keyed=[f"{scene.registry.host}/keyed"], unshared=[f"{scene.registry.host}/unshared"]):
-        for repository, reason in (("keyed", None), ("unshared", "policy")):
+        for repository, reason in (("keyed", "keyed"), ("unshared", "policy")):
             base = scene.layer()
             scene.run(first, scene.image(repository, base, scene.layer()))
             new = scene.image(repository, base, scene.layer())

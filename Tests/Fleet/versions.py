@@ -138,7 +138,8 @@ def check_earlier_images(scene):
         (first.directory / "images").write_text(f"{scene.registry.host}/private/earlier {earlier.manifest}\n")
         blobs = first.directory / "blobs"
         blobs.mkdir()
-        rig.run(*first.prefix, "mount", "--bind", "-o", "ro", first.containerd.directory / "root/io.containerd.content.v1.content/blobs/sha256", blobs)
+        content = first.containerd.directory / "root/io.containerd.content.v1.content/blobs/sha256"
+        rig.run(*first.prefix, "mount", "--bind", "-o", "ro", content, blobs)
         first.prefix += ["env", f"CONTAINERD_IMAGES={first.directory}/images", f"CONTAINERD_BLOBS={blobs}"]
     scene.fleet.await_members()
     rig.until(30, "the layers are shared", lambda: "layers that containerd kept are shared" in first.log("chunkd"))

@@ -157,7 +157,7 @@
 #   keyed: []
 #   # Repositories whose data is not shared with any node.
 #   unshared: []
-#   # While a registry is unavailable, resolve public tags as this node or its peers did within this time. Peers then choose what runs. 0: never.
+#   # While a registry is unavailable, resolve public tags as this node or its peers did within this time, at most 720h. Peers then choose what runs. 0: never.
 #   tagFallback: 0
 #   # Maximum rate of uploads to all peers combined.
 #   uploadRate: unlimited

@@ -91,6 +91,8 @@ package enum UnsharedReason: String, CaseIterable, Sendable {
     case noPeers = "no_peers"
     /// Its repository is in `cluster.unshared`.
     case policy
+    /// Its repository is in `cluster.keyed`, so only nodes with the same image were asked.
+    case keyed
     case noSpace = "no_space"
     /// The registry delivers a single piece sooner than peers are found.
     case smallPull = "small_pull"
@@ -104,7 +106,7 @@ package struct ExplainedPull: Codable, Equatable, Sendable {
     package var method: String
     /// `no_index`, `untrusted_index`, `unusable_index`, `index_unavailable` or `large_layer`; a sentence for `containerd`.
     package var whyNotLazy: String?
-    /// `no_peers`, `policy`, `no_space` or `small_pull`; nil if peers were asked first.
+    /// `no_peers`, `policy`, `keyed`, `no_space` or `small_pull`; nil if peers were asked first.
     package var whyNotShared: String?
 
     package init(layer: Digest?, method: String, whyNotLazy: String? = nil, whyNotShared: String? = nil) {

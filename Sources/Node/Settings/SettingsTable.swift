@@ -203,7 +203,7 @@ package enum SettingsTable {
             "cluster.unshared", \.cluster.unsharedImages, "Repositories whose data is not shared with any node."),
         .duration(
             "cluster.tagFallback", \.cluster.tagFallback, "0", .zero ... .seconds(30 * 86_400),
-            "While a registry is unavailable, resolve public tags as this node or its peers did within this time. Peers then choose what runs. 0: never."
+            "While a registry is unavailable, resolve public tags as this node or its peers did within this time, at most 720h. Peers then choose what runs. 0: never."
         ),
         .rate(
             "cluster.uploadRate", \.cluster.uploadBytesPerSecond, "unlimited",

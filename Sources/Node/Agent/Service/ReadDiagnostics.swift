@@ -49,7 +49,7 @@ struct ReadDiagnostics {
         }
         return ExplainReply(
             subject: request.subject, kind: kind, blobs: blobs,
-            pull: kind == "image" ? image.flatMap { images.parts.reports.layers(of: $0.digest) } : nil)
+            pull: kind == "image" ? image.flatMap(images.parts.reports.layers(of:)) : nil)
     }
 
     func faults() async throws -> FaultsReply {

@@ -1,5 +1,6 @@
 import ChunkModel
 import ControlAPI
+import OCISpec
 import Synchronization
 
 /// How the layers of the latest pulls came to this node, for `chunkctl explain`. Thread-safe.
@@ -29,8 +30,10 @@ package final class PullReports: Sendable {
         }
     }
 
-    package func layers(of manifest: Digest) -> [ExplainedPull]? {
-        reports.withLock { $0.last { $0.manifest == manifest }?.layers }
+    /// The lowest layer first.
+    package func layers(of image: ImageManifest) -> [ExplainedPull]? {
+        func place(_ pull: ExplainedPull) -> Int { image.allLayers.firstIndex { $0.archive == pull.layer } ?? 0 }
+        return reports.withLock { $0.last { $0.manifest == image.digest }?.layers }?.sorted { place($0) < place($1) }
     }
 
     /// By the image's canonical reference or its manifest's digest.

@@ -152,6 +152,7 @@ struct ImagePuller {
         let (pulls, reason) = await exchange.join(units, from: puller.source(origin, for: nil, peers: cluster))
         var pieces: [Digest: SharedPull] = [:]
         for (unit, pull) in zip(units, pulls) { for layer in unit.missing { pieces[layer] = pull } }
-        return (pulls.compactMap(\.self), pieces, reason)
+        let isKeyed: Bool = !manifest.isModel && peers.copies?.keys.applies(to: manifest) == false
+        return (pulls.compactMap(\.self), pieces, isKeyed && reason != .noPeers ? .keyed : reason)
     }
 }

@@ -60,6 +60,7 @@ enum ExplainText {
         switch UnsharedReason(rawValue: reason) {
         case .noPeers: "this node had no peers"
         case .policy: "its repository is in cluster.unshared"
+        case .keyed: "its repository is in cluster.keyed, so only nodes with the same image were asked"
         case .noSpace: "the disk had no room to keep it for peers"
         case .smallPull: "it was too small to look for peers"
         case nil: reason
@@ -73,7 +74,9 @@ enum ExplainText {
             ("sharing", sharing(blob)),
         ]
         if !blob.trackers.isEmpty { pairs.append(("tracked by", blob.trackers.joined(separator: ", "))) }
-        if blob.wireID != nil { pairs.append(("also used by", "\(blob.interestedNodes) other nodes")) }
+        if blob.wireID != nil {
+            pairs.append(("also used by", "\(blob.interestedNodes) other node\(blob.interestedNodes == 1 ? "" : "s")"))
+        }
         var chunk = "\(blob.chunk)"
         if let bytes = blob.chunkBytes { chunk += ", \(Table.bytes(bytes))" }
         if let segment = blob.segment { chunk += ", segment \(segment)" }

@@ -111,7 +111,8 @@ struct InstallMirrorCommand: AsyncParsableCommand {
               chunkctl mirror install --registry docker.io --registry registry.example:5000
 
             A file that chunkctl did not write is never changed: the lines to add to it are printed, and the exit \
-            status is 1. The registry itself resolves tags, and serves everything that chunkd does not have.
+            status is 1. The registry serves everything that chunkd does not have. It also resolves tags, unless \
+            cluster.tagFallback is set.
             """)
 
     @OptionGroup var mirror: MirrorOptions
