@@ -52,7 +52,7 @@ PACKAGES ?= .build/packages
 BUILT ?= .build/release
 
 .PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
-	bench-cluster bench-containers bench-layers bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
+	bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
 	simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
 
 help: ## list the targets
@@ -65,7 +65,7 @@ deps: ## install the distribution packages needed to build and test; lists them 
 deps-%:
 	@scripts/install-deps $*
 
-test-tools bench bench-latency bench-cluster bench-containers bench-layers bench-kubernetes compare-images chaos power-cuts \
+test-tools bench bench-latency bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images chaos power-cuts \
 	bench-models many-images mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
@@ -123,6 +123,11 @@ bench-containers: release ## measure container starts, reads and costs beside ov
 
 bench-layers: release ## measure shared layers and 1,000 images on a node, with each engine and beside overlayfs (root)
 	@Benchmarks/run page-cache update deep thousand
+	@Benchmarks/publish
+
+bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
+	@$(RELEASE) --product chunksim
+	@Benchmarks/run fleet simulated-fleet large-zstd large-memory
 	@Benchmarks/publish
 
 bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)

@@ -94,7 +94,19 @@ DAEMONS = [
     Row("Memory, idle", "idle", "idle", "rss_bytes", MIB),
     Row("CPU, idle, of one core", "idle", "idle", "cpu_percent", PERCENT),
     Row("Peak memory for a first start and hydration: Python", "python", "first", "peak_bytes", MIB),
-    Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
+    Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE, target=6000),
+    Row("Their memory for members and content", "gossip", "idle", "memory_bytes", MIB, target=64 << 20),
+]
+MONTH = Row("Registry traffic ÷ the layers that no live node had", "fleet", "month", "copies", COPIES, target=1.05)
+FLEET = [
+    MONTH,
+    Row("Failed pulls, failed reads and wrong files", "fleet", "month", "failures", COUNT, target=0),
+    Row("First start of a new build on an empty node", "fleet", "first start", target_ratio=0.3),
+    Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES, target=1.1),
+]
+LARGE_LAYERS = [
+    Row("Registry traffic for a 4 GiB zstd layer on four nodes", "large-zstd", "zstd", "copies", COPIES, target=1.05),
+    Row("Peak memory of one node and the indexer for a 20 GiB gzip layer", "large-memory", "memory", "peak_bytes", MIB, target_ratio=1.5),
 ]
 NEW_NODES = [
     Row(title, "new-nodes", sample, target_ratio=ratio)
@@ -118,6 +130,8 @@ TABLES = {
     "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, WARM]),
     "engines": ("`loop`", "`fanotify`", [LOOP]),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
+    "fleet": ("chunkd", "overlayfs", FLEET),
+    "large-layers": ("chunkd", "With 2 GiB", LARGE_LAYERS),
     "models": ("chunkd", "`hf download`", MODELS),
     "reads": ("chunkd", "overlayfs", READS),
     "costs": ("chunkd", "overlayfs", COSTS),

@@ -13,7 +13,7 @@ from runtime import Runtime
 from testbed import Testbed
 
 SETTLE_SECONDS, WINDOW_SECONDS = 5, 15
-SIMULATED_NODES, SIMULATED_IMAGES = 10_000, 250
+SIMULATED_NODES, SIMULATED_IMAGES, SIMULATED_LAYERS = 10_000, 250, 1000
 # The first pair are the seeds with the least and the most traffic that are known.
 FIRST_SEEDS = (1228011688, 3462595624)
 
@@ -45,9 +45,10 @@ def gossip(bench: Bench) -> None:
 
     seeds = FIRST_SEEDS if bench.round == 0 else (2 * bench.round - 1, 2 * bench.round)
     with contextlib.ExitStack() as running:
-        pairs = [(start(seed, "membership", "--scenario", "idle", "--seconds", 15), start(seed, "index", "--images", SIMULATED_IMAGES))
-                 for seed in seeds]
+        pairs = [(start(seed, "membership", "--scenario", "idle", "--seconds", 15),
+                  start(seed, "index", "--images", SIMULATED_IMAGES, "--layers", SIMULATED_LAYERS)) for seed in seeds]
         for seed, pair in zip(seeds, pairs, strict=True):
             membership, index = map(figures, pair)
             rate = membership["and with TLS handshakes of new connections"] + index["then: bytes per second, handshakes included"]
-            bench.record("idle", {"bytes_per_second": round(rate), "seed": seed, "membership": membership, "index": index})
+            bench.record("idle", {"bytes_per_second": round(rate), "seed": seed, "membership": membership, "index": index,
+                                  "memory_bytes": round(index["memory of membership and index"] * (1 << 20))})
