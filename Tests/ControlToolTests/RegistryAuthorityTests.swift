@@ -34,4 +34,25 @@ import Testing
         let said: String = try await list(system: right, added: right, entry: "{caFile: \(wrong.caFile)}")
         #expect(said.contains("registries.\(host).caFile (\(wrong.caFile)) replaces the system's CAs"), "\(said)")
     }
+
+    /// nginx refuses the tunnel, which shows that its certificate was accepted.
+    @Test func aProxyIsVerifiedWithTheSystemsCAs() async throws {
+        let (files, others) = (try TemporaryDirectory(), try TemporaryDirectory())
+        let (right, wrong, port) = (try TestPKI(in: files), try TestPKI(in: others), try Ports.free())
+        let nginx = try NginxFixture(
+            port: port,
+            servers: """
+                server { listen 127.0.0.1:\(port) ssl;
+                    ssl_certificate \(right.certificateFile); ssl_certificate_key \(right.keyFile); }
+                """)
+        defer { withExtendedLifetime((nginx, others)) {} }
+        let settings = try files.write("config.yaml", "proxy: {https: 'https://127.0.0.1:\(port)'}")
+        for (system, expected) in [(right, "CONNECT"), (wrong, "the proxy's certificate is not trusted")] {
+            let said = try await ChunkctlRun.run(
+                "image", "ls", "registry.test/app:1", "--config", settings,
+                environment: ["SSL_CERT_FILE": system.caFile]
+            ).errors
+            #expect(said.contains(expected), "\(said)")
+        }
+    }
 }

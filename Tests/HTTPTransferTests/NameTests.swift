@@ -97,7 +97,9 @@ import Testing
         #expect(host("https://Registry.example/v2/") == "registry.example:443")
         #expect(host("http://r.example:5000?x=a@b:1") == "r.example:5000")
         #expect(host("https://r.example/", proxy: "http://u:p%40@proxy.example:3128") == "proxy.example:3128")
-        #expect(host("https://r.example/", proxy: "http://proxy.example") == "proxy.example:1080")
+        #expect(host("https://r.example/", proxy: "http://proxy.example") == "proxy.example:80")
+        #expect(host("http://r.example/", proxy: "https://proxy.example") == "proxy.example:443")
+        #expect(host("https://r.example/", proxy: "socks5://proxy.example") == "proxy.example:1080")
         for url in [
             "http://127.0.0.1:5000/", "http://[::1]:5000/x", "https://[fe80::1]/", "http://localhost/", "http://127.1/",
             "http://a.localhost:1/", "http://0x7f000001/", "http://r.example:x/", "nothing", "https:///x",

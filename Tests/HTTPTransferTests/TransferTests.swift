@@ -250,6 +250,39 @@ final class Received: Sendable {
         #expect(result.bytesReceived == 2_000_000)
     }
 
+    @Test func aPausedExchangeCanBeStopped() async throws {
+        let control = client.makeControl()
+        let isPaused = Atomic(false)
+        let result = try await client.perform(
+            TransferRequest(url: url("/bytes/2000000")), control: control,
+            sink: TransferSink(
+                head: { _ in .deliver(limit: .max) },
+                body: { _ in
+                    if isPaused.exchange(true, ordering: .relaxed) { return .stop }
+                    control.resume()
+                    return .pause
+                }))
+        #expect(result.isStopped)
+    }
+
+    @Test func aReplacedCAFileTakesEffect() async throws {
+        let (files, others) = (try TemporaryDirectory(), try TemporaryDirectory())
+        let (right, wrong, port) = (try TestPKI(in: files), try TestPKI(in: others), try Ports.free())
+        let nginx = try NginxFixture(
+            port: port,
+            servers: """
+                server { listen 127.0.0.1:\(port) ssl; location / { return 204; }
+                    ssl_certificate \(right.certificateFile); ssl_certificate_key \(right.keyFile); }
+                """)
+        defer { withExtendedLifetime((nginx, right, wrong)) {} }
+        let request = TransferRequest(
+            url: "https://127.0.0.1:\(port)/", security: TransferSecurity(caFile: wrong.caFile))
+        func isAccepted() async -> Bool { (try? await client.perform(request, sink: .collecting(limit: 9))) != nil }
+        #expect(await !isAccepted())
+        try others.write("tls/ca.crt", TemporaryDirectory.text(of: right.caFile))
+        #expect(await Wait.eventually(.seconds(60)) { await isAccepted() })
+    }
+
     @Test func cancellingTheTaskEndsTheExchange() async throws {
         let task = Task { () -> TransferError.Code? in await failure("/silent") }
         #expect(await Wait.eventually(.seconds(30)) { server.log.contains("/silent") })

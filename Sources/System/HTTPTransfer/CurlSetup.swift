@@ -3,6 +3,9 @@ import CCurl
 /// Sets every option of an easy handle for one exchange. The first option that fails ends the exchange with
 /// `invalidRequest`.
 struct CurlSetup {
+    /// The time for which connections share a parsed `caFile`. libcurl's default would hide a replaced file for a day.
+    private static let caFileSeconds: Int = 2
+
     let easy: UnsafeMutableRawPointer
     private var failure: CURLcode = CURLE_OK
 
@@ -81,6 +84,10 @@ struct CurlSetup {
         // An empty string also switches off proxies from the environment, such as http_proxy.
         string(CURLOPT_PROXY, request.proxy ?? "")
         string(CURLOPT_NOPROXY, "")
+        if request.proxy != nil {
+            long(CURLOPT_PROXYPORT, Int(request.defaultPort))
+            if let file = SystemAuthorities.file { string(CURLOPT_PROXY_CAINFO, file) }
+        }
         if let path = request.unixSocketPath { string(CURLOPT_UNIX_SOCKET_PATH, path) }
         // `NameResolver` looks names up. If libcurl ever does it, its thread is left behind and not waited for.
         keep(ccurl_set_quick_exit(easy))
@@ -125,6 +132,7 @@ struct CurlSetup {
         long(CURLOPT_SSL_VERIFYHOST, security.isVerified ? 2 : 0)
         if let file = security.caFile {
             string(CURLOPT_CAINFO, file)
+            keep(ccurl_set_ca_cache_seconds(easy, Self.caFileSeconds))
             // libcurl's built-in directory of CAs would be trusted as well.
             pointer(CURLOPT_CAPATH, nil)
         } else if let authorities = security.authorities {

@@ -109,11 +109,9 @@ struct HostName: Equatable {
         guard request.unixSocketPath == nil, request.connectTo == nil else { return nil }
         let url = request.proxy ?? request.url
         guard let slashes = url.firstRange(of: "://") else { return nil }
-        let isHTTPS = url[..<slashes.lowerBound].lowercased() == "https"
         var authority = url[slashes.upperBound...].prefix { !"/?#".contains($0) }
         if let at = authority.lastIndex(of: "@") { authority = authority[authority.index(after: at)...] }
-        // libcurl uses port 1080 for a proxy whose URL names none.
-        var port: UInt16 = isHTTPS ? 443 : request.proxy == nil ? 80 : 1080
+        var port: UInt16 = request.defaultPort
         if let colon = authority.lastIndex(of: ":") {
             // An IPv6 address has more than one colon, and is in brackets.
             guard let given = UInt16(authority[authority.index(after: colon)...]) else { return nil }

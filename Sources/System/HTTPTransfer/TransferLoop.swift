@@ -127,8 +127,10 @@ final class TransferLoop {
         case .resume(let id):
             guard let exchange = exchanges[id], let easy = exchange.easy else { return }
             exchange.resumed()
-            // This may call the body callback, which may pause again.
-            curl_easy_pause(easy, CURLPAUSE_CONT)
+            // This may call the body callback, which may pause again. If that refuses the bytes, libcurl 7.88 neither
+            // ends the transfer nor watches its socket again.
+            let code: CURLcode = curl_easy_pause(easy, CURLPAUSE_CONT)
+            if code != CURLE_OK { end(exchange, outcome(exchange, easy, code)) }
         case .cancel(let id):
             fail(id, .cancelled, "cancelled")
         case .named(let id, let name, let result):
@@ -309,6 +311,11 @@ final class TransferLoop {
         if case .stopped = exchange.ending { isStopped = true }
         guard let head = exchange.head, code == CURLE_OK || isStopped else {
             let text = String(cString: exchange.errorBuffer)
+            var proxyVerdict: Int = 0
+            ccurl_get_long(easy, CURLINFO_PROXY_SSL_VERIFYRESULT, &proxyVerdict)
+            if code == CURLE_PEER_FAILED_VERIFICATION, proxyVerdict != 0, exchange.request.proxy != nil {
+                return .failure(error(exchange, .proxy, "the proxy's certificate is not trusted: \(text)"))
+            }
             let mapped = code == CURLE_OK ? .malformedResponse : TransferError.Code(code, exchange.clock.phase)
             return .failure(error(exchange, mapped, text.isEmpty ? CurlSetup.describe(code) : text))
         }

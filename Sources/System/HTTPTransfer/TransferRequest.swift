@@ -85,6 +85,13 @@ package struct TransferRequest: Sendable {
             })
     }
 
+    /// The port of the proxy, or else of the server, if its URL names none. libcurl would use 1080 for an HTTP proxy.
+    var defaultPort: UInt16 {
+        let target: String = (proxy ?? url).lowercased()
+        if target.hasPrefix("socks"), target.contains("://") { return 1080 }
+        return target.hasPrefix("https://") ? 443 : 80
+    }
+
     /// Whether the server's certificate is verified against the system's CAs, with or without additional ones.
     var usesSystemAuthorities: Bool {
         tls == nil && security.isVerified && security.caFile == nil
