@@ -370,7 +370,10 @@ let package = Package(
             ]),
         tests(
             "PeerTransportTests",
-            ["ChunkModel", "HTTPTransfer", "PKI", "PeerNetwork", "PeerTestSupport", "TestSupport", nioCore]),
+            [
+                "ChunkModel", "Gossip", "HTTPTransfer", "Integrity", "PKI", "PeerNetwork", "PeerTestSupport",
+                "TestSupport", nioCore,
+            ]),
         tests("PeerWireTests", ["ChunkModel", "Gossip", "PeerNetwork", "TestSupport"]),
         tests(
             "RegistryClientTests",

@@ -9,7 +9,12 @@
 #include <stdint.h>
 #include <string.h>
 
-// Signs a message with a PEM key, by the key's usual algorithm with SHA-256. Returns the length, or 0.
+// Ed25519 has its own hash, and refuses any other (EVP_DigestSignInit(3)).
+static inline const EVP_MD *chunkd_hash_for(const EVP_PKEY *key) {
+    return key && EVP_PKEY_get_base_id(key) == EVP_PKEY_ED25519 ? NULL : EVP_sha256();
+}
+
+// Signs a message with a PEM key, by the key's usual algorithm. Returns the length, or 0.
 static inline size_t chunkd_sign(
     const void *pem, size_t pem_length, const unsigned char *message, size_t length, unsigned char *signature, size_t room) {
     size_t written = 0;
@@ -17,7 +22,7 @@ static inline size_t chunkd_sign(
     // An empty pass phrase: no question on the terminal.
     EVP_PKEY *key = text ? PEM_read_bio_PrivateKey(text, NULL, NULL, (void *)"") : NULL;
     EVP_MD_CTX *context = EVP_MD_CTX_new();
-    if (key && context && EVP_DigestSignInit(context, NULL, EVP_sha256(), NULL, key) == 1) {
+    if (key && context && EVP_DigestSignInit(context, NULL, chunkd_hash_for(key), NULL, key) == 1) {
         written = room;
         if (EVP_DigestSign(context, signature, &written, message, length) != 1) written = 0;
     }
@@ -64,7 +69,7 @@ static inline int chunkd_check_signature(
         // An authority may itself be issued by another one that is not in the file.
         X509_STORE_CTX_set_flags(chain, X509_V_FLAG_NO_CHECK_TIME | X509_V_FLAG_PARTIAL_CHAIN);
         good = X509_verify_cert(chain) == 1 && X509_check_ca(signer) == 0
-            && EVP_DigestVerifyInit(context, NULL, EVP_sha256(), NULL, X509_get0_pubkey(signer)) == 1
+            && EVP_DigestVerifyInit(context, NULL, chunkd_hash_for(X509_get0_pubkey(signer)), NULL, X509_get0_pubkey(signer)) == 1
             && EVP_DigestVerify(context, signature, signature_length, message, length) == 1;
     }
     if (good) {

@@ -20,8 +20,8 @@ package enum MembershipLimits {
     package static let maxVersionBytes = 32
     /// Maximum bytes of a commit: 12 digits and `-dirty` take 18.
     package static let maxCommitBytes = 32
-    /// Maximum bytes of a record's proof (signature and leaf certificate); a P-256 leaf and signature take about 700.
-    package static let maxProofBytes = 4_096
+    /// Maximum bytes of a record's proof (its fields, chain and signature); with a P-256 leaf it takes about 700.
+    package static let maxProofBytes = 8_192
     /// Incarnations are below this: milliseconds since 1970 reach it in the year 37,000.
     package static let maxIncarnation: UInt64 = 1 << 50
     /// Maximum number of seeds that are kept: a headless service may answer with thousands of addresses.

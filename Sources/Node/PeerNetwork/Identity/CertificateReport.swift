@@ -86,6 +86,11 @@ package struct CertificateReport: Sendable, Encodable {
         if isNode, !certificate.isForBothSides {
             problems.append("extended key usage: expected server and client authentication both")
         }
+        if !isAuthority {
+            do throws(IdentityError) { try certificate.checkUsable(intermediates: chain.dropFirst()) } catch {
+                problems.append(error.message)
+            }
+        }
         if now < certificate.notBefore { problems.append("not valid yet") }
         if now > certificate.notAfter { problems.append("expired") }
         if let authorities, let domain, isNode {
@@ -111,7 +116,7 @@ extension Certificate {
             String(decoding: out.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self), limit: 512)
     }
 
-    fileprivate var keyKind: String {
+    var keyKind: String {
         guard let key = X509_get0_pubkey(pointer), let name = EVP_PKEY_get0_type_name(key) else { return "unknown" }
         return "\(String(cString: name)) \(EVP_PKEY_get_bits(key))"
     }

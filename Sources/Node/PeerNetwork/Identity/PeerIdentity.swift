@@ -37,6 +37,7 @@ package final class PeerIdentity: Sendable {
         denied: Set<NodeName>
     ) throws(IdentityError) {
         verified = try verifier.peer(chain)
+        try chain[0].checkUsable(intermediates: chain.dropFirst())
         self.generation = generation
         self.verifier = verifier
         self.denied = denied
@@ -57,6 +58,11 @@ package final class PeerIdentity: Sendable {
                 certificateChain: sources, privateKey: .privateKey(privateKey))
             configuration.minimumTLSVersion = .tlsv13
             configuration.maximumTLSVersion = .tlsv13
+            // BoringSSL's default omits Ed25519 and P-521.
+            configuration.verifySignatureAlgorithms = [
+                .ecdsaSecp256R1Sha256, .ecdsaSecp384R1Sha384, .ecdsaSecp521R1Sha512, .ed25519, .rsaPssRsaeSha256,
+                .rsaPssRsaeSha384, .rsaPssRsaeSha512,
+            ]
             configuration.applicationProtocols = ["http/1.1"]
             // A certificate is required. Only `PeerVerifier` decides whether it is good.
             configuration.certificateVerification = .noHostnameVerification

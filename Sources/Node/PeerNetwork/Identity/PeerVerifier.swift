@@ -1,5 +1,6 @@
 import CTLS
 import ChunkModel
+import Glibc
 import LinuxSystem
 import Synchronization
 
@@ -45,7 +46,8 @@ package final class PeerVerifier: Sendable {
     /// authority.
     package func verify(chain: [[UInt8]]) throws(IdentityError) -> VerifiedPeer {
         let fingerprint = Digest.fingerprint(of: chain)
-        if let known = seen.withLock({ $0[fingerprint] }) { return try check(known) }
+        // Once a chain has expired, another one may lead to the bundle.
+        if let known = seen.withLock({ $0[fingerprint] }), clock() <= known.notAfter { return try check(known) }
         guard !chain.isEmpty else { throw IdentityError(.noCertificate, "no certificate was sent") }
         guard chain.count <= Certificate.maxChain else {
             throw IdentityError(
@@ -96,7 +98,7 @@ package final class PeerVerifier: Sendable {
     /// Verifies a chain, without the time and the deny list.
     func peer(_ chain: [Certificate]) throws(IdentityError) -> VerifiedPeer {
         let leaf = chain[0]
-        let times = try store.verify(chain)
+        let times = try store.verify(chain, now: clock())
         guard !leaf.isAuthority else { throw IdentityError(.notALeaf, "the certificate is a CA certificate") }
         guard leaf.isForBothSides else {
             throw IdentityError(
@@ -111,10 +113,11 @@ package final class PeerVerifier: Sendable {
 final class TrustStore: @unchecked Sendable {
     // @unchecked: an X509_STORE is only read after `init`, and OpenSSL locks it.
     private let store: OpaquePointer
+    private let bundle: [Certificate]
 
     init(_ bundle: [Certificate]) throws(IdentityError) {
         guard let store = X509_STORE_new() else { throw IdentityError(.malformedFile, "libcrypto is out of memory") }
-        self.store = store
+        (self.store, self.bundle) = (store, bundle)
         for certificate in bundle {
             guard certificate.isAuthority else {
                 throw IdentityError(.malformedFile, "the bundle contains a certificate that is not a CA certificate")
@@ -133,8 +136,25 @@ final class TrustStore: @unchecked Sendable {
         var isMalformed = false
     }
 
-    /// The time in which the whole chain is valid.
-    func verify(_ chain: [Certificate]) throws(IdentityError) -> (notBefore: Int64, notAfter: Int64) {
+    /// The time in which the whole chain is valid. OpenSSL takes the first issuer that matches, so the search is repeated
+    /// without those that are out of time, or that expire before the leaf.
+    func verify(_ chain: [Certificate], now: Int64 = Int64(time(nil))) throws(IdentityError) -> (
+        notBefore: Int64, notAfter: Int64
+    ) {
+        var best: (notBefore: Int64, notAfter: Int64) = try search(chain)
+        while true {
+            let end: Int64 = best.notBefore <= now && now <= best.notAfter ? best.notAfter + 1 : now
+            func lasts(_ certificate: Certificate) -> Bool {
+                certificate.notBefore <= now && end <= certificate.notAfter
+            }
+            guard lasts(chain[0]), let better = try? TrustStore(bundle.filter(lasts)).search(chain.filter(lasts)) else {
+                return best
+            }
+            best = better
+        }
+    }
+
+    private func search(_ chain: [Certificate]) throws(IdentityError) -> (notBefore: Int64, notAfter: Int64) {
         var times = Times()
         let between: [OpaquePointer?] = chain.dropFirst().map(\.pointer)
         let result = withUnsafeMutablePointer(to: &times) { times in

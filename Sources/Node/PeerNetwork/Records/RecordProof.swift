@@ -1,4 +1,5 @@
 import ChunkModel
+import Gossip
 
 /// The proof that is sent with a member record: a signature, and the certificate chain of its maker, leaf first.
 /// docs/internals/formats/identity.md, "Signed records".
@@ -6,8 +7,9 @@ import ChunkModel
 /// `u8` version, `u8` number of certificates, each `u16` length and DER, `u16` length and signature; little-endian.
 struct RecordProof {
     static let version: UInt8 = 1
-    /// Five certificates of a KiB each and an RSA-4096 signature of 512 bytes, with room.
-    static let maxBytes = 8192
+    static let maxBytes: Int = MembershipLimits.maxProofBytes
+    /// The room for certificates and the signature. The rest is for the record's fields and the lengths.
+    static let maxContentBytes: Int = maxBytes - 512
 
     let chain: [[UInt8]]
     let signature: [UInt8]
