@@ -56,6 +56,19 @@ import Testing
         #expect(apply(&index, node(1), blob, boot: 7, version: 9, payload: [3], now: .zero) == .stale)
     }
 
+    @Test func aNodeCountsAgainAfterItsClockWasSetBack() {
+        var index = ContentIndex()
+        index.setMember(node(1), zone: "", boot: 900, now: .zero)
+        #expect(apply(&index, node(1), Names.blob(2), boot: 900, version: 5, payload: [3], now: .zero) == .changed)
+        #expect(apply(&index, node(1), blob, boot: 300, version: 1, payload: [3], now: .zero) == .changed)
+        // The membership repeats the old record until the node has raised its incarnation.
+        for boot: UInt64 in [900, 300] {
+            index.setMember(node(1), zone: "", boot: boot, now: .zero)
+            #expect(index.records(of: node(1)).map(\.blob) == [blob])
+        }
+        #expect(apply(&index, node(1), blob, boot: 900, version: 6, payload: [1], now: .zero) == .stale)
+    }
+
     @Test func holdersAreLiveHaveTheChunkAndAreNotTheAsker() {
         var index = index(complete: [1, 2], half: [3])
         #expect(Set(holders(index, 0)) == [1, 2, 3])

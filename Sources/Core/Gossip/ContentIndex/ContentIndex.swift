@@ -103,7 +103,8 @@ package struct ContentIndex: Sendable {
         nodes.setStanding(number, .live)
         nodes.setZone(number, zone)
         if before != (nodes[number].standing, nodes[number].zone) { standings += 1 }
-        if boot > nodes[number].boot { begin(number, boot: boot) }
+        if boot != nodes[number].memberBoot { begin(number, boot: boot) }
+        nodes[number].memberBoot = boot
         return true
     }
 
@@ -123,6 +124,8 @@ package struct ContentIndex: Sendable {
 
     /// Notes that a node has restarted and counts its records from the beginning. All its earlier records are invalid.
     private mutating func begin(_ number: UInt32, boot: UInt64) {
+        guard case let old = nodes[number].boot, boot != old else { return }
+        nodes[number].previousBoot = old
         nodes[number].boot = boot
         guard nodes[number].told > 0 else { return }
         let name: NodeName = nodes[number].name
@@ -150,7 +153,7 @@ package struct ContentIndex: Sendable {
 
     // MARK: - Records
 
-    /// Adds a node's record of its own content. A higher boot makes the node's earlier records invalid. Under one boot
+    /// Adds a node's record of its own content. A new boot makes the node's earlier records invalid. Under one boot
     /// the record with the higher version is valid; the node itself counts the versions. Never traps.
     package mutating func apply(
         _ name: NodeName, _ blob: WireID, boot: UInt64 = 0, version: UInt32, payload: [UInt8], now: Duration
@@ -169,8 +172,8 @@ package struct ContentIndex: Sendable {
             refusedCount += 1
             return .full
         }
-        guard boot >= nodes[number].boot else { return .stale }
-        if boot > nodes[number].boot { begin(number, boot: boot) }
+        guard boot == nodes[number].boot || boot != nodes[number].previousBoot else { return .stale }
+        begin(number, boot: boot)
         if let known = blobs[blob]?[number], known.isTold {
             // The node told this record again, so it is still valid.
             if version == known.version { blobs[blob]?.renew(number, heard: Self.seconds(now)) }

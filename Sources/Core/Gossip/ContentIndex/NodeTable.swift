@@ -16,8 +16,12 @@ struct NodeTable: Sendable {
         /// Number of the node's zone; 0 when the zone is not known.
         var zone: UInt16 = 0
         fileprivate(set) var standing: Standing
-        /// The boot of the node's last records. Records of an earlier boot are invalid.
+        /// The boot of the node's last records. Boots come from wall clocks, so their values give no order.
         var boot: UInt64 = 0
+        /// The boot before that one. Its records may still arrive, and are invalid.
+        var previousBoot: UInt64 = 0
+        /// The boot in the node's member record, which may lag.
+        var memberBoot: UInt64 = 0
         /// Number of records that came from the node itself.
         var told = 0
         var tally = ContentIndex.Tally()
