@@ -158,6 +158,27 @@ import Testing
         }
     }
 
+    @Test func aPeerThatIsSilentAboutMetadataIsSkippedByAllTransfers() async throws {
+        let name = SHA256.hash([1])
+        try await PullTests().with(2, try RegistryFixture.start()) { rigs in
+            let (holder, node) = (rigs[0].cluster, rigs[1].cluster)
+            holder.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in
+                try? await Task.sleep(for: .seconds(3))
+                return nil
+            }
+            holder.metadata.keep(name)
+            holder.metadata.settle(.config, of: name, isHere: true)
+            node.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in nil }
+            #expect(
+                await Wait.eventually(.seconds(30)) {
+                    await node.metadata.seekMetadata(named: [name])
+                    var search = MetadataSearch(node.metadata, for: .config, of: name, limit: 99, mayWait: false)
+                    _ = await search.next()
+                    return !node.view.snapshot.selector.isUsable(holder.own, now: node.view.now)
+                })
+        }
+    }
+
     /// The right bytes arrive, and the peer is skipped and told.
     private func damage(_ peer: Node, _ node: Node, _ image: OrdinaryImage) async throws {
         var damaged: [UInt8] = image.blobs[1]

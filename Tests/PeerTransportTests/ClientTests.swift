@@ -46,6 +46,34 @@ import Testing
         await server.stop()
     }
 
+    /// Responds late enough for calls to overlap, and never to `/v1/silent`.
+    private struct SlowHandler: PeerRequestHandler {
+        func bodyLimit(method: String, target: String) -> Int { 0 }
+
+        func respond(to request: PeerRequest) async -> PeerResponse {
+            try? await Task.sleep(for: request.target == "/v1/silent" ? .seconds(5) : .milliseconds(200))
+            return await EchoHandler().respond(to: request)
+        }
+    }
+
+    @Test func aSilentConnectionEndsTheUseOfAllIdleOnes() async throws {
+        let server = try await TestServer(try await pki.store("b"), handler: SlowHandler())
+        let client = PeerHTTP(store: try await pki.store("a"))
+        async let first = call(client, server.endpoint)
+        async let second = call(client, server.endpoint)
+        async let third = call(client, server.endpoint)
+        for result in await [first, second, third] { #expect(try result.get().head.status == 200) }
+        var silent = PeerHTTP.Call(.get, "/v1/silent")
+        silent.timeouts = PeerHTTP.timeouts(firstByte: .milliseconds(100))
+        await #expect(throws: PeerError.self) {
+            try await client.perform(silent, to: server.endpoint, try client.begin(), sink: .collecting(limit: 99))
+        }
+        #expect(try await !call(client, server.endpoint).get().isConnectionReused)
+        #expect(try await call(client, server.endpoint).get().isConnectionReused)
+        await client.shutDown()
+        await server.stop()
+    }
+
     @Test func namesThatLookLikeAddressesWork() async throws {
         let server = try await TestServer(try await pki.store("10.1"))
         let client = PeerHTTP(store: try await pki.store("a"))

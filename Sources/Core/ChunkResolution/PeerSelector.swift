@@ -261,8 +261,11 @@ package struct PeerSelector: Sendable {
     private mutating func noteStalled(_ peer: NodeName, _ blob: WireID, _ segment: UInt64, _ now: Duration) {
         let until = now + limits.passedFor
         note(blob, segment, now) { $0.notePassed(peer, until: until) }
-        backOff(peer, from: limits.stallBackOff, now)
+        noteSilent(peer, now: now)
     }
+
+    /// Notes that a request of any kind got no response in time.
+    package mutating func noteSilent(_ peer: NodeName, now: Duration) { backOff(peer, from: limits.stallBackOff, now) }
 
     /// Notes that a peer has introduced itself (`Introductions`). It gets back the segments of the blob that it could not
     /// fetch while it was mounting, or both it and the node in its place would download them.

@@ -208,7 +208,7 @@ package final class MetadataSharing: Sendable {
                 try await self.download(request, from: endpoint, limit: limit)
             }
         } catch {
-            if let error = error as? PeerError { view.metrics.noteFetchError("peer", error.reason) }
+            if let error = error as? PeerError { view.noteFailure(error, of: peer, wait: wait, within: time) }
             changeMetadata(of: manifest) { $0.avoided.insert(peer) }
             return nil
         }

@@ -97,7 +97,11 @@ package final class PartTransfers: Sendable {
                 search.note(outcome, of: asked, now: view.now)
             } catch let error as SystemError { throw error } catch {
                 if Task.isCancelled { return nil }
-                if let error = error as? PeerError { view.metrics.noteFetchError("peer", error.reason) }
+                if let error = error as? PeerError, part.kind.isRelayed {
+                    view.metrics.noteFetchError("peer", error.reason)
+                } else if let error = error as? PeerError {
+                    view.noteFailure(error, of: peer.name, wait: asked.wait, within: asked.timeout)
+                }
                 view.logger.info(
                     "a blob could not be fetched from a peer",
                     metadata: ["peer": "\(peer.name)", "repository": "\(repository)", "error": "\(error)"])

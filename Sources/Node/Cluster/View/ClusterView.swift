@@ -96,6 +96,14 @@ final class ClusterView: Sendable {
         metrics.events.note(.peerQuarantined, "\(peer)", detail)
     }
 
+    /// Counts a failed request for metadata. A peer that let it time out is skipped by every kind of transfer, unless it
+    /// was allowed to wait, or had too little time.
+    func noteFailure(_ error: PeerError, of peer: NodeName, wait: Duration, within time: Duration) {
+        metrics.noteFetchError("peer", error.reason)
+        guard error.code == .timeout, wait == .zero, time >= .seconds(1) else { return }
+        state.withLock { [now] in $0.selector.noteSilent(peer, now: now) }
+    }
+
     /// The next request of a search, after any pause that it calls for. Nil when the search is over or cancelled.
     func next(
         in search: inout PeerSearch, avoiding avoided: Set<NodeName> = []

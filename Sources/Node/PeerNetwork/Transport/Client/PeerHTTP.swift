@@ -37,7 +37,15 @@ package final class PeerHTTP: Sendable {
         /// Running calls.
         var running: [UInt64: (name: NodeName, control: TransferControl)] = [:]
         var nextID: UInt64 = 0
+        /// For peers that were silent: the number under which their newer connections are kept, and since when.
+        var pools: [NodeName: (number: UInt64, since: ContinuousClock.Instant)] = [:]
     }
+
+    /// A call that is cancelled after this time without a response has probably lost to the registry.
+    private static let silence: Duration = .milliseconds(250)
+    /// A server counts abandoned connections toward this node's limit until its idle timeout.
+    private static let minPoolLife: Duration = .seconds(150)
+    private static let maxPools: Int = 4096
 
     private let store: IdentityStore
     private let limits: TransferLimits
@@ -86,8 +94,9 @@ package final class PeerHTTP: Sendable {
         _ call: Call, to peer: PeerEndpoint, _ handle: Handle, sink: TransferSink
     ) async throws(PeerError) -> TransferResult {
         let tls = PeerTLS(expected: peer.name, identity: handle.identity)
+        let (pool, start): (UInt64?, ContinuousClock.Instant) = (state.withLock { $0.pools[peer.name]?.number }, .now)
         var request = TransferRequest(
-            call.method, url: "https://\(Self.host(of: peer.name))\(call.target)", headers: call.headers,
+            call.method, url: "https://\(Self.host(of: peer.name, pool: pool))\(call.target)", headers: call.headers,
             body: call.body.map { .bytes($0) } ?? .none, priority: call.priority,
             connectTo: peer.address.text, tls: tls, timeouts: call.timeouts)
         request.bufferSize = call.bufferSize
@@ -104,6 +113,10 @@ package final class PeerHTTP: Sendable {
         do throws(TransferError) {
             return try await handle.client.perform(request, control: handle.control, sink: sink)
         } catch {
+            let isSilent: Bool =
+                [.firstByteTimeout, .progressTimeout, .totalTimeout].contains(error.code)
+                || error.code == .cancelled && error.bytesDelivered == 0 && .now - start >= Self.silence
+            if isSilent { abandonConnections(to: peer.name, at: id) }
             let failure = tls.failure
             if let failure {
                 observer(
@@ -153,7 +166,19 @@ package final class PeerHTTP: Sendable {
 
     /// The URL's host: a key for libcurl's connections and sessions, never resolved. The suffix keeps a name that looks
     /// like an IPv4 address (`10.1`, which curl would rewrite) from being taken for one.
-    private static func host(of name: NodeName) -> String { name.text + ".node" }
+    private static func host(of name: NodeName, pool: UInt64?) -> String {
+        name.text + (pool.map { ".\($0).pool" } ?? ".node")
+    }
+
+    /// Stops using a peer's idle connections, since a firewall that has forgotten one has forgotten all. libcurl cannot
+    /// close those of one host, so they are left to expire.
+    private func abandonConnections(to peer: NodeName, at call: UInt64) {
+        state.withLock { state in
+            if let pool = state.pools[peer], .now - pool.since < Self.minPoolLife { return }
+            if state.pools.count >= Self.maxPools { state.pools = [:] }
+            state.pools[peer] = (call, .now)
+        }
+    }
 
     private func identityChanged(_ identity: PeerIdentity) {
         let (old, denied) = state.withLock { state in
