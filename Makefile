@@ -127,7 +127,7 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
 	@$(RELEASE) --product chunksim
-	@Benchmarks/run fleet simulated-fleet large-zstd large-memory
+	@Benchmarks/run fleet fleet-start simulated-fleet large-zstd large-memory
 	@Benchmarks/publish
 
 bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)

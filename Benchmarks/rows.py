@@ -101,7 +101,7 @@ MONTH = Row("Registry traffic ÷ the layers that no live node had", "fleet", "mo
 FLEET = [
     MONTH,
     Row("Failed pulls, failed reads and wrong files", "fleet", "month", "failures", COUNT, target=0),
-    Row("First start of a new build on an empty node", "fleet", "first start", target_ratio=0.3),
+    Row("First start of a new build on an empty node", "fleet-start", "first start", target_ratio=0.3),
     Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES, target=1.1),
 ]
 LARGE_LAYERS = [

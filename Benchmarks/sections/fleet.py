@@ -23,8 +23,8 @@ from rig.fleet import Fleet, Node
 from rig.memory_registry import Image, Layer, MemoryRegistry, layers_of
 
 NODES, SERVICES, BUILDS, SEED = 6, 20, 100, 1
-# A node is replaced before every so many builds. Once all services exist, every fourth new node is timed on a slow link.
-REPLACEMENT, TIMED = 5, 20
+# A node is replaced before every so many builds. Once all services exist, every fourth new node pulls first, on a slow link.
+REPLACEMENT, LEADING = 5, 20
 LATENCY, RATE = 0.05, 200e6 / 8
 # Tags that the registry and the nodes keep of each service.
 RETAINED = 2
@@ -42,12 +42,12 @@ def hashes(files: dict[str, bytes]) -> dict[str, bytes]:
 
 @dataclass
 class Build:
-    """`replaced` is the place of the node that is replaced by an empty one first, and then leads the rollout."""
+    """`replaced` is the place of the node that is replaced by an empty one first. If `is_led`, it pulls before the others."""
 
     image: Image
     places: list[int]
     replaced: int | None
-    is_timed: bool
+    is_led: bool
     # The hashes of the files that its containers read.
     files: dict[str, bytes]
     retired: Image | None
@@ -86,7 +86,7 @@ class History:
 
     def build(self, number: int) -> Build:
         service = self.services[number] if number < SERVICES else self.random.choice(self.services)
-        is_timed = number > SERVICES and number % TIMED == REPLACEMENT
+        is_led = number > SERVICES and number % LEADING == REPLACEMENT
         if not service.libraries or self.random.random() < 0.2:
             service.libraries = self.layer("opt/libraries", 16 * MEBIBYTE, service.is_zstd)
         layers = [*service.base, service.libraries, self.layer("opt/program", 3 * MEBIBYTE, service.is_zstd)]
@@ -94,7 +94,7 @@ class History:
         replaced = self.random.randrange(NODES) if number and number % REPLACEMENT == 0 else None
         places = self.random.sample(range(NODES), self.random.randint(1, 4))
         files = {name: value for layer in layers for name, value in self.sources[layer.diff_id].items()}
-        return Build(service.built[-1], [place for place in places if place != replaced], replaced, is_timed,
+        return Build(service.built[-1], [place for place in places if place != replaced], replaced, is_led,
                      {name: files[name] for name in self.random.sample(sorted(files), FILES_READ)},
                      service.built.pop(0) if len(service.built) > RETAINED else None)
 
@@ -107,7 +107,6 @@ class Rollouts:
         self.runtimes: dict[int, Containerd] = {}
         self.held: dict[int, list[Image]] = {place: [] for place in range(NODES)}
         self.counts = {"failed_pulls": 0, "failed_reads": 0, "wrong_files": 0, "files_read": 0, "new_bytes": 0}
-        self.starts: list[float] = []
 
     def add(self, place: int) -> None:
         self.runtimes[place] = Containerd(self.directory / f"overlayfs-{place}", self.registry).__enter__()
@@ -140,6 +139,13 @@ class Rollouts:
                     self.counts["failed_reads"] += 1
         return seconds
 
+    def run_slowly(self, place: int, build: Build) -> float:
+        self.registry.latency, self.registry.rate = LATENCY, RATE
+        try:
+            return self.run(place, build)
+        finally:
+            self.registry.latency, self.registry.rate = 0, 0
+
     def roll_out(self, build: Build) -> list[int]:
         if build.replaced is not None:
             self.remove(build.replaced)
@@ -148,12 +154,10 @@ class Rollouts:
         present = {layer.diff_id for held in self.held.values() for image in held for layer in image.layers}
         self.counts["new_bytes"] += sum(len(layer.blob) for layer in build.image.layers if layer.diff_id not in present)
         places = [*([] if build.replaced is None else [build.replaced]), *build.places]
-        if build.is_timed:
-            self.registry.latency, self.registry.rate = LATENCY, RATE
-            self.starts.append(self.run(places[0], build))
-            self.registry.latency, self.registry.rate = 0, 0
+        if build.is_led:
+            self.run_slowly(places[0], build)
         with concurrent.futures.ThreadPoolExecutor(NODES) as pool:
-            list(pool.map(lambda place: self.run(place, build), places[build.is_timed:]))
+            list(pool.map(lambda place: self.run(place, build), places[build.is_led:]))
         self.counts["files_read"] += len(places) * FILES_READ
         return places
 
@@ -228,10 +232,27 @@ def measure(bench: Bench) -> None:
     with MemoryRegistry() as registry:
         builds = History(bench.cache, registry).builds
         with restored(registry), Fleet(hosts.DISK / "fleet", [registry]) as fleet:
-            ours = FleetRollouts(registry, fleet)
-            month = ours.play(builds)
-        rig.say(f"chunkd: {month}, {ours.starts}")
-        theirs = Rollouts(registry, hosts.DISK)
-        bench.record("month", month, theirs.play(builds))
-    for seconds, baseline in zip(ours.starts, theirs.starts, strict=True):
-        bench.record("first start", {"seconds": seconds}, {"seconds": baseline})
+            month = FleetRollouts(registry, fleet).play(builds)
+        bench.record("month", month, Rollouts(registry, hosts.DISK).play(builds))
+
+
+def first_start(bench: Bench) -> None:
+    """For one service on each base, an empty node starts the second build while a peer has the first."""
+    with MemoryRegistry() as registry, Fleet(hosts.DISK / "fleet", [registry]) as fleet:
+        builds = History(bench.cache, registry).builds
+        ours, theirs = FleetRollouts(registry, fleet), Rollouts(registry, hosts.DISK)
+        ours.add(0)
+        for number in (0, 4, 8):
+            first, second, *_ = (build for build in builds if build.image.repository == builds[number].image.repository)
+            ours.run(0, first)
+            ours.pass_time(number, [0])
+            times = []
+            for rollouts in (ours, theirs):
+                rollouts.add(1)
+                try:
+                    times.append({"seconds": rollouts.run_slowly(1, second)})
+                finally:
+                    rollouts.remove(1)
+                if any(rollouts.counts.values()):
+                    raise rig.Failed(f"{second.image.reference}: {rollouts.counts}")
+            bench.record("first start", *times)
