@@ -163,6 +163,7 @@ import Testing
         try await PullTests().with(2, try RegistryFixture.start()) { rigs in
             let (holder, node) = (rigs[0].cluster, rigs[1].cluster)
             holder.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in
+                // The pause is the silence that is tested.
                 try? await Task.sleep(for: .seconds(3))
                 return nil
             }

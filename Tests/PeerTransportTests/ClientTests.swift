@@ -51,6 +51,7 @@ import Testing
         func bodyLimit(method: String, target: String) -> Int { 0 }
 
         func respond(to request: PeerRequest) async -> PeerResponse {
+            // The pause stands for a slow or silent peer.
             try? await Task.sleep(for: request.target == "/v1/silent" ? .seconds(5) : .milliseconds(200))
             return await EchoHandler().respond(to: request)
         }
