@@ -127,7 +127,7 @@ class Reading:
         if not tree.route.is_container:
             self.node.control("mount", tree.image.reference, tree.mount, timeout=60)
             return
-        self.node.containerd.call("PullImage", tree.image.reference)
+        self.node.containerd.pull(tree.image.reference)
         tree.snapshots.append(f"container-{self.mounts}-{len(tree.snapshots)}")
         if self.node.containerd.mount(tree.snapshots[-1], tree.image.chain_id, tree.mount):
             tree.title = UNPACKED

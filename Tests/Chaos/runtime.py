@@ -1,9 +1,13 @@
 """A node's containerd, used as the kubelet and a container's shim use it."""
 
+import contextlib
 import os
+import re
+import shutil
 import struct
 import subprocess
 import urllib.parse
+from pathlib import Path
 
 import rig
 
@@ -18,6 +22,7 @@ def field(data: bytes) -> bytes:
 class Containerd:
     def __init__(self, directory: str) -> None:
         self.socket = f"{directory}/containerd/containerd.sock"
+        self.downloads = Path(directory, "containerd/root/io.containerd.content.v1.content/ingest")
 
     def call(self, method: str, reference: str) -> None:
         """Calls the CRI's image service: only its pulls are lazy."""
@@ -29,6 +34,19 @@ class Containerd:
         fields = dict(line.split(": ", 1) for line in head.splitlines() if ": " in line)
         if fields.get("grpc-status") != "0":
             raise rig.Failed(f"{method} {reference}: {urllib.parse.unquote(fields.get('grpc-message', head))}")
+
+    def pull(self, reference: str) -> None:
+        """Deletes a download with wrong bytes, as an operator must. containerd, which asks the registry directly here, would
+        resume it at every later pull: https://github.com/containerd/containerd/issues/3974."""
+        try:
+            self.call("PullImage", reference)
+        except rig.Failed as failure:
+            if wrong := re.search('failed commit on ref "([^"]+)": unexpected commit digest', str(failure)):
+                for path in self.downloads.glob("*/ref"):
+                    with contextlib.suppress(FileNotFoundError):
+                        if path.read_text().endswith(wrong[1]):
+                            shutil.rmtree(path.parent)
+            raise
 
     def snapshots(self, *arguments: str) -> str:
         return str(rig.run("ctr", "--address", self.socket, "--namespace", "k8s.io", "snapshots", "--snapshotter", "chunkd", *arguments,
