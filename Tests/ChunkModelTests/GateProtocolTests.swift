@@ -26,6 +26,7 @@ import Testing
             .openNamed(manifest: digest, mount: true, names: [digest, digest]),
             .extendDeadline(from: 30_000, to: 600_000), .checkChain(manifest: digest, chains: [digest, digest]),
             .openPull(manifest: digest), .keepImages, .findLayer(manifest: digest, chain: digest), .awaitDeletion,
+            .endPull(manifest: digest),
             .addLayer(.init(id: 1 << 40, chain: digest, manifest: digest, isRestored: true, below: [3, 2])),
             .mountLayers([4, 1 << 41]),
         ] + [namespace].compactMap { $0 }.map { .mapLayers(id: 9, lowers: [4, 2], namespace: $0) }

@@ -1,6 +1,7 @@
 """chunkd and the kubelet agree about the disk, and the mount table does not grow with the images."""
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 import rig
 from rig.cri import TIMEOUT
@@ -26,6 +27,23 @@ def check_removal_frees_space(scene, host):
                 host.containerd.remove(image)
             left = scene.used_bytes() - before
         assert left < SIZE / 4, f"{state.__name__}: {left} bytes are left"
+
+
+def check_interrupted_pull_leaves_nothing(scene, host):
+    """chunkd writes one layer, and containerd unpacks the image in the end."""
+    for is_gate_killed in (False, True):
+        image = scene.image(scene.base(), scene.layer("app"))
+        before, written = host.stored(), host.log("chunkgate").count("layer written")
+        with ThreadPoolExecutor(1) as puller, contextlib.ExitStack() as outage:
+            with scene.registry.holding(image.layers[-1]):
+                pull = puller.submit(host.containerd.retry, lambda image=image: host.containerd.pull(image))
+                rig.until(TIMEOUT, "a layer is written", lambda count=written: host.log("chunkgate").count("layer written") > count)
+                outage.enter_context(host.agent_stopped())
+                if is_gate_killed:
+                    host.replace_worker()
+            pull.result()
+            host.containerd.remove(image)
+            assert host.stored() == before, f"left: {set(host.stored()) - set(before)}"
 
 
 def check_pinned_image_stays(scene, host):
@@ -68,4 +86,5 @@ def check_mount_table(scene, host):
     scene.check_start(host, images[0])
 
 
-CHECKS = [check_reported_usage, check_mount_table, check_removal_frees_space, check_pinned_image_stays]
+CHECKS = [check_reported_usage, check_mount_table, check_removal_frees_space, check_interrupted_pull_leaves_nothing,
+          check_pinned_image_stays]

@@ -65,6 +65,8 @@ final class ScriptedHost: SnapshotHost {
         if state.withLock({ $0.busy.contains(id) }) { throw SnapshotError(.unavailable, "\(id) is mounted") }
         try attempt { ($0.made[id], $0.added[id]) = (nil, nil) }
     }
+    func endPull(of manifest: Digest) async {}
+
     func awaitDeletion() async throws(SnapshotError) { try attempt { $0.deletionsAwaited += 1 } }
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage {
         try attempt { _ in .init(bytes: 4096 * id, inodes: id) }

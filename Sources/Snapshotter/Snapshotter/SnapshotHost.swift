@@ -13,6 +13,8 @@ package protocol SnapshotHost: Sendable {
     func removeDirectory(_ id: UInt64) async throws(SnapshotError)
     /// Returns when the space of the removed snapshots is free.
     func awaitDeletion() async throws(SnapshotError)
+    /// Frees the layers that chunkd had downloaded for an image before it was left to containerd.
+    func endPull(of manifest: Digest) async
     /// The bytes and inodes that `fs` uses, or that a layer uses once it is complete.
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage
     /// Numbers of all snapshots that have directories or layers.

@@ -85,6 +85,11 @@ struct SnapshotNode: SnapshotHost {
 
     var isAgentAbsent: Bool { absence.isDeclared }
 
+    func endPull(of manifest: Digest) async {
+        // If the request fails, the gate removes the layers within ten minutes.
+        _ = try? await ask(.endPull(manifest: manifest), within: Self.slowCall)
+    }
+
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         let image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
         // The node may still have an image that containerd was made to forget. Only a complete native one is taken.

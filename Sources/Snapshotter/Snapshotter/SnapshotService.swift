@@ -217,6 +217,9 @@ package struct SnapshotService: Sendable {
             } else {
                 try await host.removeDirectory(record.id)
             }
+            if record.image == nil, record.kind == .committed, let target = LayerTarget(record.labels) {
+                await host.endPull(of: target.manifest)
+            }
         } catch {
             upkeep.noteOrphans()
             logger.warning(

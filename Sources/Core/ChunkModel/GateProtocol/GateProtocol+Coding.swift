@@ -11,7 +11,7 @@ extension GateProtocol {
         // 31 and 32 were `openLayers` and `openChain`, which mounted whole OCI images for containers.
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
-            mapLayers, awaitDeletion
+            mapLayers, awaitDeletion, endPull
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -123,6 +123,7 @@ extension GateProtocol {
         case .layerHeaders(let layer): out = header(.layerHeaders, number, layer)
         case .offerLayer(let layer): out = header(.offerLayer, number, layer)
         case .openPull(let manifest): out = header(.openPull, number, manifest)
+        case .endPull(let manifest): out = header(.endPull, number, manifest)
         case .keepImages: out = header(.keepImages, number)
         case .findLayer(let manifest, let chain):
             out = header(.findLayer, number, manifest)
@@ -203,6 +204,7 @@ extension GateProtocol {
         case .layerHeaders: request = .layerHeaders(try reader.sha256())
         case .offerLayer: request = .offerLayer(try reader.sha256())
         case .openPull: request = .openPull(manifest: try reader.sha256())
+        case .endPull: request = .endPull(manifest: try reader.sha256())
         case .keepImages: request = .keepImages
         case .findLayer: request = .findLayer(manifest: try reader.sha256(), chain: try reader.sha256())
         case .addLayer:

@@ -316,6 +316,9 @@ package enum GateProtocol {
         case mapLayers(id: UInt64, lowers: [UInt64], namespace: UserNamespace)
         /// → `reply`, when the snapshots that were removed before are deleted
         case awaitDeletion
+        /// containerd has removed a layer that it unpacked for this image. → `reply`, once the layers of interrupted
+        /// pulls are deleted
+        case endPull(manifest: Digest)
         /// Check that these chain IDs, lowest first, follow from the content of a native image. → `reply`, value = the
         /// number of its further layers; EINVAL when they do not, ENOENT when there is no such image
         case checkChain(manifest: Digest, chains: [Digest])

@@ -33,6 +33,13 @@ struct ImageRemover {
         return removeUnneeded()
     }
 
+    /// Removes the layers that an earlier chunkgate or chunkd left without an image. It searches once after each restart.
+    func removeAbandonedLayers() -> UInt64 {
+        guard newLayers.areAbandoned.exchange(false, ordering: .relaxed) else { return 0 }
+        let layers: [Digest] = ((try? store.directory.names(of: "layers")) ?? []).compactMap { Digest(hex: $0) }
+        return removeUnneeded(among: .init(layers: layers))
+    }
+
     private var spared: Set<Digest> {
         newLayers.spared(at: .now).union(store.pulls.table.withLock { $0.pendingLayers })
     }
@@ -106,10 +113,17 @@ struct ImageRemover {
 final class NewLayers: Sendable {
     private let layers: Mutex<[Digest: Monotonic]> = Mutex([:])
     private static let milliseconds: Int = 86_400_000
+    /// Whether the disk may have layers that were new when chunkd or the last worker ended.
+    let areAbandoned: Atomic<Bool> = Atomic(true)
 
     func note(_ layer: Digest) { layers.withLock { $0[layer] = .now } }
 
     func forget(where isGone: (Digest) -> Bool) { layers.withLock { $0 = $0.filter { !isGone($0.key) } } }
+
+    func abandon(where isGone: (Digest) -> Bool) {
+        forget(where: isGone)
+        areAbandoned.store(true, ordering: .relaxed)
+    }
 
     func spared(at now: Monotonic) -> Set<Digest> {
         layers.withLock { layers in

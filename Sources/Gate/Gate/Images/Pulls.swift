@@ -103,6 +103,12 @@ struct Pulls {
         }
     }
 
+    /// Frees what a pull has left when containerd unpacked the image in the end, as it does while a daemon is down.
+    func abandon(_ manifest: Digest) {
+        if table({ $0.isPending(manifest) }) { end([manifest]) }
+        counters.add(.releasedBytes, remover.removeAbandonedLayers())
+    }
+
     /// Ends the pulls that containerd has finished or abandoned.
     func endDue() { end(table { $0.ended(at: .now) }) }
 

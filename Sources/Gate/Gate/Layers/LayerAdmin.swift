@@ -70,12 +70,12 @@ final class LayerAdmin: Sendable {
         // The busy layers are listed first, since a job that ends in between may leave a draft.
         let busy: [Digest] = lanes.busyKeys.compactMap { $0 }
         let layers: Set<Digest> = Set(busy).union(drafts.withLock { Array($0.keys) })
-        images.remover.newLayers.forget { _ in true }
+        images.remover.newLayers.abandon { _ in true }
         for layer in layers {
             // If the queue is full, the layer is forgotten with the next connection.
             _ = lanes.add(layer) { [self] _ in
                 removeDraft(layer)
-                images.remover.newLayers.forget { $0 == layer }
+                images.remover.newLayers.abandon { $0 == layer }
             }
         }
     }

@@ -64,6 +64,7 @@ final class ContainerImages: Sendable {
             try requireNative(digest)
             try close(digest)
         case .findLayer(let manifest, let chain): try layers.find(chain, of: manifest)
+        case .endPull(let manifest): images.pulls.abandon(manifest)
         case .addLayer(let layer): try layers.add(layer)
         case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids)))
         case .removeSnapshot(let id):

@@ -104,7 +104,7 @@ final class SnapshotterServer: Sendable {
             return answer(.done(UInt64(incomplete)))
         }
         switch request {
-        case .openImage, .closeImage, .checkChain, .findLayer, .addLayer, .mountLayers:
+        case .openImage, .closeImage, .checkChain, .findLayer, .addLayer, .mountLayers, .endPull:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
         case .removeSnapshot(let id) where layers.links.image(of: id) != nil:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
