@@ -80,7 +80,7 @@ struct CurlSetup {
     private mutating func destination(_ exchange: Exchange) throws(TransferError) {
         let request = exchange.request
         string(CURLOPT_URL, request.url)
-        if request.usesNewConnection { long(CURLOPT_FRESH_CONNECT, 1) }
+        if request.usesNewConnection || exchange.hasReplacedConnection { long(CURLOPT_FRESH_CONNECT, 1) }
         // An empty string also switches off proxies from the environment, such as http_proxy.
         string(CURLOPT_PROXY, request.proxy ?? "")
         string(CURLOPT_NOPROXY, "")

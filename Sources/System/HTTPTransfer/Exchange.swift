@@ -36,6 +36,16 @@ final class Exchange {
     /// Whether the CAs that are costly to load are searched too; see `SystemAuthorities` and `ExtendedAuthorities`.
     var searchesAllAuthorities: Bool = false
 
+    /// The socket that libcurl last waited for.
+    var socket: Int32 = -1
+    private(set) var hasReplacedConnection: Bool = false
+    /// When the request was sent, and when its connection is examined next; nil if it is not.
+    private var watch: (sent: UInt64, next: UInt64)?
+    /// A connection that has acknowledged something within this time is not taken for dead.
+    private static let deadAfterMilliseconds: UInt32 = 1000
+    /// Linux's shortest retransmission timeout, and the time between further checks.
+    private static let (firstCheck, checkInterval): (UInt64, UInt64) = (200_000_000, 20_000_000)
+
     /// The easy handle, while libcurl has the exchange.
     var easy: UnsafeMutableRawPointer?
     var headerList: UnsafeMutablePointer<curl_slist>?
@@ -73,6 +83,13 @@ final class Exchange {
 
     deinit { errorBuffer.deallocate() }
 
+    /// The exchange that has this easy handle.
+    static func of(_ easy: UnsafeMutableRawPointer) -> Exchange? {
+        var user: UnsafePointer<CChar>?
+        guard ccurl_get_string(easy, CURLINFO_PRIVATE, &user) == CURLE_OK, let user else { return nil }
+        return Unmanaged<Exchange>.fromOpaque(UnsafeRawPointer(user)).takeUnretainedValue()
+    }
+
     // MARK: Time
 
     /// Notes that the address of its host is being looked up; `old` is the previous answer.
@@ -107,10 +124,33 @@ final class Exchange {
     /// The timeout that has run out, if one has.
     func expired(now: UInt64) -> TransferError.Code? { clock.expired(now: now) }
 
+    var nextCheck: UInt64 { min(clock.nextCheck, watch?.next ?? .max) }
+
+    /// Whether the request has gone unacknowledged for a retransmission timeout, on a connection that was idle. If so,
+    /// the exchange is prepared for another attempt. A slow server does not count, since its kernel acknowledges at once.
+    func abandonDeadConnection(now: UInt64) -> Bool {
+        guard let (sent, next) = watch, now >= next else { return false }
+        var (info, size) = (tcp_info(), socklen_t(MemoryLayout<tcp_info>.size))
+        guard case .awaiting = clock.phase, getsockopt(socket, Int32(IPPROTO_TCP), TCP_INFO, &info, &size) == 0,
+            info.tcpi_unacked > 0
+        else {
+            watch = nil
+            return false
+        }
+        guard (now - sent) / 1000 >= info.tcpi_rto, info.tcpi_last_ack_recv >= Self.deadAfterMilliseconds else {
+            watch?.next = now + Self.checkInterval
+            return false
+        }
+        (watch, hasReplacedConnection, begun, uploaded) = (nil, true, 0, 0)
+        return true
+    }
+
     /// CURLOPT_PREREQFUNCTION: the connection is established, and no byte of the request has been sent.
     func connected(to address: String) -> Bool {
-        clock.requestProgressed(now: Monotonic.now.nanoseconds)
-        hint.lower(to: clock.nextCheck)
+        let now: UInt64 = Monotonic.now.nanoseconds
+        clock.requestProgressed(now: now)
+        if request.replacesDeadConnection, !hasReplacedConnection { watch = (now, now + Self.firstCheck) }
+        hint.lower(to: nextCheck)
         guard case .only(let isAllowed) = request.addressPolicy, request.proxy == nil, request.unixSocketPath == nil,
             !isAllowed(address)
         else { return true }

@@ -44,6 +44,7 @@ private func curlSocket(
     _ easy: UnsafeMutableRawPointer?, _ socket: Int32, _ what: Int32, _ user: UnsafeMutableRawPointer?,
     _ socketUser: UnsafeMutableRawPointer?
 ) -> Int32 {
+    if let easy, what != CURL_POLL_REMOVE { Exchange.of(easy)?.socket = socket }
     if let user { Unmanaged<SocketSet>.fromOpaque(user).takeUnretainedValue().change(socket, to: what) }
     return 0
 }

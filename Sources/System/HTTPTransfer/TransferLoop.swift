@@ -191,7 +191,7 @@ final class TransferLoop {
         var left: Int32 = 0
         while let message = curl_multi_info_read(multi, &left) {
             guard message.pointee.msg == CURLMSG_DONE, let easy = message.pointee.easy_handle,
-                let exchange = exchange(of: easy)
+                let exchange = Exchange.of(easy)
             else { continue }
             let outcome = outcome(exchange, easy, ccurl_message_result(message))
             if case .failure(let error) = outcome, [.connect, .connectTimeout].contains(error.code),
@@ -206,20 +206,19 @@ final class TransferLoop {
         }
     }
 
-    private func exchange(of easy: UnsafeMutableRawPointer) -> Exchange? {
-        var user: UnsafePointer<CChar>?
-        guard ccurl_get_string(easy, CURLINFO_PRIVATE, &user) == CURLE_OK, let user else { return nil }
-        return Unmanaged<Exchange>.fromOpaque(UnsafeRawPointer(user)).takeUnretainedValue()
-    }
-
     private func expire() {
         let now = Monotonic.now.nanoseconds
         guard now >= hint.next else { return }
         hint.next = .max
         var overdue: [(UInt64, TransferError.Code)] = []
         for (id, exchange) in exchanges {
-            if let code = exchange.expired(now: now) { overdue.append((id, code)) }
-            hint.lower(to: exchange.clock.nextCheck)
+            if let code = exchange.expired(now: now) {
+                overdue.append((id, code))
+            } else if exchange.abandonDeadConnection(now: now) {
+                release(exchange, keepsHandle: false)
+                begin(exchange, at: exchange.addresses)
+            }
+            hint.lower(to: exchange.nextCheck)
         }
         for (id, code) in overdue.sorted(by: { $0.0 < $1.0 }) {
             guard code == .nameResolution, let exchange = exchanges[id] else {
@@ -329,6 +328,7 @@ final class TransferLoop {
             TransferResult(
                 head: head, body: exchange.collected, isStopped: isStopped, bytesReceived: exchange.bytesReceived,
                 remoteAddress: remote?.isEmpty == false ? remote : nil, isConnectionReused: connects == 0,
+                hasReplacedConnection: exchange.hasReplacedConnection,
                 elapsed: .nanoseconds(Int64(clamping: Monotonic.now.nanoseconds &- exchange.submission.submitted))))
     }
 }

@@ -46,6 +46,9 @@ package struct TransferRequest: Sendable {
     package var addressPolicy: AddressPolicy
     /// Whether to make a new connection, since the idle ones may be dead.
     package var usesNewConnection = false
+    /// Whether the request is sent once more, on a new connection, if its connection was idle and does not acknowledge
+    /// it. That is how a connection behaves that a firewall has forgotten. The server may get the request twice.
+    package var replacesDeadConnection: Bool = false
     /// Receive buffer: small for documents, large for blobs.
     package var bufferSize: BufferSize
 

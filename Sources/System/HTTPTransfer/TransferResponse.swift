@@ -80,6 +80,8 @@ package struct TransferResult: Sendable {
     package let remoteAddress: String?
     /// True when an idle connection was used again.
     package let isConnectionReused: Bool
+    /// See `TransferRequest.replacesDeadConnection`.
+    package let hasReplacedConnection: Bool
     /// Time from submission to the end, including the wait for a connection.
     package let elapsed: Duration
 }

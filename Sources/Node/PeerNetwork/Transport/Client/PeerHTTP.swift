@@ -17,6 +17,7 @@ package final class PeerHTTP: Sendable {
         package var priority = TransferPriority.onDemand
         package var timeouts = PeerHTTP.timeouts()
         package var bufferSize = TransferRequest.BufferSize.document
+        package var usesNewConnection: Bool = false
 
         package init(_ method: TransferRequest.Method, _ target: String) {
             self.method = method
@@ -100,6 +101,7 @@ package final class PeerHTTP: Sendable {
             body: call.body.map { .bytes($0) } ?? .none, priority: call.priority,
             connectTo: peer.address.text, tls: tls, timeouts: call.timeouts)
         request.bufferSize = call.bufferSize
+        (request.usesNewConnection, request.replacesDeadConnection) = (call.usesNewConnection, true)
         let id = state.withLock { state in
             state.nextID += 1
             state.running[state.nextID] = (peer.name, handle.control)
@@ -111,7 +113,9 @@ package final class PeerHTTP: Sendable {
             throw PeerError(.denied, error.message, refusal: .denied)
         }
         do throws(TransferError) {
-            return try await handle.client.perform(request, control: handle.control, sink: sink)
+            let result = try await handle.client.perform(request, control: handle.control, sink: sink)
+            if result.hasReplacedConnection { abandonConnections(to: peer.name, at: id) }
+            return result
         } catch {
             let isSilent: Bool =
                 [.firstByteTimeout, .progressTimeout, .totalTimeout].contains(error.code)
