@@ -116,6 +116,7 @@ extension PeerSelector {
         func end(_ name: NodeName) -> Duration? {
             guard let record = peers[name], !record.isQuarantined(now), now >= record.tricklesUntil else { return nil }
             if now < record.backOffUntil {
+                if isInDoubt(name, now: now) { return now + limits.minBusy }
                 return record.backOffSpan <= limits.firstBackOff ? record.backOffUntil : nil
             }
             return isProven(name) ? known.endOfBusy(name, patience: limits.busyPatience, now) : nil
@@ -279,6 +280,7 @@ extension PeerSelector {
         package let backOff: Duration?
         package let quarantineReason: String?
         package let quarantine: Duration?
+        package let dropsLargePackets: Bool
     }
 
     /// The experience with a peer; nil when there is none.
@@ -294,6 +296,7 @@ extension PeerSelector {
             bytesInFlight: record.inFlight, requests: record.requests,
             failed: record.failed, score: record.isUsable(now) ? score : 0,
             backOff: now < record.backOffUntil ? record.backOffUntil - now : nil,
-            quarantineReason: quarantine?.reason, quarantine: quarantine.map { $0.until - now })
+            quarantineReason: quarantine?.reason, quarantine: quarantine.map { $0.until - now },
+            dropsLargePackets: probes[peer]?.onlySmall ?? 0 >= 2)
     }
 }

@@ -125,8 +125,9 @@ package struct PeerSelector: Sendable {
     /// Grows whenever a peer gets into trouble or out of it, since paths that were found before may have changed.
     var troubles: UInt64 = 0
     /// Peers that may not be asked, or lately might not. They are few, and the check of any other peer costs nothing.
-    private(set) var troubled: Set<NodeName> = []
+    var troubled: Set<NodeName> = []
     var notes: [SegmentNotes.Key: SegmentNotes] = [:]
+    var probes: [NodeName: Probing] = [:]
     var outlook: PeerOutlook = PeerOutlook()
     /// Time to the first chunk when a node above has to fetch it. It is much the same for all such nodes.
     var climb: Estimate
@@ -265,7 +266,10 @@ package struct PeerSelector: Sendable {
     }
 
     /// Notes that a request of any kind got no response in time.
-    package mutating func noteSilent(_ peer: NodeName, now: Duration) { backOff(peer, from: limits.stallBackOff, now) }
+    package mutating func noteSilent(_ peer: NodeName, now: Duration) {
+        backOff(peer, from: limits.stallBackOff, now)
+        noteTimeout(of: peer, now: now)
+    }
 
     /// Notes that a peer has introduced itself (`Introductions`). It gets back the segments of the blob that it could not
     /// fetch while it was mounting, or both it and the node in its place would download them.
@@ -295,6 +299,7 @@ package struct PeerSelector: Sendable {
 
     /// Notes that the peer is gone. Its troubles say nothing about others, unless it lied.
     package mutating func noteGone(_ peer: NodeName) {
+        probes[peer] = nil
         guard peers[peer]?.quarantine == nil, troubled.remove(peer) != nil else { return }
         troubles += 1
     }
@@ -332,7 +337,7 @@ package struct PeerSelector: Sendable {
         troubles += 1
     }
 
-    private mutating func change(_ peer: NodeName, _ now: Duration, _ body: (inout PeerRecord) -> Void) {
+    mutating func change(_ peer: NodeName, _ now: Duration, _ body: (inout PeerRecord) -> Void) {
         if peers[peer] == nil { makeRoom(now) }
         var record = peers[peer] ?? PeerRecord(limits)
         record.lastUse = now

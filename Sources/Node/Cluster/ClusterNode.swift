@@ -120,8 +120,6 @@ package final class ClusterNode: Sendable {
         advertised = Mutex(AdvertisedAddress(advertise, settings))
         zone = Mutex(settings.zone)
         port = ServedPort(.peers, listen, parts.metrics, parts.logger)
-        let onReceived: @Sendable (UInt64) -> Void = { parts.clusterMetrics.receivedWireBytes.increment(by: $0) }
-        client = PeerClient(store: store, observer: observer, onReceived: onReceived)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
         guard
             let bare = NodeRecord(
@@ -131,6 +129,13 @@ package final class ClusterNode: Sendable {
         // Without a certificate nothing is sent. The record is signed when one arrives.
         let record: NodeRecord = store.current == nil ? bare : try RecordSigner(store).signed(bare)
         view = ClusterView(record, metrics: parts.metrics, clusterMetrics: parts.clusterMetrics, logger: parts.logger)
+        let makeClient: () -> PeerClient = { [store, view] in
+            PeerClient(
+                store: store, observer: observer,
+                onReceived: { parts.clusterMetrics.receivedWireBytes.increment(by: $0) },
+                onTimeout: { view.noteTimeout(of: $0) })
+        }
+        client = makeClient()
         gossip = GossipShell(view, client: client, store: store)
         seeds = SeedFinder(settings, view: view, gossip: gossip)
         trackers = Trackers(view, client: client, gossip: gossip)
@@ -140,8 +145,7 @@ package final class ClusterNode: Sendable {
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
-        transfers = PartTransfers(
-            view, client: PeerClient(store: store, observer: observer, onReceived: onReceived), urgentClient: client)
+        transfers = PartTransfers(view, client: makeClient(), urgentClient: client)
         wholes = WholeSharing(view, trackers: trackers)
         files = FileSharing(view, trackers: trackers, blobs: blobs)
         images = ImageSharing(
@@ -295,6 +299,7 @@ package final class ClusterNode: Sendable {
     }
 
     private func announce() {
+        view.probePeers(with: client)
         trackers.announce(fetching: blobs.publishChanges().union(wholes.publishChanges()).union(files.publishChanges()))
     }
 

@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Concurrency
 import Gossip
 import PeerNetwork
@@ -71,8 +72,13 @@ final class Trackers: MountHandler {
             let time = view.now
             guard !open.isEmpty, time < end else { return }
             let calls = view.state.withLock { $0.announcements.ask(open, turn: turn, $0.index, now: time) }
+            // No mount waits for a tracker that does not answer probes.
+            let selector: PeerSelector = view.state.withLock { $0.selector }
+            let silent: [Announcements.Call] = calls.filter { selector.failsProbes($0.tracker) }
+            if !silent.isEmpty { Task { await make(silent, within: Self.announcePatience) } }
             let found = await make(
-                calls, within: turns == 1 ? end - time : min(TrackerSchedule.trackerPatience, end - time))
+                calls.filter { !selector.failsProbes($0.tracker) },
+                within: turns == 1 ? end - time : min(TrackerSchedule.trackerPatience, end - time))
             open.removeAll { found.contains($0) }
         }
     }

@@ -62,20 +62,22 @@ package final class PeerClient: Sendable {
     package var receivedBytes: [NodeName: PeerBytes] { received.withLock { $0 } }
 
     /// `onReceived` gets the body bytes of each response with chunks or a part, as they were sent. It must not block.
+    /// `onTimeout` is as for `PeerHTTP`.
     package init(
         store: IdentityStore, limits: Limits = Limits(), observer: @escaping PeerTransportObserver = { _ in },
-        onReceived: @escaping @Sendable (_ wireBytes: UInt64) -> Void = { _ in }
+        onReceived: @escaping @Sendable (_ wireBytes: UInt64) -> Void = { _ in },
+        onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in }
     ) {
         self.limits = limits
         self.onReceived = onReceived
-        bulk = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
+        bulk = PeerHTTP(store: store, limits: limits.chunks, observer: observer, onTimeout: onTimeout)
         reports = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
         messages = PeerHTTP(
             store: store,
             limits: TransferLimits(
                 onDemandPerOrigin: 4, prefetchPerOrigin: 2, maxIdleConnections: limits.idleGossipConnections,
                 maxHeaderCount: 32, maxHeaderBytes: 8192),
-            observer: observer)
+            observer: observer, onTimeout: onTimeout)
     }
 
     /// The bytes per second at which a peer's chunks have lately crossed the link; nil until that is known.
@@ -257,6 +259,21 @@ package final class PeerClient: Sendable {
         guard result.head.status == 204 || result.head.status == 503 else {
             throw Self.unexpected(peer, call, result.head)
         }
+    }
+
+    /// Whether a peer lets a probe time out. A large one takes a new connection for chunks, and a small one goes the
+    /// way of gossip. An older release answers both with a short 404.
+    package func ignoresProbe(_ peer: PeerEndpoint, isLarge: Bool, within time: Duration) async -> Bool {
+        let bytes: Int = isLarge ? PeerProtocol.maxProbeBytes : 0
+        let client: PeerHTTP = isLarge ? bulk : messages
+        var http: PeerHTTP.Call = PeerHTTP.Call(.get, PeerCall.probe(bytes: bytes).target)
+        // This priority has connections of its own, so the probe waits for no other request.
+        (http.priority, http.usesNewConnection) = (.bulk, isLarge)
+        http.timeouts = PeerHTTP.timeouts(connect: time * 2, firstByte: time * 2, total: time)
+        do throws(PeerError) {
+            _ = try await client.perform(http, to: peer, try client.begin(), sink: .collecting(limit: bytes))
+            return false
+        } catch { return error.code == .timeout }
     }
 
     /// Ends all calls and threads.

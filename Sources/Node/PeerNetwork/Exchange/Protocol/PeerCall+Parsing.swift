@@ -57,6 +57,9 @@ extension PeerCall {
         case ("report", 3):
             try Self.require(method, "GET")
             self = .report
+        case ("probe", 3):
+            try Self.require(method, "GET")
+            self = .probe(bytes: try query.number("bytes", in: 0...PeerProtocol.maxProbeBytes))
         case ("complaint", 3):
             try Self.require(method, "POST")
             self = .complaint(
@@ -119,6 +122,7 @@ extension PeerCall {
         case .gossip: "/v1/gossip"
         case .mount: "/v1/mount"
         case .report: "/v1/report"
+        case .probe(let bytes): "/v1/probe?bytes=\(bytes)"
         case .complaint(let complaint):
             "/v1/complaint?chunk=\(complaint.chunk.hex)&blob=\(complaint.blob.hex)&at=\(complaint.at)"
         }
@@ -135,7 +139,7 @@ extension PeerCall {
             // In every version, a part without a rank is wanted on demand.
             (request.rank == .demand ? [] : [(PeerProtocol.rankField, request.rank.rawValue)])
                 + Self.waitHeader(request.wait) + Self.fetchHeader(request.fetch)
-        case .residency, .gossip, .mount, .complaint, .report: []
+        case .residency, .gossip, .mount, .complaint, .report, .probe: []
         }
     }
 

@@ -105,10 +105,12 @@ package enum PeerCall: Sendable, Equatable {
     case mount
     case complaint(PeerComplaint)
     case report
+    /// Asks for so many bytes without meaning, to test the path.
+    case probe(bytes: Int)
 
     /// A label for metrics.
     package enum Kind: String, Sendable, CaseIterable {
-        case chunks, residency, part, gossip, mount, complaint, report, unknown
+        case chunks, residency, part, gossip, mount, complaint, report, probe, unknown
     }
 
     package var kind: Kind {
@@ -120,6 +122,7 @@ package enum PeerCall: Sendable, Equatable {
         case .mount: .mount
         case .complaint: .complaint
         case .report: .report
+        case .probe: .probe
         }
     }
 }
@@ -144,6 +147,8 @@ package enum PeerProtocol {
     package static let maxHeaderBits = 256
     /// Limit of residency bits in a body, in bytes: 8 Mi chunks, 4 TiB of 512 KiB chunks.
     package static let maxResidencyBytes = 1 << 20
+    /// Limit of the answer to a probe. It is more than a jumbo frame.
+    package static let maxProbeBytes: Int = 12 << 10
     /// Limit of names in `Chunkd-Holders`.
     package static let maxHolders = 8
 

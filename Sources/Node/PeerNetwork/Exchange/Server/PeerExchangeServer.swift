@@ -70,7 +70,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         switch try? PeerCall(method: method, target: target, header: { _ in nil }) {
         case .gossip: PeerProtocol.maxGossipBytes
         case .mount: PeerProtocol.maxMountBytes
-        case .chunks, .residency, .part, .complaint, .report, nil: 0
+        case .chunks, .residency, .part, .complaint, .report, .probe, nil: 0
         }
     }
 
@@ -136,6 +136,10 @@ package final class PeerExchangeServer: PeerRequestHandler {
             tell(asked, .sent)
             return PeerResponse(204)
         case .report: return await report(asked)
+        case .probe(let bytes):
+            charge(request.peer, bytes: bytes)
+            tell(asked, .sent)
+            return PeerResponse(200, body: .bytes([UInt8](repeating: 0, count: bytes)))
         }
     }
 

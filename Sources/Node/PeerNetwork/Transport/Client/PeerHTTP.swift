@@ -51,13 +51,17 @@ package final class PeerHTTP: Sendable {
     private let store: IdentityStore
     private let limits: TransferLimits
     private let observer: PeerTransportObserver
+    private let onTimeout: @Sendable (NodeName) -> Void
     private let state = Mutex(State())
 
-    /// `limits` bounds concurrent calls per peer and priority, and idle connections in total.
+    /// `limits` bounds concurrent calls per peer and priority, and idle connections in total. `onTimeout` is called when
+    /// a peer has let a call wait in vain for a second or more. It must not block.
     package init(
         store: IdentityStore, limits: TransferLimits = TransferLimits(),
-        observer: @escaping PeerTransportObserver = { _ in }
+        observer: @escaping PeerTransportObserver = { _ in },
+        onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in }
     ) {
+        self.onTimeout = onTimeout
         self.store = store
         self.limits = limits
         self.observer = observer
@@ -117,9 +121,10 @@ package final class PeerHTTP: Sendable {
             if result.hasReplacedConnection { abandonConnections(to: peer.name, at: id) }
             return result
         } catch {
+            let isTimeout: Bool = [.firstByteTimeout, .progressTimeout, .totalTimeout].contains(error.code)
+            if isTimeout || error.code == .connectTimeout, .now - start >= .seconds(1) { onTimeout(peer.name) }
             let isSilent: Bool =
-                [.firstByteTimeout, .progressTimeout, .totalTimeout].contains(error.code)
-                || error.code == .cancelled && error.bytesDelivered == 0 && .now - start >= Self.silence
+                isTimeout || error.code == .cancelled && error.bytesDelivered == 0 && .now - start >= Self.silence
             if isSilent { abandonConnections(to: peer.name, at: id) }
             let failure = tls.failure
             if let failure {

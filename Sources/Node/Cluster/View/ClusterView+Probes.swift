@@ -1,0 +1,26 @@
+import ChunkModel
+import ChunkResolution
+import PeerNetwork
+import Synchronization
+
+extension ClusterView {
+    func noteTimeout(of peer: NodeName) { state.withLock { [now] in $0.selector.noteTimeout(of: peer, now: now) } }
+
+    /// Begins the probes that `PeerSelector` asks for.
+    func probePeers(with client: PeerClient) {
+        for peer in state.withLock({ [now] in $0.selector.takeProbes(now: now) }) {
+            guard state.withLock({ $0.index.isLive(peer) }), let endpoint: PeerEndpoint = endpoint(of: peer) else {
+                state.withLock { $0.selector.noteGone(peer) }
+                continue
+            }
+            Task {
+                var result: PeerSelector.ProbeResult = .answered
+                if await client.ignoresProbe(endpoint, isLarge: true, within: PeerSelector.probeTime) {
+                    let isSilent = await client.ignoresProbe(endpoint, isLarge: false, within: PeerSelector.probeTime)
+                    result = isSilent ? .silent : .onlySmall
+                }
+                state.withLock { [now, result] in $0.selector.noteProbe(of: peer, result, now: now) }
+            }
+        }
+    }
+}
