@@ -89,6 +89,7 @@ struct Transcript {
         case .quarantined(let key, let source): "quarantined \(source) for \(key)"
         case .released(let blob): "released \(blob)"
         case .complain(let peer, let key): "complain to \(peer) of \(key)"
+        case .outrun(let peer, _): "left \(peer)"
         case .makeRoom: "make room"
         }
     }

@@ -83,11 +83,14 @@ package struct LocatedChunk: Equatable, Sendable {
     package let wait: Duration
     /// Whether a peer probably has the chunk, even if it cannot be asked now: it is in back-off, busy or restarting.
     package let expectsPeer: Bool
+    /// The number of other nodes that are downloading the blob.
+    package let downloaders: Int
 
     package init(
         _ key: ChunkKey, _ sources: [FetchSource], hedgeAfter: Duration? = nil, again: Duration? = nil,
-        wait: Duration = .zero, expectsPeer: Bool = false
+        wait: Duration = .zero, expectsPeer: Bool = false, downloaders: Int = 0
     ) {
+        self.downloaders = downloaders
         self.expectsPeer = expectsPeer
         self.key = key
         self.sources = sources

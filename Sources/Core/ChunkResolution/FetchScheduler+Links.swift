@@ -145,6 +145,7 @@ extension FetchScheduler {
     /// Takes the progress of all requests that have received a byte.
     mutating func noteProgress(_ list: [RangeSample], _ now: Duration) {
         guard limits.adapts else { return }
+        measurePeers(list, now)
         var samples: [MeteredLink: (rate: Double, isLong: Bool)] = [:]
         for progress in list {
             guard let range: Range = ranges[progress.id] else { continue }
@@ -170,6 +171,7 @@ extension FetchScheduler {
         if meters.count > Self.maxMeters {
             let used: Set<NodeName> = Set(ranges.values.compactMap(\.source.peer))
             meters = meters.filter { if case .peer(let name) = $0.key { used.contains(name) } else { true } }
+            gauges = gauges.filter { used.contains($0.key) }
         }
     }
 

@@ -58,6 +58,7 @@ extension FetchScheduler {
             startDeadline(key, now)
             if state.knowsPeers { startPeersTime(key, now) }
         }
+        if leaveIfOutrun(key) { return }
         switch state.phase {
         // The chunk goes to the queue of its new rank. A reader does not wait for the end of a prefetch's back-off.
         case .queued, .waiting: enqueue(key, atFront: false)
@@ -75,6 +76,7 @@ extension FetchScheduler {
     /// A reader came for a chunk that is on its way. It waits for that range, unless many bytes come before the chunk.
     /// Then it gets a range of its own, and the one that brings the chunk first settles it.
     private mutating func join(_ key: ChunkKey, _ id: UInt64, _ now: Duration) {
+        ranges[id]?.isJoined = true
         armHedge(key, now)
         armRegistryTurn(key, now)
         armLastResort(key, now)
@@ -104,7 +106,9 @@ extension FetchScheduler {
             startPeersTime(key, now)
         }
         let mayAskPeers = peersMayBeAsked(for: key, now)
-        let sources = placed(mayAskPeers ? located.sources : located.sources.filter { $0.peer == nil }, for: key)
+        states[key]?.downloaders = located.downloaders
+        let offered: [FetchSource] = mayAskPeers ? located.sources : located.sources.filter { $0.peer == nil }
+        let sources = outrunLast(placed(offered, for: key), for: key)
         states[key]?.sources = sources
         states[key]?.turns = 0
         states[key]?.hedgeAfter = located.hedgeAfter

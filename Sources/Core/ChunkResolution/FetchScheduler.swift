@@ -63,6 +63,8 @@ package struct FetchScheduler {
         case quarantined(ChunkKey, FetchSource)
         /// Tell this peer that the bytes it sent for the chunk were wrong, so that it checks its disk.
         case complain(NodeName, ChunkKey)
+        /// Readers have left this peer for the registry, since it sent only so many bytes per second.
+        case outrun(NodeName, rate: Double)
         /// The blob's source is trusted again.
         case released(BlobID)
         /// The disk is full: evict an unmounted image, then report `roomMade`.
@@ -122,6 +124,8 @@ package struct FetchScheduler {
         var knowsPeers = false
         /// `LocatedChunk.expectsPeer`, when it was last located.
         var expectsPeer: Bool = false
+        /// `LocatedChunk.downloaders`, when it was last located.
+        var downloaders: Int = 0
         /// Times in a row that no repository was left because all had refused the chunk.
         var refusals: Int = 0
         var peerTries = 0
@@ -173,6 +177,10 @@ package struct FetchScheduler {
         /// Whether no other range was open when it began.
         let wasAlone: Bool
         var hasAnswered: Bool = false
+        /// Its bytes at the last sample, if it is from a peer.
+        var received: Int = 0
+        /// Whether a reader has come for one of its chunks.
+        var isJoined: Bool = false
         var isPastCaches = false
         /// Whether it reads an archive. Other sources may have the same blob in chunks.
         var isOfArchive = false
@@ -224,6 +232,7 @@ package struct FetchScheduler {
     var random: UInt64
     var rates = DownloadRates()
     var meters: [MeteredLink: LinkMeter] = [:]
+    var gauges: [NodeName: PeerGauge] = [:]
     var routes: [BlobID: BlobRoute] = [:]
     /// The time until which other nodes count as downloading along with this one.
     var sharedUntil = Duration.zero

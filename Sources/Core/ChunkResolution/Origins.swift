@@ -81,6 +81,9 @@ struct OriginBook {
         return list.count == 1 ? [list[0].origin] : sorted(list).prefix(Self.limit).map(\.origin)
     }
 
+    /// Whether the repository has failed since it last worked.
+    func hasFailed(_ origin: Origin) -> Bool { records[origin]?.failed != nil }
+
     mutating func noteWorked(_ origin: Origin, _ now: Duration) { records[origin] = Record(worked: now) }
 
     /// Notes that the repository refused, did not answer, or took too long.

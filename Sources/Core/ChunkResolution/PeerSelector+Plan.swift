@@ -14,6 +14,8 @@ extension PeerSelector {
         package var wait = Duration.zero
         /// See `LocatedChunk.expectsPeer`.
         package var expectsPeer: Bool = false
+        /// See `LocatedChunk.downloaders`.
+        var downloaders: Int = 0
         /// Whether there are nodes above this one that are not asked to fetch, because they are busy or are asked for
         /// chunks that they have. They come between the peers to ask and the registry.
         var isBelowOthers = false
@@ -27,7 +29,7 @@ extension PeerSelector {
         package func located(_ key: ChunkKey, locals: [FetchSource] = []) -> LocatedChunk {
             LocatedChunk(
                 key, locals + sources + [.registry] + lastResort, hedgeAfter: hedgeAfter,
-                again: locals.isEmpty ? again : nil, wait: wait, expectsPeer: expectsPeer)
+                again: locals.isEmpty ? again : nil, wait: wait, expectsPeer: expectsPeer, downloaders: downloaders)
         }
     }
 
@@ -94,6 +96,7 @@ extension PeerSelector {
             certain = holders.filter { $0.probability >= limits.likely }
         }
         let chosen = trusted(certain).prefix(limits.candidates).map(\.node)
+        if !chosen.isEmpty { plan.downloaders = index.downloaders(of: run.blob, besides: own) }
         // List no peer twice. A peer that refuses a chunk it holds will not fetch it for us either.
         let climbs = free.filter { !chosen.contains($0) }
         plan.sources = chosen.map { .peer($0, fetch: false) }
@@ -281,6 +284,13 @@ extension PeerSelector {
         package let quarantineReason: String?
         package let quarantine: Duration?
         package let dropsLargePackets: Bool
+        /// Its bytes per second, if readers have lately left it for the registry.
+        package let outrunRate: Double?
+    }
+
+    /// Notes `FetchScheduler.Directive.outrun`. It influences no plan.
+    package mutating func noteOutrun(_ peer: NodeName, rate: Double, now: Duration) {
+        change(peer, now) { $0.outrun = (rate, now) }
     }
 
     /// The experience with a peer; nil when there is none.
@@ -297,6 +307,7 @@ extension PeerSelector {
             failed: record.failed, score: record.isUsable(now) ? score : 0,
             backOff: now < record.backOffUntil ? record.backOffUntil - now : nil,
             quarantineReason: quarantine?.reason, quarantine: quarantine.map { $0.until - now },
-            dropsLargePackets: probes[peer]?.onlySmall ?? 0 >= 2)
+            dropsLargePackets: probes[peer]?.onlySmall ?? 0 >= 2,
+            outrunRate: record.outrun.flatMap { now - $0.at < limits.maxBackOff ? $0.rate : nil })
     }
 }

@@ -88,6 +88,17 @@ extension ContentIndex {
             .map(\.record.fraction).max()
     }
 
+    /// The number of other live nodes that want a blob and lack some of it, up to 64.
+    package func downloaders(of blob: WireID, besides own: NodeName) -> Int {
+        let own = nodes.number(of: own)
+        var count: Int = 0
+        for entry in blobs[blob]?.entries ?? [] where entry.state == .registered || entry.state == .partial {
+            if entry.node != own, nodes[entry.node].isLive, entry.record.fraction < 1 { count += 1 }
+            if count == 64 { break }
+        }
+        return count
+    }
+
     /// Returns live nodes that have a blob or some of it, and so have the parts of its image. Their order differs from
     /// asker to asker. The asker itself is never among them.
     package func mounted(_ blob: WireID, for asker: NodeName, limit: Int) -> [NodeName] {

@@ -210,6 +210,10 @@ package final class PeerChunkSource: PeerFetcher {
         }
     }
 
+    package func noteOutrun(_ peer: NodeName, rate: Double) {
+        view.state.withLock { [now] in $0.selector.noteOutrun(peer, rate: rate, now: now) }
+    }
+
     // MARK: - Our own content
 
     package func noteResident(_ blob: BlobKey, _ chunk: Int) { blobs.end(chunk, of: blob, isResident: true) }

@@ -265,6 +265,7 @@ package final class FetchEngine {
             case .quarantined(let key, let source): misses.noteQuarantined(key, of: book[key.blob], source, sources)
             case .complain(let peer, let key):
                 sources.peers?.complain(to: peer, of: book[key.blob].key, chunk: key.chunk)
+            case .outrun(let peer, let rate): sources.peers?.noteOutrun(peer, rate: rate)
             case .released(let blob):
                 logger.notice("source is trusted again", metadata: ["blob": "\(book[blob].key.blob)"])
             case .makeRoom:

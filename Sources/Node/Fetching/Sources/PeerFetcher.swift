@@ -12,6 +12,9 @@ package protocol PeerFetcher: ChunkSource {
     /// Tells a peer that it sent wrong bytes for this chunk, and asks it for nothing more. Never blocks.
     func complain(to peer: NodeName, of blob: BlobKey, chunk: Int)
 
+    /// Notes that readers have left a peer which sent only so many bytes per second. Never blocks.
+    func noteOutrun(_ peer: NodeName, rate: Double)
+
     /// Notes that the gate has the blob with these chunks: bit n%8 of byte n/8 is chunk n. The handle is valid on
     /// `connection` only: on another it may stand for another blob. Never blocks.
     func attached(_ blob: BlobKey, handle: UInt32, on connection: GateConnection, residency: [UInt8])

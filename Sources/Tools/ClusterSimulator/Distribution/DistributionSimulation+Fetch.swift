@@ -41,7 +41,7 @@ extension DistributionSimulation {
                 if let number = numbers[peer] {
                     send(.complaint(chunk: key.chunk), from: node.number, to: number)
                 }
-            case .hasten, .released, .makeRoom, .copy: break
+            case .hasten, .outrun, .released, .makeRoom, .copy: break
             }
         }
     }
