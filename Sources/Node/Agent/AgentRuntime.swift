@@ -228,7 +228,8 @@ package final class AgentRuntime: Sendable {
         let control = try await ControlServer.start(
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
             onShortage: onShortage)
-        await metricsEndpoint?.run(gate: gate, obstacle: { [startup] in startup.obstacle }, onShortage: onShortage)
+        await metricsEndpoint?.run(
+            gate: gate, cluster: cluster, obstacle: { [startup] in startup.obstacle }, onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
         await mirror?.run(waitsForImages: false, onShortage: onShortage)

@@ -8,7 +8,8 @@ import Settings
 import Synchronization
 import Telemetry
 
-/// Serves the agent's metrics and probes. The agent is ready while it is connected to the gate.
+/// Serves the agent's metrics and probes. The agent is ready while it is connected to the gate, unless its
+/// certificate files have never been usable. That stops a broken rollout.
 final class MetricsEndpoint: Sendable {
     let servedPort: ServedPort
     private let address: AgentSettings.ListenAddress
@@ -26,7 +27,8 @@ final class MetricsEndpoint: Sendable {
 
     /// `obstacle` says what the node's start waits for.
     func run(
-        gate: GateClient, obstacle: @escaping @Sendable () -> String?, onShortage: @escaping @Sendable () -> Void
+        gate: GateClient, cluster: ClusterNode? = nil, obstacle: @escaping @Sendable () -> String?,
+        onShortage: @escaping @Sendable () -> Void
     ) async {
         let startup: TelemetryServer.Page = { _ in obstacle().map { (503, "not ready: \($0)\n") } ?? (200, "ok\n") }
         await servedPort.open { [self] in
@@ -35,7 +37,8 @@ final class MetricsEndpoint: Sendable {
                 onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage,
                 pages: [ControllerProtocol.startupPath: startup]
             ) {
-                gate.current == nil ? .notReady(reason: "no connection to chunkgate") : .ready
+                if gate.current == nil { return .notReady(reason: "no connection to chunkgate") }
+                return cluster?.missingIdentity.map { .notReady(reason: "no usable certificate: \($0)") } ?? .ready
             }
             telemetry.withLock { $0 = server }
             return server.channel

@@ -47,7 +47,8 @@ final class NodeStartup: Sendable {
         if pod.isInstalling { return "waiting for the installer (kubectl logs POD -c gate)" }
         if gate.current == nil { return "no connection to chunkgate" }
         guard let step = step.withLock({ $0 }) else { return nil }
-        return step + (cluster?.issuerProblem.withLock { $0 }.map { ": " + $0 } ?? "")
+        let cause: String? = cluster?.issuerProblem.withLock { $0 } ?? cluster?.missingIdentity
+        return step + (cause.map { ": " + $0 } ?? "")
     }
 
     /// Returns when the node has joined and knows its zone, or the task is cancelled.

@@ -74,7 +74,10 @@ package final class ClusterNode: Sendable {
     private let listen: AgentSettings.ListenAddress
     /// Why the certificate cannot be obtained or renewed; nil if it can, or if there is no issuer.
     package let issuerProblem: Mutex<String?> = Mutex(nil)
-    package let own: NodeName
+    /// A node that has no certificate yet has a provisional name.
+    package var own: NodeName { view.own }
+    /// Whether the certificate comes from the issuer.
+    let isEnrolled: Bool
     package let store: IdentityStore
     package let port: ServedPort
     package let chunks: PeerChunkSource
@@ -94,11 +97,9 @@ package final class ClusterNode: Sendable {
     let client: PeerClient
     private let server = Mutex<PeerServer?>(nil)
 
-    /// Loads certificates and makes this node's record. Blocks on file I/O. Throws when the files are missing or do
-    /// not fit together, since that is an error of the installation. A wrong clock or a late renewal is not, and readers
-    /// must be served in spite of it.
-    /// - Parameter enrolledName: the name that a certificate from the issuer will have. Such a node starts without
-    ///   certificate files, and neither contacts nor serves peers until they arrive.
+    /// Loads certificates and makes this node's record. Blocks on file I/O. Without usable files, the node neither
+    /// contacts nor serves peers until they arrive.
+    /// - Parameter enrolledName: the name that a certificate from the issuer will have.
     package init(_ parts: Dependencies, advertise: PeerAddress, enrolledName: NodeName? = nil) throws {
         self.parts = parts
         let settings = parts.settings
@@ -109,12 +110,10 @@ package final class ClusterNode: Sendable {
         store = IdentityStore(
             files: IdentityFiles(settings), trustDomain: domain, startsOutOfTime: true,
             enrolledName: enrolledName, observer: observer)
-        if let name: NodeName = enrolledName {
-            own = name
-        } else {
-            do throws(IdentityError) { own = try store.require().name } catch {
-                throw AgentError(.cluster, "\(error.message): see chunkctl pki inspect")
-            }
+        isEnrolled = enrolledName != nil
+        let known: NodeName? = enrolledName ?? store.current?.name
+        guard let own: NodeName = known ?? NodeName(HostSystem.nodeName) ?? NodeName("unnamed") else {
+            preconditionFailure("no node name")
         }
         listen = settings.listen.accepting(advertise)
         advertised = Mutex(AdvertisedAddress(advertise, settings))
@@ -136,11 +135,13 @@ package final class ClusterNode: Sendable {
                 onTimeout: { view.noteTimeout(of: $0) })
         }
         client = makeClient()
+        let waiting: WaitingRoom = WaitingRoom()
+        blobs = SharedBlobs(view, waiting: waiting)
+        // This precedes the listener of gossip, which signs the record.
+        if known == nil { Self.takeName(from: store, view, blobs) }
         gossip = GossipShell(view, client: client, store: store)
         seeds = SeedFinder(settings, view: view, gossip: gossip)
         trackers = Trackers(view, client: client, gossip: gossip)
-        let waiting: WaitingRoom = WaitingRoom()
-        blobs = SharedBlobs(view, waiting: waiting)
         chunks = PeerChunkSource(view, blobs: blobs, client: client, gate: parts.gate)
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
@@ -161,6 +162,22 @@ package final class ClusterNode: Sendable {
             files?.publish(ids)
         }
         trackers.refresh.withLock { $0 = refresh }
+    }
+
+    /// Replaces the provisional name with that of the first certificate.
+    private static func takeName(from store: IdentityStore, _ view: ClusterView, _ blobs: SharedBlobs) {
+        view.logger.error("no usable certificate: all data comes from the registry until one arrives")
+        store.onChange { [weak view, weak blobs] identity in
+            guard identity.generation == 1 else { return }
+            view?.rename(to: identity.name)
+            blobs?.table.withLock { $0.own = identity.name }
+        }
+    }
+
+    /// Why the configured certificate files have never been usable; nil once they were, or if the issuer is to bring
+    /// them. Does no I/O.
+    package var missingIdentity: String? {
+        isEnrolled || store.current != nil ? nil : store.failure?.message ?? "the files are changing"
     }
 
     /// Makes peers that ask for this node's content wait, briefly, until `endRestoring`.

@@ -81,7 +81,8 @@ package struct Announcements: Sendable {
         var rank: (Int, UInt32) { (isRemembered ? 0 : 1, version) }
     }
 
-    private let own: NodeName
+    /// It may change only before anything was told.
+    package var own: NodeName
     private let limits: Limits
     private var random: SplitMix64
     private var items: [WireID: Own] = [:]

@@ -8,7 +8,7 @@ import PeerNetwork
 
 /// The blobs whose chunks this node shares. Decides on the answers to peers' requests for them. A value.
 struct BlobTable {
-    let own: NodeName
+    var own: NodeName
     var isLeaving: Bool = false
     var desk = UploadDesk()
     var swarms: [BlobKey: Swarm] = [:]

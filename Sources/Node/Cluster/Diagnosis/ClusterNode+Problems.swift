@@ -11,7 +11,8 @@ extension ClusterNode {
     /// members only when none of them is alive.
     package func problems() -> [ClusterProblem] {
         let identity: IdentityDiagnosis = IdentityDiagnosis(
-            own: own, store: store, denyFile: parts.settings.denyFile, issuerProblem: issuerProblem.withLock { $0 })
+            own: own, store: store, denyFile: parts.settings.denyFile, issuerProblem: issuerProblem.withLock { $0 },
+            missingIdentity: missingIdentity)
         let network: ClusterProblem? = advertised.withLock { $0.problem } ?? portProblem() ?? contactProblem()
         let name: ClusterProblem? = view.namesakes.withLock { $0.problem(now: view.now) }
         let all: [ClusterProblem] = identity.problems() + Namesakes.causes(name: name, network: network)

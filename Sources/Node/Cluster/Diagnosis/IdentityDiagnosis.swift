@@ -9,8 +9,19 @@ struct IdentityDiagnosis {
     let store: IdentityStore
     let denyFile: String
     let issuerProblem: String?
+    /// See `ClusterNode.missingIdentity`.
+    var missingIdentity: String?
 
-    func problems() -> [ClusterProblem] { [certificate(), files(), ownDenial()].compactMap { $0 } }
+    func problems() -> [ClusterProblem] {
+        guard let missingIdentity else { return [certificate(), files(), ownDenial()].compactMap { $0 } }
+        return [
+            ClusterProblem(
+                reason: "no_certificate", check: "certificate", status: .fail,
+                found: "this node has no usable certificate, so it reads from registries: \(missingIdentity)",
+                advice: "provide the files, readable by chunkd's user (chunkctl pki inspect checks them), and it joins "
+                    + "within seconds; with SPIRE, see kubectl logs POD -c spiffe-helper")
+        ]
+    }
 
     private func certificate() -> ClusterProblem? {
         let advice: String = "check that the issuer's pods are ready, and read their log"

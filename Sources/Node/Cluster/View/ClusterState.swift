@@ -18,6 +18,21 @@ struct ClusterState {
         announcements = Announcements(own: selector.own, seed: membership.own.incarnation)
     }
 
+    /// Starts over under another name. Only this node's own content is kept.
+    mutating func rename(to name: NodeName, seed: UInt64, now: Duration) {
+        let old: NodeRecord = membership.own
+        guard
+            let record = NodeRecord(
+                name: name, boot: old.boot, incarnation: old.incarnation, address: old.address, zone: old.zone,
+                version: old.version, commit: old.commit)
+        else { preconditionFailure("a valid record has become invalid") }
+        let content: [(blob: WireID, record: ContentRecord)] = index.records(of: old.name)
+        membership = Membership(configuration: membership.configuration, own: record, seed: seed, now: now)
+        (selector, index, announcements.own) = (PeerSelector(own: name), ContentIndex(), name)
+        index.setMember(name, zone: old.zone, now: now)
+        for (blob, record) in content { _ = index.apply(name, blob, version: 0, record, now: now) }
+    }
+
     /// Passes an event to the membership, and its changes to the index. Returns the directives that are left for the
     /// shell.
     mutating func take(_ event: Membership.Event, now: Duration) -> [Membership.Directive] {

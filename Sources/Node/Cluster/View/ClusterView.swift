@@ -13,7 +13,8 @@ import Telemetry
 ///
 /// The lock is never held during I/O. A component may take it while it holds its own lock, but never the reverse.
 final class ClusterView: Sendable {
-    let own: NodeName
+    var own: NodeName { name.withLock { $0 } }
+    private let name: Mutex<NodeName>
     let state: Mutex<ClusterState>
     let contacts: Mutex<ContactLog> = Mutex(ContactLog())
     let namesakes: Mutex<Namesakes> = Mutex(Namesakes())
@@ -27,7 +28,8 @@ final class ClusterView: Sendable {
     private let refused = Mutex<(counts: [String: Int], logged: Duration?)>(([:], nil))
 
     init(_ record: NodeRecord, metrics: AgentMetrics, clusterMetrics: ClusterMetrics, logger: Logger) {
-        (own, self.metrics, self.clusterMetrics, self.logger) = (record.name, metrics, clusterMetrics, logger)
+        (self.metrics, self.clusterMetrics, self.logger) = (metrics, clusterMetrics, logger)
+        name = Mutex(record.name)
         var configuration = MembershipConfiguration()
         configuration.rejoinInterval = .seconds(10)
         configuration.settlingRounds = 10
@@ -36,8 +38,16 @@ final class ClusterView: Sendable {
                 membership: Membership(
                     configuration: configuration, own: record, seed: Monotonic.now.nanoseconds ^ record.boot, now: .zero
                 ),
-                selector: PeerSelector(own: own)))
+                selector: PeerSelector(own: record.name)))
         state.withLock { _ = $0.index.setMember(own, zone: record.zone, now: .zero) }
+    }
+
+    /// Gives a node that has had no contact with others another name. Its record is unsigned afterwards.
+    func rename(to new: NodeName) {
+        state.withLock { [now] state in
+            state.rename(to: new, seed: Monotonic.now.nanoseconds, now: now)
+            name.withLock { $0 = new }
+        }
     }
 
     /// Monotonic time since this object was made. The state machines use this clock.
