@@ -331,6 +331,7 @@ package final class ClusterNode: Sendable {
     /// Applies new certificates, deny lists and addresses of members, and closes connections that are no longer
     /// allowed.
     private func checkIdentity() async {
+        view.clockSteps.withLock { $0.note(unixSeconds: WallClock.seconds, now: view.now) }
         await parts.disk.run { [store] in store.tick() }
         server.withLock { $0 }?.tick()
         // The server gets the addresses of members, so that strangers cannot keep members out.

@@ -15,7 +15,8 @@ extension ClusterNode {
             missingIdentity: missingIdentity)
         let network: ClusterProblem? = advertised.withLock { $0.problem } ?? portProblem() ?? contactProblem()
         let name: ClusterProblem? = view.namesakes.withLock { $0.problem(now: view.now) }
-        let all: [ClusterProblem] = identity.problems() + Namesakes.causes(name: name, network: network)
+        let clock: [ClusterProblem] = view.clockSteps.withLock { $0.problems(now: view.now) }
+        let all: [ClusterProblem] = identity.problems() + Namesakes.causes(name: name, network: network) + clock
         return all.filter { $0.status == .fail } + all.filter { $0.status != .fail }
     }
 
@@ -23,7 +24,7 @@ extension ClusterNode {
         PeerDiagnosis(
             members: view.members(of: state).filter { $0.record.name != own }, selector: state.selector,
             contacts: view.contacts.withLock { $0 }, denied: store.current?.denied ?? [], now: view.now,
-            unixSeconds: WallClock.seconds)
+            unixSeconds: WallClock.seconds, ownHost: advertised.withLock { $0.current.host })
     }
 
     private func portProblem() -> ClusterProblem? {
@@ -40,12 +41,17 @@ extension ClusterNode {
                 reason: "drained", check: "peers", status: .warn, found: "this node has left the cluster",
                 advice: "restart chunkd to rejoin")
         }
-        if view.isAlone { return diagnosis(view.snapshot).isolation() }
-        guard view.contacts.withLock({ $0.isOneWay }) else { return nil }
+        let contacts: ContactLog = view.contacts.withLock { $0 }
+        // A seed answers a node that no member can call back.
+        if view.isAlone, !contacts.isOneWay || !contacts.isAnswered(now: view.now) {
+            return diagnosis(view.snapshot).isolation()
+        }
+        guard contacts.isOneWay else { return nil }
         let address: String = advertised.withLock { $0.current.text }
         return ClusterProblem(
             reason: "not_reachable", check: "peer address", status: .warn, address: address,
             found: "this node reaches its peers, but none of them reaches it at \(address)",
-            advice: "allow that TCP port in this node's firewall, or set cluster.advertise to a reachable address")
+            advice: "allow that TCP port in this node's firewall, or set cluster.advertise to a reachable address; "
+                + "on Kubernetes, check network policies and the kubelet's --node-ip")
     }
 }

@@ -64,6 +64,9 @@ struct ContactLog {
     /// Whether this node reaches others, but none of them reaches it.
     var isOneWay: Bool { oneWay.map { $0.upperBound - $0.lowerBound >= Self.maxSilence } ?? false }
 
+    /// Whether such a node still gets answers.
+    func isAnswered(now: Duration) -> Bool { oneWay.map { now - $0.upperBound < Self.maxSilence } ?? false }
+
     private static func add(_ new: Streak, at key: String, to table: inout [String: Streak], limit: Int) {
         guard var streak: Streak = table[key] else {
             if table.count >= limit, let oldest = table.min(by: { $0.value.last < $1.value.last }) {

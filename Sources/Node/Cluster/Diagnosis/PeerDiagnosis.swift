@@ -14,6 +14,8 @@ struct PeerDiagnosis {
     let denied: Set<NodeName>
     let now: Duration
     let unixSeconds: Double
+    /// The address that this node advertises, without its port.
+    var ownHost: String?
 
     /// Limit of listed problems with the same reason.
     static let maxPerReason: Int = 8
@@ -66,15 +68,19 @@ struct PeerDiagnosis {
         }
         if denied.contains(record.name) { return report(.denied) }
         guard member.state != .left else { return nil }
+        let status: PeerSelector.Status? = selector.status(of: record.name, now: now)
+        if status?.dropsLargePackets == true { return report(.largePacketsDropped) }
         if let streak: ContactLog.Streak = contacts.outgoing[record.address], streak.boot == record.boot,
             streak.isConfirmed, streak.fault != .denied, member.state == .dead || streak.isRecent(now)
         {
             return report(streak.fault, streak.detail)
         }
         if member.state == .dead { return report(.unreachable, "since \(time(member.since))") }
-        guard let status: PeerSelector.Status = selector.status(of: record.name, now: now) else { return nil }
+        guard let status else { return nil }
         if let left: Duration = status.quarantine { return report(.quarantined, "until \(time(now + left))") }
-        guard let left: Duration = status.backOff else { return nil }
+        guard let left: Duration = status.backOff else {
+            return status.outrunRate.map { report(.slowLink, "\(max(1, Int(($0 * 8e-6).rounded()))) Mbit/s") }
+        }
         var problem: ClusterProblem = report(.backingOff, "until \(time(now + left))")
         if left < Self.longBackOff { problem.status = .ok }
         return problem
@@ -111,7 +117,9 @@ struct PeerDiagnosis {
             members.filter(\.isLive).map(\.record.address)
             + explained.filter { $0.reason != PeerFault.unreachable.rawValue }.compactMap(\.address)
         let hosts: Set<String> = Set(known.compactMap { PeerAddress($0)?.host })
-        return refused.filter { !hosts.contains($0.key) }.sorted { $0.key < $1.key }.map { host, streak in
+        // This node rejects its own certificate when it calls a member that advertises the same address.
+        return refused.filter { !hosts.contains($0.key) && $0.key != ownHost }.sorted { $0.key < $1.key }.map {
+            host, streak in
             streak.fault.problem("a client at \(host)", detail: streak.detail, address: host)
         }
     }

@@ -14,9 +14,12 @@ enum PeerFault: String, CaseIterable, Sendable {
     case seedUnreachable = "seed_unreachable"
     case seedUnresolved = "seed_unresolved"
     case seedsFile = "seeds_file_unreadable"
+    case wrongAddress = "wrong_address"
+    case largePacketsDropped = "large_packets_dropped"
     case unreachable
     case quarantined
     case backingOff = "backing_off"
+    case slowLink = "slow_link"
     case denied
 
     /// The fault of a rejected certificate. Nil for other refusals, which any port scanner causes.
@@ -37,6 +40,7 @@ enum PeerFault: String, CaseIterable, Sendable {
     init?(_ error: PeerError) {
         switch error.code {
         case .noIdentity, .cancelled, .overloaded: return nil
+        case .untrusted where error.refusal == .wrongName: self = .wrongAddress
         case .denied, .untrusted: self = error.refusal.flatMap { PeerFault($0) } ?? .unreachable
         case .unreachable, .timeout: self = .unreachable
         // In TLS 1.3 the client's handshake ends before the server checks the client's certificate (RFC 8446,
@@ -50,7 +54,7 @@ enum PeerFault: String, CaseIterable, Sendable {
     }
 
     /// Whether a restart or an overloaded node can cause it, so that one occurrence proves nothing.
-    var mayBeTransient: Bool { [.unreachable, .handshakeFailed, .rejectsThisNode].contains(self) }
+    var mayBeTransient: Bool { [.unreachable, .handshakeFailed, .rejectsThisNode, .wrongAddress].contains(self) }
 
     /// Completes a sentence whose subject is the node or seed.
     var predicate: String {
@@ -64,6 +68,9 @@ enum PeerFault: String, CaseIterable, Sendable {
         case .versionMismatch: "does not understand this node's protocol version"
         case .handshakeFailed: "does not complete the TLS handshake"
         case .seedUnreachable, .unreachable: "is unreachable"
+        case .wrongAddress: "advertises an address at which another node answers"
+        case .largePacketsDropped: "answers small requests, but its large packets are lost"
+        case .slowLink: "is much slower than the registry, which readers use instead"
         case .seedUnresolved: "does not resolve"
         case .seedsFile: "cannot be read"
         case .quarantined: "is quarantined for sending corrupt data"
@@ -75,7 +82,8 @@ enum PeerFault: String, CaseIterable, Sendable {
     var advice: String {
         switch self {
         case .otherCA:
-            "issue all certificates from one CA (chunkctl cluster invite), or put both CAs in every cluster.caFile"
+            "issue all certificates from one CA (chunkctl cluster invite), or put both CAs in every cluster.caFile; "
+                + "with cert-manager, put both in the ConfigMap of the chart's certificates.certManager.trustBundle"
         case .otherTrustDomain: "use the same cluster.trustDomain on all nodes, with certificates issued for it"
         case .expired: "renew that node's certificate, and check the clocks of both nodes"
         case .notYetValid: "synchronize the clocks of both nodes and the CA"
@@ -89,7 +97,14 @@ enum PeerFault: String, CaseIterable, Sendable {
         case .seedUnresolved: "correct the name in cluster.seeds or cluster.seedsFile, or check this node's DNS"
         case .seedsFile: "create the file, and let chunkd's user read it"
         case .unreachable:
-            "check that chunkd runs there and that firewalls allow the TCP port; a removed node is listed for an hour"
+            "check that chunkd runs there, that it advertises the right address (cluster.advertise), and that firewalls "
+                + "allow the TCP port; a removed node is listed for an hour"
+        case .wrongAddress:
+            "set cluster.advertise on that node to an address that its peers reach; on Kubernetes it is the pod's IP, "
+                + "so check the kubelet's --node-ip, unless the pod is gone"
+        case .largePacketsDropped:
+            "lower the MTU of both nodes, or of the pod network, to that of the path, and allow ICMP \"packet too big\""
+        case .slowLink: "check the speed and load of both nodes' links, and that node's cluster.upload limits"
         case .quarantined: "run chunkctl verify on that node, and check its disk and memory"
         case .backingOff: "it is retried automatically; if this recurs, check that node's load and network"
         case .denied: "to admit it again, remove its name from cluster.denyFile"

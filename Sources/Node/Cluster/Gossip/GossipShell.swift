@@ -91,7 +91,11 @@ final class GossipShell: GossipHandler {
                 if let asker, to.name == asker, answer == nil { answer = frame } else { send(frame, to) }
             case .sign(let record): sign(record)
             case .changed(let member): note(member)
-            case .conflict(let record): note(namesake: record, isDirect: false)
+            case .conflict(let record):
+                view.clockSteps.withLock {
+                    $0.note(earlierBoot: record.boot, unixSeconds: WallClock.seconds, now: view.now)
+                }
+                note(namesake: record, isDirect: false)
             case .namesake(let record): note(namesake: record, isDirect: true)
             case .departed: alarm.update { $0.hasDeparted = true }
             case .forgotten: break

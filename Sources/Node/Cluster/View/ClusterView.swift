@@ -18,6 +18,7 @@ final class ClusterView: Sendable {
     let state: Mutex<ClusterState>
     let contacts: Mutex<ContactLog> = Mutex(ContactLog())
     let namesakes: Mutex<Namesakes> = Mutex(Namesakes())
+    let clockSteps: Mutex<ClockSteps> = Mutex(ClockSteps())
     let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
