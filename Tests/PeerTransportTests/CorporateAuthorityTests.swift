@@ -88,12 +88,20 @@ private struct OpenSSL {
         try await check(openssl, try openssl.files(["a"], bundle: ["root"]))
 
         try await openssl.make("b", key: key, issuer: "root", role: "indexer")
-        let certificate = try #require(LayerVoucher.certificate(inPEM: TestAuthority.read(openssl.path("b.crt"))))
-        let voucher = try #require(
-            LayerVoucher(archive: SHA256.hash([1]), headers: SHA256.hash([2]), index: nil)
-                .signed(by: certificate, key: TestAuthority.read(openssl.path("b.key"))))
-        let authorities = VoucherAuthorities(pem: TestAuthority.read(openssl.path("root.crt")))
-        #expect(authorities.signer(of: voucher) == "spiffe://test/chunkd/indexer/b")
+        #expect(try signer(openssl, ["b"], root: "root") == "spiffe://test/chunkd/indexer/b")
+    }
+
+    /// The indexer that chunkgate and `chunkctl` find in an attestation which was signed with this chain.
+    private func signer(_ openssl: OpenSSL, _ chain: [String], root: String) throws -> String? {
+        let files = try openssl.files(chain, bundle: [root])
+        guard let certificate = LayerVoucher.certificate(inPEM: TestAuthority.read(files.certificate)) else {
+            return nil
+        }
+        let signed = LayerVoucher(archive: SHA256.hash([1]), headers: SHA256.hash([2]), index: nil)
+            .signed(by: certificate, key: TestAuthority.read(files.key))
+        let voucher = try #require(LayerVoucher(decoding: signed?.encoded() ?? []))
+        #expect(voucher.claimedSigner != nil && voucher.keyID != nil)
+        return VoucherAuthorities(pem: TestAuthority.read(files.bundle)).signer(of: voucher)
     }
 
     @Test(arguments: [
@@ -118,6 +126,10 @@ private struct OpenSSL {
         }
         try await openssl.make("a", issuer: "ca\(intermediates)", role: "node")
         let files = try openssl.files(["a"] + (1...intermediates).reversed().map { "ca\($0)" }, bundle: ["ca0"])
+        try await openssl.make("b", issuer: "ca\(intermediates)", role: "indexer")
+        let chain = ["b"] + (0...intermediates).reversed().map { "ca\($0)" }
+        #expect((try signer(openssl, chain, root: "ca0") != nil) == works)
+        #expect(try signer(openssl, ["b"], root: "ca0") == nil)
         if works { return try await check(openssl, files) }
         let (problems, store) = try openssl.load(files)
         #expect(store.failure?.reason == .chainTooLong && problems.count == 1)

@@ -33,20 +33,29 @@ static inline size_t chunkd_sign(
     return written;
 }
 
-// Writes the first certificate of a PEM text as DER. Returns its length, or 0.
-static inline size_t chunkd_certificate(const void *pem, size_t length, unsigned char *der, size_t room) {
+// Writes the first certificate of a PEM text as DER, followed by the others that are not self-signed. Returns their
+// length, or 0.
+static inline size_t chunkd_chain(const void *pem, size_t length, unsigned char *der, size_t room) {
     BIO *text = BIO_new_mem_buf(pem, (int)length);
-    X509 *certificate = text ? PEM_read_bio_X509(text, NULL, NULL, (void *)"") : NULL;
-    int size = certificate ? i2d_X509(certificate, NULL) : 0;
-    if (size > 0 && (size_t)size <= room) i2d_X509(certificate, &der); else size = 0;
-    X509_free(certificate);
+    X509 *certificate;
+    size_t written = 0;
+    int fits = 1;
+    while (fits && text && (certificate = PEM_read_bio_X509(text, NULL, NULL, (void *)"")) != NULL) {
+        if (written == 0 || !(X509_get_extension_flags(certificate) & EXFLAG_SS)) {
+            int size = i2d_X509(certificate, NULL);
+            fits = size > 0 && (size_t)size <= room - written;
+            if (fits) written += (size_t)i2d_X509(certificate, &der);
+        }
+        X509_free(certificate);
+    }
     BIO_free(text);
     ERR_clear_error();
-    return (size_t)size;
+    return fits ? written : 0;
 }
 
-// Checks a signature, and that one of the PEM authorities has issued the signer's certificate (DER). Times are not
-// checked: a statement stays true after its signer's certificate has expired. On success copies the certificate's only
+// Checks a signature, and that one of the PEM authorities has issued the signer's certificate. Up to four
+// intermediates may follow it (DER). Times are not checked:
+// a statement stays true after its signer's certificate has expired. On success copies the certificate's only
 // URI name, with a terminating zero, and returns 1.
 static inline int chunkd_check_signature(
     const void *authorities, size_t authorities_length, const unsigned char *der, size_t der_length,
@@ -55,6 +64,14 @@ static inline int chunkd_check_signature(
     int good = 0;
     const unsigned char *position = der;
     X509 *signer = d2i_X509(NULL, &position, (long)der_length);
+    STACK_OF(X509) *intermediates = sk_X509_new_null();
+    while (signer && intermediates && position < der + der_length && sk_X509_num(intermediates) < 4) {
+        X509 *next = d2i_X509(NULL, &position, der + der_length - position);
+        if (next && sk_X509_push(intermediates, next) > 0) continue;
+        X509_free(next);
+        position = der;
+        break;
+    }
     X509_STORE *store = X509_STORE_new();
     X509_STORE_CTX *chain = X509_STORE_CTX_new();
     EVP_MD_CTX *context = EVP_MD_CTX_new();
@@ -65,7 +82,7 @@ static inline int chunkd_check_signature(
         X509_free(authority);
     }
     if (signer && position == der + der_length && store && chain && context
-        && X509_STORE_CTX_init(chain, store, signer, NULL) == 1) {
+        && X509_STORE_CTX_init(chain, store, signer, intermediates) == 1) {
         // An authority may itself be issued by another one that is not in the file.
         X509_STORE_CTX_set_flags(chain, X509_V_FLAG_NO_CHECK_TIME | X509_V_FLAG_PARTIAL_CHAIN);
         good = X509_verify_cert(chain) == 1 && X509_check_ca(signer) == 0
@@ -91,6 +108,7 @@ static inline int chunkd_check_signature(
     EVP_MD_CTX_free(context);
     X509_STORE_CTX_free(chain);
     X509_STORE_free(store);
+    sk_X509_pop_free(intermediates, X509_free);
     X509_free(signer);
     ERR_clear_error();
     return good;

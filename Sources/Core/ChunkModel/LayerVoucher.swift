@@ -12,7 +12,7 @@ package struct LayerVoucher: Equatable, Sendable {
     package let headers: Digest
     /// SHA-256 of the chunk index of the file data; nil for a layer without data.
     package let index: Digest?
-    /// The signer's certificate in DER.
+    /// The signer's certificate in DER, followed by those of intermediate CAs.
     package let certificate: [UInt8]
     package let signature: [UInt8]
 

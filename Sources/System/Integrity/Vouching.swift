@@ -34,10 +34,10 @@ package struct VoucherAuthorities: Sendable {
 extension LayerVoucher {
     private static let maxCertificate = 8 << 10
 
-    /// The first certificate of a PEM text, in DER; nil when there is none.
+    /// The first certificate of a PEM text and its intermediates, in DER; nil when there is none, or they are too long.
     package static func certificate(inPEM pem: [UInt8]) -> [UInt8]? {
         var der = [UInt8](repeating: 0, count: maxCertificate)
-        let count = chunkd_certificate(pem, pem.count, &der, der.count)
+        let count = chunkd_chain(pem, pem.count, &der, der.count)
         return count > 0 ? Array(der[..<count]) : nil
     }
 
