@@ -63,6 +63,9 @@ package struct PeerSearch: Sendable {
     /// For so long, a search for a piece asks a holder again that was busy or has failed, before it gives up.
     private static let holderPatience: Duration = .seconds(3)
     private static let pause: Duration = .milliseconds(200)
+    /// Holders of a document do not count toward `maxPeers`, up to this number. After many nodes have removed an image,
+    /// their records remain for a few seconds, and hide the few that still have its layers.
+    private static let maxClaimants: Int = 64
     package static let forever: Duration = .seconds(1 << 30)
 
     private let kind: Kind
@@ -73,6 +76,8 @@ package struct PeerSearch: Sendable {
     /// The peers that were asked, and the time from which each may be asked again.
     private var resting: [NodeName: Duration] = [:]
     private var childrenLeft: Int
+    /// The peers that were asked for a document because their records list it.
+    private var claimants: Int = 0
     private var began: Duration = .zero
 
     /// Searches for object `number` of the `count` that the content index tracks as the chunks of `id`.
@@ -103,7 +108,7 @@ package struct PeerSearch: Sendable {
     package mutating func next(
         _ selector: PeerSelector, _ index: ContentIndex, now: Duration, avoiding avoided: Set<NodeName> = []
     ) -> Step? {
-        guard timeLeft > .zero, resting.count < maxPeers,
+        guard timeLeft > .zero, resting.count - min(claimants, Self.maxClaimants) < maxPeers,
             let (peer, role) = kind == .part
                 ? chooseForPart(selector, index, now) : choose(selector, index, now, avoided)
         else { return nil }
@@ -112,6 +117,11 @@ package struct PeerSearch: Sendable {
             return .pause(Self.pause)
         }
         began = now
+        if kind == .document, let record: ContentRecord = index.record(of: peer, about: item.blob),
+            record.probability(ofChunk: item.chunk, of: item.chunkCount) >= selector.limits.certain
+        {
+            claimants += 1
+        }
         // A silent holder of a document leaves time for the next one.
         let limit: Duration = kind == .piece ? Self.pieceTime : kind == .document && role == .holder ? wait : timeLeft
         return .ask(
