@@ -51,6 +51,9 @@ struct LayerPlacesTests {
             notes.pass(archive: 3 * stored, stored: stored)
         }
         #expect(notes.points.reduce(0) { $0 + $1.window.count } <= 25 << 20 && notes.marks.count <= 1 << 18)
+        var wide = LayerPlaces.Notes(size: size, isWide: true)
+        for point in notes.points { wide.add(point) }
+        #expect(wide.points.reduce(0) { $0 + $1.window.count } <= 9 << 20)
         let file = try #require(LayerPlaces.file(notes, chunks: chunks, files: [], size: size))
         let places = try #require(LayerPlaces(decoding: try table(file))).places
         #expect(places.allSatisfy { $0.end - $0.stored <= size / 1024 } && places.last?.end == size)

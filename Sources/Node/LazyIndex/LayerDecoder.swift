@@ -39,8 +39,8 @@ package final class LayerDecoder: @unchecked Sendable {
 
     /// The places that are noted.
     package enum Noting {
-        /// One for so many bytes of the archive.
-        case every(UInt64)
+        /// One for so many bytes of the archive, and fewer if the compressed layer's `size` is large.
+        case every(UInt64, size: UInt64? = nil)
         /// Those that `notePlace` asks for, as far as the index of a compressed layer of this size has room.
         case onDemand(size: UInt64)
     }
@@ -51,7 +51,8 @@ package final class LayerDecoder: @unchecked Sendable {
         try begin(compression)
         guard let noting else { return }
         switch noting {
-        case .every(let spacing): (self.spacing, notes) = (spacing, LayerPlaces.Notes())
+        case .every(let spacing, let size):
+            (self.spacing, notes) = (spacing, LayerPlaces.Notes(size: size, isWide: true))
         case .onDemand(let size): notes = LayerPlaces.Notes(size: size)
         }
         gzip?.notePoints(every: spacing ?? Self.pointSpacing)

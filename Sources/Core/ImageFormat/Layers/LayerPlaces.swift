@@ -14,6 +14,7 @@ package struct LayerPlaces: Equatable, Sendable {
     /// Limits of bytes of windows and of marks for a layer of known size, so that its size does not decide the memory
     /// that it takes. Above 2 GiB they lie further apart instead.
     private static let (maxSizedWindows, maxSizedMarks): (UInt64, UInt64) = (24 << 20, 1 << 18)
+    private static let maxWideWindows: UInt64 = 8 << 20
     /// Limit of bytes of the file: a place has up to 33 KiB.
     package static let maxBytes = 1 << 30
     /// Limit of offsets in an archive and in a layer.
@@ -167,12 +168,14 @@ package struct LayerPlaces: Equatable, Sendable {
         private static let (maxPoints, maxWindowBytes) = (1 << 20, 256 << 20)
         private var windowBytes = 0
 
-        /// - Parameter size: bytes of the compressed layer, if each point is for a chunk. Points for which the file has
-        ///   no room are then dropped at once.
-        package init(size: UInt64? = nil) {
+        /// - Parameters:
+        ///   - size: bytes of the compressed layer, if each point is for a chunk. Points for which the file has no room
+        ///     are then dropped at once.
+        ///   - isWide: whether the points are `wideSpacing` apart, and rarely used.
+        package init(size: UInt64? = nil, isWide: Bool = false) {
             guard let size else { return }
             step = max(step, size / maxSizedMarks)
-            bytesPerWindowByte = max(LayerPlaces.bytesPerWindowByte, size / maxSizedWindows)
+            bytesPerWindowByte = max(LayerPlaces.bytesPerWindowByte, size / (isWide ? maxWideWindows : maxSizedWindows))
         }
 
         package mutating func add(_ point: Point) {
@@ -204,7 +207,6 @@ package struct LayerPlaces: Equatable, Sendable {
     ) -> [UInt8]? {
         let chosen = chosen(notes.points, chunks)
         var table = ByteWriter(capacity: headSize + chosen.count * placeSize)
-        var windows: [UInt8] = []
         var mark = 0
         for (number, (point, first)) in chosen.enumerated() {
             let last = (number + 1 < chosen.count ? chosen[number + 1].chunk : chunks.count) - 1
@@ -217,7 +219,6 @@ package struct LayerPlaces: Equatable, Sendable {
             table.integer(UInt8(0))
             table.integer(UInt16(point.headerBits))
             table.integer(UInt64(point.window.count))
-            windows += point.window
         }
         guard !chosen.isEmpty else { return nil }
         let stops = stops(notes, chunks, files)
@@ -225,12 +226,12 @@ package struct LayerPlaces: Equatable, Sendable {
             table.integer(UInt32(stop.chunk))
             table.integer(stop.stored)
         }
-        var out = ByteWriter(capacity: headSize + table.bytes.count + windows.count)
+        var out = ByteWriter(capacity: chosen.reduce(headSize + table.bytes.count) { $0 + $1.point.window.count })
         out.raw(magic)
         out.integer(UInt32(chosen.count))
         out.integer(UInt32(stops.count))
         out.raw(table.bytes)
-        out.raw(windows)
+        for (point, _) in chosen { out.raw(point.window) }
         return out.bytes
     }
 

@@ -203,8 +203,8 @@ package struct LayerPuller: Sendable {
         _ layer: OrdinaryImage.Layer, _ download: PieceDownload, to feed: inout LayerFeed,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> LayerPlaces.Notes? {
-        let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing))
         let size = layer.descriptor.size
+        let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing, size: size))
         let table: PieceTable = download.table
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
             of: layer.archive, guaranteed: PieceWindow.bounds.lowerBound, extra: extraRanges, download.bytes)
