@@ -89,6 +89,35 @@ import Testing
         #expect(found[0].found.hasSuffix("T00:00:10Z)") && found[1].found.hasSuffix("T00:10:00Z)"))
     }
 
+    @Test mutating func faultsOfThePathAreNamed() throws {
+        let members = try (1...3).map { try member($0, .alive) }
+        let wrongName = try #require(PeerFault(PeerError(.untrusted, "", refusal: .wrongName)))
+        selector.noteTimeout(of: members[1].record.name, now: .zero)
+        selector.noteOutrun(members[2].record.name, rate: 1e6, now: .zero)
+        for second in 0...2 {
+            contacts.noteFailure(wrongName, "", at: "10.0.0.1:4710", boot: 1, now: .seconds(second))
+            contacts.noteAnswer(at: "10.0.0.1:4710", now: .seconds(second))
+            selector.noteProbe(of: members[1].record.name, .onlySmall, now: .seconds(second))
+        }
+        let found = diagnosis(members).all()
+        try #require(found.map(\.reason) == ["wrong_address", "large_packets_dropped", "slow_link"])
+        #expect(found[0].advice.contains("cluster.advertise") && found[1].advice.contains("MTU"))
+        #expect(found[2].found.hasSuffix("(8 Mbit/s)"))
+    }
+
+    @Test func aClockStepIsNamedForTenMinutes() {
+        var steps = ClockSteps()
+        steps.note(unixSeconds: 1000, now: .zero)
+        steps.note(unixSeconds: 1010, now: .seconds(5))
+        steps.note(earlierBoot: 1_020_000, unixSeconds: 1010, now: .seconds(5))
+        #expect(steps.problems(now: .seconds(5)).isEmpty)
+        steps.note(unixSeconds: 415, now: .seconds(10))
+        #expect(steps.problems(now: .seconds(10)).map(\.found) == ["this node's clock was set back by 600 s"])
+        #expect(steps.problems(now: .seconds(610)).isEmpty)
+        steps.note(earlierBoot: 2_000_000, unixSeconds: 1100, now: .seconds(700))
+        #expect(steps.problems(now: .seconds(700)).map(\.reason) == ["clock_stepped"])
+    }
+
     @Test mutating func aNodeThatNobodyCallsIsNotReachable() {
         for second in [0, 100] { contacts.noteAnswer(at: "a", now: .seconds(second)) }
         #expect(!contacts.isOneWay, "a partition has just healed")

@@ -5,7 +5,7 @@ import ChunkModel
 extension PeerSelector {
     package enum ProbeResult: Sendable {
         case answered
-        /// Only a response that fits one small packet came.
+        /// The response came only on a connection with small packets.
         case onlySmall
         case silent
     }

@@ -1,4 +1,5 @@
 import CCurl
+import Glibc
 
 // libcurl calls these on the transfer thread. They are top-level functions on purpose: a closure written in an isolated
 // scope would carry an executor check and crash there. `user` is an `Exchange` that the loop keeps alive while its easy
@@ -46,6 +47,13 @@ func curlConnected(
 ) -> Int32 {
     let address = remote.map { String(cString: $0) } ?? ""
     return exchange(user)?.connected(to: address) == true ? CURL_PREREQFUNC_OK : CURL_PREREQFUNC_ABORT
+}
+
+/// CURLOPT_SOCKOPTFUNCTION. Every IP path carries segments of 536 bytes (RFC 9293, section 3.7.1).
+func curlSmallPackets(_ user: UnsafeMutableRawPointer?, _ socket: Int32, _ purpose: curlsocktype) -> Int32 {
+    var size: Int32 = 536
+    let status: Int32 = setsockopt(socket, Int32(IPPROTO_TCP), TCP_MAXSEG, &size, socklen_t(MemoryLayout<Int32>.size))
+    return status == 0 ? CURL_SOCKOPT_OK : CURL_SOCKOPT_ERROR
 }
 
 /// CURLOPT_SSL_CTX_FUNCTION

@@ -65,6 +65,10 @@ struct CurlSetup {
         pointer(CURLOPT_SEEKDATA, user)
         keep(ccurl_set_prereq_callback(easy, curlConnected))
         pointer(CURLOPT_PREREQDATA, user)
+        if exchange.request.usesSmallPackets {
+            keep(ccurl_set_sockopt_callback(easy, curlSmallPackets))
+            long(CURLOPT_FORBID_REUSE, 1)
+        }
         long(CURLOPT_NOSIGNAL, 1)
         long(CURLOPT_FOLLOWLOCATION, 0)
         long(CURLOPT_HTTP_VERSION, Int(CURL_HTTP_VERSION_1_1))
@@ -80,7 +84,9 @@ struct CurlSetup {
     private mutating func destination(_ exchange: Exchange) throws(TransferError) {
         let request = exchange.request
         string(CURLOPT_URL, request.url)
-        if request.usesNewConnection || exchange.hasReplacedConnection { long(CURLOPT_FRESH_CONNECT, 1) }
+        if request.usesNewConnection || request.usesSmallPackets || exchange.hasReplacedConnection {
+            long(CURLOPT_FRESH_CONNECT, 1)
+        }
         // An empty string also switches off proxies from the environment, such as http_proxy.
         string(CURLOPT_PROXY, request.proxy ?? "")
         string(CURLOPT_NOPROXY, "")

@@ -49,6 +49,8 @@ package struct TransferRequest: Sendable {
     /// Whether the request is sent once more, on a new connection, if its connection was idle and does not acknowledge
     /// it. That is how a connection behaves that a firewall has forgotten. The server may get the request twice.
     package var replacesDeadConnection: Bool = false
+    /// Whether to make a connection for this request alone, on which both sides send only small packets.
+    package var usesSmallPackets: Bool = false
     /// Receive buffer: small for documents, large for blobs.
     package var bufferSize: BufferSize
 

@@ -16,6 +16,7 @@ typedef size_t (*ccurl_data_callback)(char *data, size_t size, size_t count, voi
 typedef int (*ccurl_seek_callback)(void *user, curl_off_t offset, int origin);
 typedef CURLcode (*ccurl_tls_callback)(CURL *easy, void *context, void *user);
 typedef int (*ccurl_socket_callback)(CURL *easy, curl_socket_t socket, int what, void *user, void *socket_user);
+typedef int (*ccurl_sockopt_callback)(void *user, curl_socket_t socket, curlsocktype purpose);
 typedef int (*ccurl_prereq_callback)(void *user, char *remote_ip, char *local_ip, int remote_port, int local_port);
 
 static inline CURLcode ccurl_set_long(CURL *easy, CURLoption option, long value) {
@@ -41,6 +42,9 @@ static inline CURLcode ccurl_set_seek_callback(CURL *easy, ccurl_seek_callback v
 }
 static inline CURLcode ccurl_set_prereq_callback(CURL *easy, ccurl_prereq_callback value) {
     return curl_easy_setopt(easy, CURLOPT_PREREQFUNCTION, value);
+}
+static inline CURLcode ccurl_set_sockopt_callback(CURL *easy, ccurl_sockopt_callback value) {
+    return curl_easy_setopt(easy, CURLOPT_SOCKOPTFUNCTION, value);
 }
 static inline CURLcode ccurl_set_tls_callback(CURL *easy, ccurl_tls_callback value) {
     return curl_easy_setopt(easy, CURLOPT_SSL_CTX_FUNCTION, value);

@@ -53,7 +53,8 @@ struct ContactLog {
     }
 
     mutating func noteAnswer(at address: String, now: Duration) {
-        outgoing[address] = nil
+        // The node that really has the address keeps answering there.
+        if outgoing[address]?.fault != .wrongAddress { outgoing[address] = nil }
         // Time in which nothing worked in either direction does not count.
         let start: Duration? = oneWay.flatMap { now - $0.upperBound < Self.maxSilence / 2 ? $0.lowerBound : nil }
         oneWay = min(start ?? now, now)...now

@@ -69,7 +69,7 @@ enum PeerFault: String, CaseIterable, Sendable {
         case .handshakeFailed: "does not complete the TLS handshake"
         case .seedUnreachable, .unreachable: "is unreachable"
         case .wrongAddress: "advertises an address at which another node answers"
-        case .largePacketsDropped: "answers small requests, but its large packets are lost"
+        case .largePacketsDropped: "is reachable only with small packets"
         case .slowLink: "is much slower than the registry, which readers use instead"
         case .seedUnresolved: "does not resolve"
         case .seedsFile: "cannot be read"
@@ -104,7 +104,7 @@ enum PeerFault: String, CaseIterable, Sendable {
                 + "so check the kubelet's --node-ip, unless the pod is gone"
         case .largePacketsDropped:
             "lower the MTU of both nodes, or of the pod network, to that of the path, and allow ICMP \"packet too big\""
-        case .slowLink: "check the speed and load of both nodes' links, and that node's cluster.upload limits"
+        case .slowLink: "check the speed and load of both nodes' links, and that node's cluster.uploadRate"
         case .quarantined: "run chunkctl verify on that node, and check its disk and memory"
         case .backingOff: "it is retried automatically; if this recurs, check that node's load and network"
         case .denied: "to admit it again, remove its name from cluster.denyFile"

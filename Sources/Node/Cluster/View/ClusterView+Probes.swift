@@ -1,5 +1,6 @@
 import ChunkModel
 import ChunkResolution
+import Gossip
 import PeerNetwork
 import Synchronization
 
@@ -15,8 +16,9 @@ extension ClusterView {
             }
             Task {
                 var result: PeerSelector.ProbeResult = .answered
-                if await client.ignoresProbe(endpoint, isLarge: true, within: PeerSelector.probeTime) {
-                    let isSilent = await client.ignoresProbe(endpoint, isLarge: false, within: PeerSelector.probeTime)
+                if await client.ignoresProbe(endpoint, inSmallPackets: false, within: PeerSelector.probeTime) {
+                    let isSilent = await client.ignoresProbe(
+                        endpoint, inSmallPackets: true, within: PeerSelector.probeTime)
                     result = isSilent ? .silent : .onlySmall
                 }
                 state.withLock { [now, result] in $0.selector.noteProbe(of: peer, result, now: now) }

@@ -261,17 +261,15 @@ package final class PeerClient: Sendable {
         }
     }
 
-    /// Whether a peer lets a probe time out. A large one takes a new connection for chunks, and a small one goes the
-    /// way of gossip. An older release answers both with a short 404.
-    package func ignoresProbe(_ peer: PeerEndpoint, isLarge: Bool, within time: Duration) async -> Bool {
-        let bytes: Int = isLarge ? PeerProtocol.maxProbeBytes : 0
-        let client: PeerHTTP = isLarge ? bulk : messages
-        var http: PeerHTTP.Call = PeerHTTP.Call(.get, PeerCall.probe(bytes: bytes).target)
+    /// Whether a peer lets a probe on a new connection time out. An older release answers with a short 404.
+    package func ignoresProbe(_ peer: PeerEndpoint, inSmallPackets: Bool, within time: Duration) async -> Bool {
+        var http: PeerHTTP.Call = PeerHTTP.Call(.get, PeerCall.probe.target)
         // This priority has connections of its own, so the probe waits for no other request.
-        (http.priority, http.usesNewConnection) = (.bulk, isLarge)
+        (http.priority, http.usesNewConnection, http.usesSmallPackets) = (.bulk, true, inSmallPackets)
         http.timeouts = PeerHTTP.timeouts(connect: time * 2, firstByte: time * 2, total: time)
         do throws(PeerError) {
-            _ = try await client.perform(http, to: peer, try client.begin(), sink: .collecting(limit: bytes))
+            _ = try await bulk.perform(
+                http, to: peer, try bulk.begin(), sink: .collecting(limit: PeerProtocol.probeBytes))
             return false
         } catch { return error.code == .timeout }
     }

@@ -59,7 +59,7 @@ extension PeerCall {
             self = .report
         case ("probe", 3):
             try Self.require(method, "GET")
-            self = .probe(bytes: try query.number("bytes", in: 0...PeerProtocol.maxProbeBytes))
+            self = .probe
         case ("complaint", 3):
             try Self.require(method, "POST")
             self = .complaint(
@@ -122,7 +122,7 @@ extension PeerCall {
         case .gossip: "/v1/gossip"
         case .mount: "/v1/mount"
         case .report: "/v1/report"
-        case .probe(let bytes): "/v1/probe?bytes=\(bytes)"
+        case .probe: "/v1/probe"
         case .complaint(let complaint):
             "/v1/complaint?chunk=\(complaint.chunk.hex)&blob=\(complaint.blob.hex)&at=\(complaint.at)"
         }

@@ -105,8 +105,8 @@ package enum PeerCall: Sendable, Equatable {
     case mount
     case complaint(PeerComplaint)
     case report
-    /// Asks for so many bytes without meaning, to test the path.
-    case probe(bytes: Int)
+    /// Asks for bytes without meaning, to test the path.
+    case probe
 
     /// A label for metrics.
     package enum Kind: String, Sendable, CaseIterable {
@@ -147,8 +147,8 @@ package enum PeerProtocol {
     package static let maxHeaderBits = 256
     /// Limit of residency bits in a body, in bytes: 8 Mi chunks, 4 TiB of 512 KiB chunks.
     package static let maxResidencyBytes = 1 << 20
-    /// Limit of the answer to a probe. It is more than a jumbo frame.
-    package static let maxProbeBytes: Int = 12 << 10
+    /// Size of the answer to a probe. It is more than a jumbo frame.
+    package static let probeBytes: Int = 12 << 10
     /// Limit of names in `Chunkd-Holders`.
     package static let maxHolders = 8
 

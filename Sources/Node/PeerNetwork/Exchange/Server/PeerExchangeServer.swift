@@ -136,10 +136,10 @@ package final class PeerExchangeServer: PeerRequestHandler {
             tell(asked, .sent)
             return PeerResponse(204)
         case .report: return await report(asked)
-        case .probe(let bytes):
-            charge(request.peer, bytes: bytes)
+        case .probe:
+            charge(request.peer, bytes: PeerProtocol.probeBytes)
             tell(asked, .sent)
-            return PeerResponse(200, body: .bytes([UInt8](repeating: 0, count: bytes)))
+            return PeerResponse(200, body: .bytes([UInt8](repeating: 0, count: PeerProtocol.probeBytes)))
         }
     }
 

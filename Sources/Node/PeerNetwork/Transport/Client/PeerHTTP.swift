@@ -18,6 +18,7 @@ package final class PeerHTTP: Sendable {
         package var timeouts = PeerHTTP.timeouts()
         package var bufferSize = TransferRequest.BufferSize.document
         package var usesNewConnection: Bool = false
+        package var usesSmallPackets: Bool = false
 
         package init(_ method: TransferRequest.Method, _ target: String) {
             self.method = method
@@ -104,7 +105,7 @@ package final class PeerHTTP: Sendable {
             call.method, url: "https://\(Self.host(of: peer.name, pool: pool))\(call.target)", headers: call.headers,
             body: call.body.map { .bytes($0) } ?? .none, priority: call.priority,
             connectTo: peer.address.text, tls: tls, timeouts: call.timeouts)
-        request.bufferSize = call.bufferSize
+        (request.bufferSize, request.usesSmallPackets) = (call.bufferSize, call.usesSmallPackets)
         (request.usesNewConnection, request.replacesDeadConnection) = (call.usesNewConnection, true)
         let id = state.withLock { state in
             state.nextID += 1
