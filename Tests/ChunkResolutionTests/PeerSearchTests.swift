@@ -27,12 +27,14 @@ import Testing
     }
 
     /// The requests of a search in which no peer has the object.
-    private func requests(_ kind: PeerSearch.Kind, _ round: PeerSearch.Round, rank: Int) -> [PeerSearch.Request] {
+    private func requests(
+        _ kind: PeerSearch.Kind, _ round: PeerSearch.Round, rank: Int, _ outcome: PeerSearch.Outcome = .answered
+    ) -> [PeerSearch.Request] {
         var search = PeerSearch(kind, round, in: id)
         var requests: [PeerSearch.Request] = []
         while requests.count < 20, let request = next(&search, rank: rank) {
             requests.append(request)
-            search.note(.answered, of: request, now: .zero)
+            search.note(outcome, of: request, now: .zero)
         }
         return requests
     }
@@ -57,6 +59,12 @@ import Testing
         #expect(requests(.document, .first, rank: 0).map(\.wait) == [.zero, .zero, .zero, .zero])
         let piece = requests(.piece, .first, rank: 0)
         #expect(piece.map(\.peer) == Array(order[1...8]) && piece.allSatisfy { $0.wait > .zero && !$0.fetch })
+    }
+
+    @Test mutating func staleHoldersOfADocumentDoNotHideTheLastOne() {
+        for name in order.dropFirst() { _ = index.apply(name, id, version: 2, ContentRecord(.complete), now: .zero) }
+        #expect(requests(.document, .last, rank: 0, .lacking).map(\.peer).sorted() == order.dropFirst().sorted())
+        #expect(requests(.document, .last, rank: 0).count == 4, "no more than four documents are tried")
     }
 
     @Test func aPartIsRequestedFromParentAndGrandparent() {

@@ -48,6 +48,8 @@ package struct PeerSearch: Sendable {
     package enum Outcome: Equatable, Sendable {
         /// The peer sent the object, lacks it or refused. It is not asked again.
         case answered
+        /// Like `answered`, if nothing came.
+        case lacking
         case busy(retryAfter: Duration)
         /// The request failed or timed out.
         case failed
@@ -63,9 +65,9 @@ package struct PeerSearch: Sendable {
     /// For so long, a search for a piece asks a holder again that was busy or has failed, before it gives up.
     private static let holderPatience: Duration = .seconds(3)
     private static let pause: Duration = .milliseconds(200)
-    /// Holders of a document do not count toward `maxPeers`, up to this number. After many nodes have removed an image,
+    /// Stale holders of a document do not count toward `maxPeers`, up to this number. After many nodes have removed an image,
     /// their records remain for a few seconds, and hide the few that still have its layers.
-    private static let maxClaimants: Int = 64
+    private static let maxStaleHolders: Int = 64
     package static let forever: Duration = .seconds(1 << 30)
 
     private let kind: Kind
@@ -76,8 +78,9 @@ package struct PeerSearch: Sendable {
     /// The peers that were asked, and the time from which each may be asked again.
     private var resting: [NodeName: Duration] = [:]
     private var childrenLeft: Int
-    /// The peers that were asked for a document because their records list it.
-    private var claimants: Int = 0
+    /// The peers that lacked a document although their records list it, and whether that of the last peer does.
+    private var staleHolders: Int = 0
+    private var isHolder: Bool = false
     private var began: Duration = .zero
 
     /// Searches for object `number` of the `count` that the content index tracks as the chunks of `id`.
@@ -108,7 +111,7 @@ package struct PeerSearch: Sendable {
     package mutating func next(
         _ selector: PeerSelector, _ index: ContentIndex, now: Duration, avoiding avoided: Set<NodeName> = []
     ) -> Step? {
-        guard timeLeft > .zero, resting.count - min(claimants, Self.maxClaimants) < maxPeers,
+        guard timeLeft > .zero, resting.count - min(staleHolders, Self.maxStaleHolders) < maxPeers,
             let (peer, role) = kind == .part
                 ? chooseForPart(selector, index, now) : choose(selector, index, now, avoided)
         else { return nil }
@@ -117,11 +120,8 @@ package struct PeerSearch: Sendable {
             return .pause(Self.pause)
         }
         began = now
-        if kind == .document, let record: ContentRecord = index.record(of: peer, about: item.blob),
-            record.probability(ofChunk: item.chunk, of: item.chunkCount) >= selector.limits.certain
-        {
-            claimants += 1
-        }
+        let record: ContentRecord? = index.record(of: peer, about: item.blob)
+        isHolder = record?.probability(ofChunk: item.chunk, of: item.chunkCount) ?? 0 >= selector.limits.certain
         // A silent holder of a document leaves time for the next one.
         let limit: Duration = kind == .piece ? Self.pieceTime : kind == .document && role == .holder ? wait : timeLeft
         return .ask(
@@ -136,6 +136,7 @@ package struct PeerSearch: Sendable {
         let isChild: Bool = request.wait > .zero && !request.fetch
         if isChild { childrenLeft -= 1 }
         switch outcome {
+        case .lacking where kind == .document && isHolder: staleHolders += 1
         case .failed where kind == .piece: resting[request.peer] = now + Self.pieceRest
         case .busy(let retryAfter) where kind.isRelayed:
             // A peer that waited before it responded is fetching the object. Any other has too many requests.
@@ -182,8 +183,12 @@ package struct PeerSearch: Sendable {
 
     /// Records do not list parts. Ancestors are waited for only if no node is known to have mounted the image.
     private func chooseForPart(_ selector: PeerSelector, _ index: ContentIndex, _ now: Duration) -> (NodeName, Role)? {
-        let mounted: [NodeName] = index.mounted(item.blob, for: selector.own, limit: maxPeers)
-            .filter { selector.isUsable($0, now: now) }
+        let holders: [NodeName] = index.mounted(item.blob, for: selector.own, limit: maxPeers)
+        var mounted: [NodeName] = holders.filter { selector.isUsable($0, now: now) }
+        // A peer in backoff is better than a failed mount.
+        if round == .last {
+            mounted += holders.filter { !mounted.contains($0) && !selector.isQuarantined($0, now: now) }
+        }
         let climbs: Bool = mounted.isEmpty && round == .first
         let peers: [NodeName] = climbs ? selector.ancestors(of: item, index, now) : mounted
         return peers.first { resting[$0] == nil }.map { ($0, climbs ? .parent : .holder) }

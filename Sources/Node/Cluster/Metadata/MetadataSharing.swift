@@ -289,7 +289,7 @@ package struct MetadataSearch: Sendable {
             let bytes: [UInt8]? = await sharing.metadata(
                 document.rawValue, of: manifest, from: asked.peer, limit: limit,
                 wait: document == .layerKeys ? Self.keysWait : asked.wait, within: asked.timeout)
-            search.note(.answered, of: asked, now: sharing.view.now)
+            search.note(bytes == nil ? .lacking : .answered, of: asked, now: sharing.view.now)
             if let bytes { return (asked.peer, bytes) }
         }
         return nil

@@ -159,7 +159,7 @@ package struct FleetSimulation {
         var search = PeerSearch(.document, .last, in: layer.id)
         while case .ask(let request)? = search.next(PeerSelector(own: node.name), node.index, now: now) {
             if nodes[request.peer]?.layers.contains(layer) == true { return true }
-            search.note(.answered, of: request, now: now)
+            search.note(.lacking, of: request, now: now)
         }
         return false
     }
