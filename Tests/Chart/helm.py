@@ -26,10 +26,11 @@ KINDS = {
     "node.k8s.io/v1": ["RuntimeClass"],
     "policy/v1": ["PodDisruptionBudget"],
     "scheduling.k8s.io/v1": ["PriorityClass"],
+    "spire.spiffe.io/v1alpha1": ["ClusterSPIFFEID"],
     "storage.k8s.io/v1": ["CSIDriver"],
     "rbac.authorization.k8s.io/v1": ["ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding"],
 }
-CLUSTER_SCOPED = {"ClusterRole", "ClusterRoleBinding", "CSIDriver", "Node", "PriorityClass", "RuntimeClass"}
+CLUSTER_SCOPED = {"ClusterRole", "ClusterRoleBinding", "ClusterSPIFFEID", "CSIDriver", "Node", "PriorityClass", "RuntimeClass"}
 CLUSTER_SCOPED |= set(KINDS["admissionregistration.k8s.io/v1"])
 
 Objects = dict[tuple[str, str], Any]
@@ -37,7 +38,7 @@ Objects = dict[tuple[str, str], Any]
 
 def discovery() -> dict[str, Any]:
     """The discovery documents of the API server, by path."""
-    groups = [{"name": name.split("/")[0], "versions": [{"groupVersion": name, "version": "v1"}]} for name in KINDS if name != "v1"]
+    groups = [{"name": name.split("/")[0], "versions": [{"groupVersion": name, "version": name.split("/")[1]}]} for name in KINDS if name != "v1"]
     documents: dict[str, Any] = {
         "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
         "/api": {"kind": "APIVersions", "versions": ["v1"]},
@@ -56,6 +57,7 @@ class APIServer(http.server.BaseHTTPRequestHandler):
     nodes: ClassVar[list[Any]] = []
     daemon_set: Any = None
     pods: ClassVar[list[Any]] = []
+    spiffe_ids: ClassVar[list[Any]] = []
 
     def do_GET(self) -> None:
         body = {
@@ -63,6 +65,8 @@ class APIServer(http.server.BaseHTTPRequestHandler):
             "/api/v1/nodes": {"apiVersion": "v1", "kind": "NodeList", "items": APIServer.nodes},
             "/api/v1/namespaces/chunkd/secrets/chunkd-ca": APIServer.secret,
             "/api/v1/namespaces/chunkd/pods": {"apiVersion": "v1", "kind": "PodList", "items": APIServer.pods},
+            "/apis/spire.spiffe.io/v1alpha1/clusterspiffeids": {
+                "apiVersion": "spire.spiffe.io/v1alpha1", "kind": "ClusterSPIFFEIDList", "items": APIServer.spiffe_ids},
             "/apis/apps/v1/namespaces/chunkd/daemonsets/chunkd": APIServer.daemon_set,
         }.get(self.path.split("?")[0])
         self.send_response(200 if body else 404)

@@ -5,6 +5,5 @@ type: application
 # `scripts/version chart` writes the next two lines.
 version: 0.3.0
 appVersion: 0.3.0
-# The SPIRE variant uses native sidecars, which are stable from this version on.
 kubeVersion: ">=1.29.0-0"
 keywords: [containers, images, erofs, p2p, cache]

@@ -205,8 +205,15 @@ certificates:
     # -- Validity of the CA and the node certificates, in days. Each new pod gets a new certificate.
     days: 825
   certManager:
-    # -- cert-manager issuer that signs the node certificates. It must return its CA certificate with them.
+    # -- cert-manager issuer that signs the node certificates. Without `trustBundle`, it must return its CA certificate
+    # with them.
     issuer: {name: chunkd, kind: Issuer, group: cert-manager.io}
+    trustBundle:
+      # -- ConfigMap with the CAs that nodes trust, such as one from trust-manager. If empty, each node trusts only the CA
+      # of its own certificate, and a new CA key splits the cluster.
+      configMap: ""
+      # -- Key of that ConfigMap.
+      key: ca.crt
     # -- Validity of a node certificate.
     duration: 720h
     # -- How long before expiry a certificate is renewed.
@@ -216,7 +223,8 @@ certificates:
     helperImage: ""
     # -- Create the ClusterSPIFFEID that assigns each node its identity. Requires the SPIRE controller manager.
     createClusterSPIFFEID: true
-    # -- Class name of the ClusterSPIFFEID.
+    # -- Class name of the ClusterSPIFFEID. If empty, the class of the cluster's other ClusterSPIFFEIDs, provided that Helm
+    # can see them and they have only one.
     className: ""
     # -- Name of the Workload API socket in the CSI volume.
     socketName: spire-agent.sock

@@ -25,7 +25,7 @@ indexer: {enabled: true, repository: registry.example/chunkd/indexes}
 containerd: {register: true, restart: true, runtimeClass: lazy}
 certificates:
   mode: certManager
-  certManager: {issuer: {name: nodes, kind: ClusterIssuer}}
+  certManager: {issuer: {name: nodes, kind: ClusterIssuer}, trustBundle: {configMap: nodes-trust, key: bundle.pem}}
 serviceAccount: {name: chunkd-agent, annotations: {note: "yes"}}
 podAnnotations: {note: "yes"}
 podLabels: {note: "yes"}

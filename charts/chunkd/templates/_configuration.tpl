@@ -44,6 +44,7 @@ registryAccess: {{ $access }}
 snapshots: {{ $snapshots }}
 hostNetwork: {{ $hostNetwork }}
 certificates: {{ $certificates }}
+trustBundle: {{ and (eq $certificates "certManager") (ne "" (dig "trustBundle" "configMap" "" .Values.certificates.certManager)) }}
 peers: {{ $peers }}
 indexer: {{ $indexer }}
 zoneFromNode: {{ and $peers (eq .Values.zone.from "nodeLabel") }}
@@ -64,7 +65,7 @@ caFile: /etc/chunkd/trust/ca.crt
 {{- else -}}
 certFile: /etc/chunkd/tls/tls.crt
 keyFile: /etc/chunkd/tls/tls.key
-caFile: /etc/chunkd/tls/ca.crt
+caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)).trustBundle }}/ca.crt
 {{- end -}}
 {{- end -}}
 
@@ -118,6 +119,13 @@ caFile: /etc/chunkd/tls/ca.crt
 {{- $unpacked := dig "snapshotter" "unpacked" (.Files.Get "files/system-images.yaml" | fromYamlArray) $all -}}
 {{- if kindIs "string" $unpacked -}}
 {{- $unpacked = splitList "," $unpacked -}}
+{{- end -}}
+{{- /* The agent's pod cannot start without its CSI driver, or join without its certificate. */ -}}
+{{- if eq $mode.certificates "certManager" -}}
+{{- $unpacked = append $unpacked "quay.io/jetstack/*" -}}
+{{- else if eq $mode.certificates "spire" -}}
+{{- $helper := include "chunkd.fullRepository" .Values.certificates.spire.helperImage -}}
+{{- $unpacked = concat $unpacked (list "ghcr.io/spiffe/*" "cgr.dev/chainguard/bash" $helper) -}}
 {{- end -}}
 {{- $_ := set $all.snapshotter "unpacked" (append $unpacked (include "chunkd.repository" .)) -}}
 {{- end -}}

@@ -44,8 +44,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{/* The repository of chunkd's own image, with its registry. chunkd must start on a node where nothing serves images yet. */}}
-{{- define "chunkd.repository" -}}
-{{- $name := .Values.image.repository -}}
+{{- define "chunkd.repository" -}}{{ include "chunkd.fullRepository" .Values.image.repository }}{{- end -}}
+
+{{/* Argument: an image. */}}
+{{- define "chunkd.fullRepository" -}}
+{{- $name := regexReplaceAll "(:[^/:@]*)?(@.*)?$" . "" -}}
 {{- $host := splitList "/" $name | first -}}
 {{- if not (contains "/" $name) -}}
 {{ printf "docker.io/library/%s" $name }}
@@ -100,6 +103,27 @@ volumeAttributes:
   csi.cert-manager.io/duration: {{ .root.Values.certificates.certManager.duration | quote }}
   csi.cert-manager.io/renew-before: {{ .root.Values.certificates.certManager.renewBefore | quote }}
   csi.cert-manager.io/fs-group: {{ .root.Values.agent.gid | int64 | quote }}
+{{- end -}}
+
+{{/* A missing ConfigMap must not keep the agent from serving reads. */}}
+{{- define "chunkd.trustBundleVolume" -}}
+{{- $bundle := .Values.certificates.certManager.trustBundle -}}
+- name: trust
+  configMap: {name: {{ quote $bundle.configMap }}, optional: true, items: [{key: {{ $bundle.key | default "ca.crt" | quote }}, path: ca.crt}]}
+{{- end -}}
+
+{{/* The class of the ClusterSPIFFEID. SPIRE's chart gives its own a class, and its controller ignores those without. */}}
+{{- define "chunkd.spireClass" -}}
+{{- $classes := list -}}
+{{- if and (not .Values.certificates.spire.className) (.Capabilities.APIVersions.Has "spire.spiffe.io/v1alpha1") -}}
+{{- range (lookup "spire.spiffe.io/v1alpha1" "ClusterSPIFFEID" "" "").items -}}
+{{- if ne .metadata.name (printf "%s-%s" (include "chunkd.fullname" $) $.Release.Namespace) -}}
+{{- $classes = append $classes (dig "spec" "className" "" .) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- $classes = uniq (compact $classes) -}}
+{{- ternary (first $classes) .Values.certificates.spire.className (eq (len $classes) 1) -}}
 {{- end -}}
 
 {{/* Selector labels of the pods that are not agents. Argument: root, and role (`indexer`, `issuer`, …). */}}
@@ -159,7 +183,7 @@ volumeMounts:
   - {name: doctor, mountPath: /run/chunkd-doctor}
   {{- if $mode.indexer }}
   # The CA whose indexers the gate trusts.
-  - {name: {{ ternary "tls" "trust" (eq $mode.certificates "certManager") }}, mountPath: /run/indexers, readOnly: true}
+  - {name: {{ ternary "tls" "trust" (and (eq $mode.certificates "certManager") (not $mode.trustBundle)) }}, mountPath: /run/indexers, readOnly: true}
   {{- end }}
   {{- if .Values.containerd.mirror }}
   # containerd gets copies of the authorities that registries.HOST.caFile names.

@@ -42,14 +42,21 @@ apiVersion: spire.spiffe.io/v1alpha1
 kind: ClusterSPIFFEID
 metadata:
   name: {{ include "chunkd.fullname" . }}-{{ .Release.Namespace }}
-  labels: {{- include "chunkd.labels" . | nindent 4 }}
+  labels:
+    {{- include "chunkd.labels" . | nindent 4 }}
+    {{- with include "chunkd.spireClass" . }}
+    # For a controller with filterByClassName.
+    spire.spiffe.io/class-name: {{ quote . }}
+    {{- end }}
 spec:
-  {{- with .Values.certificates.spire.className }}
+  {{- with include "chunkd.spireClass" . }}
   className: {{ . | quote }}
   {{- end }}
   hint: chunkd
-  # A node is its name: docs/internals/formats/identity.md.
-  spiffeIDTemplate: spiffe://{{ include "chunkd.trustDomain" . }}/chunkd/node/{{ "{{ .NodeMeta.Name }}" }}
+  # A name has at most 63 characters: docs/internals/formats/identity.md. No name in Kubernetes contains ".-".
+  spiffeIDTemplate: >-
+    spiffe://{{ include "chunkd.trustDomain" . }}/chunkd/node/
+    {{- "{{ if le (len .NodeMeta.Name) 63 }}{{ .NodeMeta.Name }}{{ else }}node.-{{ .NodeMeta.UID }}{{ end }}" }}
   podSelector:
     matchLabels: {{- include "chunkd.selectorLabels" . | nindent 6 }}
   namespaceSelector:

@@ -72,19 +72,6 @@ spec:
             - {name: authority, mountPath: /run/authority, readOnly: true}
             - {name: tls, mountPath: /etc/chunkd/tls}
         {{- end }}
-        {{- if eq $mode "spire" }}
-        - name: spiffe-helper
-          # A sidecar: it starts before the agent and stays.
-          restartPolicy: Always
-          image: {{ required "certificates.spire.helperImage is needed with certificates.mode spire" .Values.certificates.spire.helperImage | quote }}
-          args: [-config, /etc/spiffe-helper/helper.conf]
-          securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
-          resources: {{- toYaml .Values.certificates.spire.resources | nindent 12 }}
-          volumeMounts:
-            - {name: spiffe-helper, mountPath: /etc/spiffe-helper, readOnly: true}
-            - {name: workload-api, mountPath: /run/spire, readOnly: true}
-            - {name: tls, mountPath: /etc/chunkd/tls}
-        {{- end }}
       containers:
         - name: gate
           command: [/usr/bin/chunkgate-host, supervise]
@@ -156,6 +143,9 @@ spec:
             {{- else if ne $mode "none" }}
             - {name: tls, mountPath: /etc/chunkd/tls, readOnly: true}
             {{- end }}
+            {{- if $is.trustBundle }}
+            - {name: trust, mountPath: /etc/chunkd/trust, readOnly: true}
+            {{- end }}
             {{- if $fromNode }}
             - {name: zone, mountPath: /run/zone, readOnly: true}
             {{- end }}
@@ -183,6 +173,18 @@ spec:
             - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
             - {name: labels, mountPath: /run/labels}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+        {{- end }}
+        {{- if eq $mode "spire" }}
+        # Not an init container: the agent must serve reads even if this one cannot start.
+        - name: spiffe-helper
+          image: {{ required "certificates.spire.helperImage is needed with certificates.mode spire" .Values.certificates.spire.helperImage | quote }}
+          args: [-config, /etc/spiffe-helper/helper.conf]
+          securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
+          resources: {{- toYaml .Values.certificates.spire.resources | nindent 12 }}
+          volumeMounts:
+            - {name: spiffe-helper, mountPath: /etc/spiffe-helper, readOnly: true}
+            - {name: workload-api, mountPath: /run/spire, readOnly: true}
+            - {name: tls, mountPath: /etc/chunkd/tls}
         {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
@@ -215,6 +217,9 @@ spec:
         {{- if and $is.indexer (eq $mode "generated") }}
         - name: trust
           secret: {secretName: {{ include "chunkd.fullname" . }}-ca, items: [{key: ca.crt, path: ca.crt}]}
+        {{- end }}
+        {{- if $is.trustBundle }}
+        {{- include "chunkd.trustBundleVolume" . | nindent 8 }}
         {{- end }}
         {{- if eq $mode "certManager" }}
         - name: tls

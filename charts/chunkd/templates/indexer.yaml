@@ -116,6 +116,9 @@ spec:
             - {name: tls, mountPath: /etc/chunkd/tls, readOnly: true}
             - {name: signer, mountPath: /etc/chunkd/signer, readOnly: true}
             {{- end }}
+            {{- if $is.trustBundle }}
+            - {name: trust, mountPath: /etc/chunkd/trust, readOnly: true}
+            {{- end }}
             - {name: state, mountPath: {{ include "chunkd.stateDir" . | quote }}}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
@@ -140,6 +143,9 @@ spec:
           csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "node") | nindent 12 }}
         - name: signer
           csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "indexer") | nindent 12 }}
+        {{- end }}
+        {{- if $is.trustBundle }}
+        {{- include "chunkd.trustBundleVolume" . | nindent 8 }}
         {{- end }}
         {{- with .Values.agent.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
