@@ -232,6 +232,18 @@ def clock_stepped(scene, node):
         node.step_clock(0)
 
 
+@fault("clock", "agent")
+def clock_corrected(_scene, node):
+    """chunkd starts ten minutes ahead, and then again with the right time."""
+    node.step_clock(600)
+    node.replace_agent("this")
+    try:
+        yield
+    finally:
+        node.step_clock(0)
+        node.replace_agent("this")
+
+
 # Links
 
 @fault("link")
@@ -263,6 +275,22 @@ def frames_lost(scene, _node):
         yield
     finally:
         scene.cluster.scenario("loss", "off")
+
+
+@fault("link")
+def large_packets_dropped(scene, node):
+    scene.cluster.scenario("mtu", node.number)
+    try:
+        yield
+    finally:
+        scene.cluster.scenario("mtu", "off")
+
+
+@fault("link")
+def connections_forgotten(scene, _node):
+    """They stay dead until this fault comes again."""
+    scene.cluster.scenario("forget", "now")
+    yield
 
 
 # Bytes

@@ -48,6 +48,7 @@ import Testing
                 case .fail(let key, _, _): waiting[key] = nil
                 case .settled(let key, _, let resident, _): if resident { waiting[key] = nil }
                 case .makeRoom: roomAsked = true
+                case .outrun: break
                 case .cancel(let id): cancelled.insert(id)
                 case .quarantined, .released, .hasten, .complain: break
                 }

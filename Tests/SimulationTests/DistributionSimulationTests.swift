@@ -64,6 +64,14 @@ import Testing
         }
     }
 
+    @Test(arguments: [false, true]) func aNetworkFaultFailsNoReadAndCostsFewCopies(isFirewall: Bool) throws {
+        var options = options(20, mebibytes: 256)
+        if isFirewall { options.connectionsForgotten = .seconds(3) } else { options.wrongMTUs = 2 }
+        let report = DistributionSimulation.run(options)
+        #expect(report.violations.isEmpty, "\(report.text)")
+        #expect(try #require(report["registry copies"]) < 2, "\(report.text)")
+    }
+
     @Test func crashesCostNobodyElseAnything() throws {
         var options = options(40)
         options.crashes = 20

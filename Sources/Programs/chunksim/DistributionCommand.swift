@@ -51,6 +51,12 @@ struct DistributionCommand: ParsableCommand {
     @Option(help: "Nodes killed in the first half minute.")
     var crashes = 0
 
+    @Option(help: "Nodes whose large packets are dropped.")
+    var wrongMtus: Int = 0
+
+    @Option(help: "Seconds after which a firewall forgets all connections.")
+    var forget: Double?
+
     func validate() throws {
         guard (0...0.9).contains(liars) else { throw ValidationError("--liars: 0...0.9, not \(liars)") }
         guard (1...1 << 20).contains(image) else { throw ValidationError("--image: 1...1048576 MiB, not \(image)") }
@@ -59,6 +65,7 @@ struct DistributionCommand: ParsableCommand {
         }
         guard (0...10_000).contains(latency) else { throw ValidationError("--latency: 0...10000 ms, not \(latency)") }
         guard connection ?? 1 >= 1 else { throw ValidationError("--connection: at least 1 Mbit/s") }
+        guard wrongMtus >= 0, forget ?? 0 >= 0 else { throw ValidationError("--wrong-mtus, --forget: at least 0") }
         guard descriptors >= 64 else { throw ValidationError("--descriptors: at least 64, not \(descriptors)") }
         guard registry > 0, link > 0, spread >= 0, zones > 0, crashes >= 0, crashes < common.nodes else {
             throw ValidationError("rates and zones are above zero, spread and crashes not below it")
@@ -80,6 +87,8 @@ struct DistributionCommand: ParsableCommand {
         options.spread = spread
         options.descriptors = descriptors
         options.crashes = crashes
+        options.wrongMTUs = wrongMtus
+        options.connectionsForgotten = forget.map { .seconds($0) }
         try common.finish([DistributionSimulation.run(options)])
     }
 }

@@ -88,6 +88,10 @@ enum DistributionTimer {
     /// The search for an object continues after a pause.
     case search(node: Int, Int)
     case crash(node: Int)
+    /// A node begins the probes that are due, or gets the result of one.
+    case probe(node: Int)
+    case probed(node: Int, NodeName, PeerSelector.ProbeResult)
+    case forgetConnections
     /// A request has reached the head of the registry's queue.
     case dequeued(node: Int, range: UInt64)
     /// The registry's limit per connection lets this chunk go.

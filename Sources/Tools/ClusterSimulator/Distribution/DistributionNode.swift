@@ -18,6 +18,8 @@ final class DistributionNode {
         var firstByte: Duration?
         var bytes = 0
         var progress = 0
+        /// Whether a firewall has forgotten its connection.
+        var isCutOff: Bool = false
 
         var isToFetch: Bool { if case .peer(_, fetch: true) = plan.source { true } else { false } }
     }
@@ -101,6 +103,7 @@ final class DistributionNode {
     /// The connection on which a request of another node came.
     var connectionOf: [UploadKey: UInt64] = [:]
     var isUp = true
+    var hasWrongMTU: Bool = false
 
     struct UploadKey: Hashable {
         let to: Int

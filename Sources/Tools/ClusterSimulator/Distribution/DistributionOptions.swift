@@ -40,6 +40,10 @@ package struct DistributionOptions: Sendable {
     package var descriptors = 65_536
     /// Number of nodes that are killed while they fetch.
     package var crashes = 0
+    /// Number of nodes whose large packets are dropped. They answer everything but requests for data.
+    package var wrongMTUs: Int = 0
+    /// The time at which a firewall forgets all connections, so that the responses under way are lost.
+    package var connectionsForgotten: Duration?
     /// A fault of the nodes themselves, for the tests of the checkers.
     package var fault: Fault?
     /// The virtual time after which a run is abandoned.

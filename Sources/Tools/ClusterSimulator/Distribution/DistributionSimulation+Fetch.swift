@@ -231,13 +231,14 @@ extension DistributionSimulation {
         }
     }
 
-    private func note(
+    private mutating func note(
         _ range: DistributionNode.Incoming, _ peer: NodeName, _ outcome: PeerSelector.Outcome, at node: DistributionNode
     ) {
         node.selector.noteEnded(
             peer, bytes: range.plan.stored.count, of: wireID,
             segment: layout.segment(of: range.plan.chunks.lowerBound), fetch: range.isToFetch, outcome,
             now: simulation.now)
+        if node.selector.nextProbe != nil { beginProbes(at: node) }
     }
 
     mutating func noteResident(_ chunk: Int, at node: DistributionNode) {

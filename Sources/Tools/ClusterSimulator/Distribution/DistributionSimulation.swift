@@ -36,6 +36,7 @@ package struct DistributionSimulation {
         alone.nodes = 1
         alone.liars = 0
         alone.crashes = 0
+        alone.wrongMTUs = 0
         var single = DistributionSimulation(alone)
         single.run()
         var simulation = DistributionSimulation(options)
@@ -88,6 +89,8 @@ package struct DistributionSimulation {
             schedule(.mount(node: node.number), at: delay)
         }
         unfinished = options.nodes - liars
+        for number in order.suffix(options.wrongMTUs) { nodes[number].hasWrongMTU = true }
+        if let time: Duration = options.connectionsForgotten { schedule(.forgetConnections, at: time) }
         let crashing = order.dropFirst(liars).prefix(options.crashes)
         for number in crashing {
             schedule(.crash(node: number), at: .seconds(1 + 30 * NetworkModel.unit(&simulation.random)))
@@ -172,12 +175,15 @@ package struct DistributionSimulation {
         case .dequeued(let number, let id): beginAnswer(to: number, id)
         case .paced(let number, let id, let chunk): sendFromRegistry(chunk, to: number, id)
         case .crash(let number): crash(nodes[number])
+        case .probe(let number): beginProbes(at: nodes[number])
+        case .probed(let number, let peer, let result): noteProbe(of: peer, result, at: nodes[number])
+        case .forgetConnections: forgetConnections()
         }
     }
 
     private mutating func take(_ message: DistributionMessage, from: Int, at number: Int) {
         let node = nodes[number]
-        guard node.isUp else { return }
+        guard node.isUp, !isLost(message, from: from, at: node) else { return }
         switch message {
         case .ask(let request): arrive(message, request.id, .chunks, from: from, at: node)
         case .mount(let id, _), .introduction(let id): arrive(message, id, .messages, from: from, at: node)
