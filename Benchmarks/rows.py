@@ -108,6 +108,15 @@ LARGE_LAYERS = [
     Row("Registry traffic for a 4 GiB zstd layer on four nodes", "large-zstd", "zstd", "copies", COPIES, target=1.05),
     Row("Peak memory of one node and the indexer for a 20 GiB gzip layer", "large-memory", "memory", "peak_bytes", MIB, target_ratio=1.5),
 ]
+PEER_FAULTS = [
+    Row("A later mount beside a holder that drops large packets", "peer-faults", "large-packets", target_ratio=1.5),
+    Row("Bytes from the registry in the minute after a firewall forgets all connections", "peer-faults", "firewall", "percent", PERCENT, 5),
+    Row("Of a node's eight images, those from the registry after its clock was corrected", "peer-faults", "clock", "images", COUNT, 0),
+    *(Row(f"Read of 64 MiB whose only holder has 8 Mbit/s, {kind} image", "peer-faults", f"slow-{kind}", target_ratio=2)
+      for kind in ("native", "indexed")),
+    *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "peer-faults", f"zones-{kind}", "copies", COPIES, 1.1)
+      for kind in ("native", "indexed")),
+]
 NEW_NODES = [
     Row(title, "new-nodes", sample, target_ratio=ratio)
     for title, sample, ratio in [("Node image and startup taint", "node-image-taint", 0.15), ("Startup taint", "taint", 0.3),
@@ -132,6 +141,7 @@ TABLES = {
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "fleet": ("chunkd", "overlayfs", FLEET),
     "large-layers": ("chunkd", "With 2 GiB", LARGE_LAYERS),
+    "peer-faults": ("With the fault", "Without it", PEER_FAULTS),
     "models": ("chunkd", "`hf download`", MODELS),
     "reads": ("chunkd", "overlayfs", READS),
     "costs": ("chunkd", "overlayfs", COSTS),

@@ -54,6 +54,7 @@ TEST = [
     *(Job(f"unattended-{version}", 120, f"Tests/Unattended/run {version}", ROOT) for version in ("1.7", "2.1")),
     Job("layers", 90, "Tests/Layers/run", ROOT),
     Job("fleet", 130, "Tests/Fleet/run", ROOT),
+    Job("peers", 30, "Tests/Peers/run late_certificate forgotten_connections", ROOT),
     Job("first-round", 40, "Tests/FirstRound/run", ROOT),
     Job("readme", 60, "Tests/Readme/run", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
@@ -83,6 +84,7 @@ LONG = [
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
     # Its first run builds an earlier release.
     Job("layers-upgrade", 2400, "Tests/Layers/upgrade", ROOT, downloads=True),
+    Job("peers", 150, "Tests/Peers/run", ROOT),
     Job("fleet-zstd", 90, "Tests/Fleet/run large_zstd", ROOT),
     Job("fleet-mixed", 2400, 'Tests/Fleet/run --previous "$(Tests/Chaos/previous 45590e44)"', ROOT, downloads=True),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
