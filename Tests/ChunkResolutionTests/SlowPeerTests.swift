@@ -12,6 +12,7 @@ import Testing
         var rank = FetchRank.readAhead
         var downloaders = 0
         var isParent = false
+        var compression = 1
         let leaves: Bool
     }
 
@@ -21,10 +22,13 @@ import Testing
 
     /// Reports that a range streams at a rate for some seconds.
     private func stream(
-        _ plan: RangePlan, rate: Double, from start: Double, seconds: Double, _ scheduler: inout FetchScheduler
+        _ plan: RangePlan, rate: Double, compression: Int = 1, from start: Double, seconds: Double,
+        _ scheduler: inout FetchScheduler
     ) -> [FetchScheduler.Directive] {
         stride(from: 0.1, through: seconds, by: 0.1).flatMap { time in
-            let sample = RangeSample(id: plan.id, firstByte: .seconds(start), bytes: Int(rate * time))
+            let sent = Int(rate * time)
+            let sample = RangeSample(
+                id: plan.id, firstByte: .seconds(start), bytes: sent * compression, wireBytes: sent)
             return scheduler.handle(.progress([sample]), now: .seconds(start + time))
         }
     }
@@ -33,7 +37,7 @@ import Testing
         Case(leaves: true), Case(peerRate: 5e6, registryRate: 100e6, leaves: true), Case(peerRate: 5e6, leaves: false),
         Case(registryRate: 2e6, leaves: false), Case(peerRate: 50e6, registryRate: 1e9, leaves: false),
         Case(rank: .background, leaves: false), Case(rank: .replay, leaves: false),
-        Case(downloaders: 7, leaves: false), Case(isParent: true, leaves: false),
+        Case(downloaders: 7, leaves: false), Case(isParent: true, leaves: false), Case(compression: 8, leaves: true),
     ])
     func onlyReadersLeaveAndOnlyForAMuchFasterRegistry(_ given: Case) throws {
         let name = try #require(NodeName("peer"))
@@ -51,7 +55,7 @@ import Testing
             _ = stream(plan, rate: rate, from: 0, seconds: 8, &scheduler)
         }
         let first = try #require(want(0, given.rank, [peer, .registry], at: 10).first)
-        let out = stream(first, rate: given.peerRate, from: 10, seconds: 1, &scheduler)
+        let out = stream(first, rate: given.peerRate, compression: given.compression, from: 10, seconds: 1, &scheduler)
         #expect(out.contains(.cancel(range: first.id)) == given.leaves)
         #expect(out.contains { if case .outrun(name, _) = $0 { true } else { false } } == given.leaves)
         #expect(want(10, given.rank, [peer, .registry], at: 11).first?.source == (given.leaves ? .registry : peer))

@@ -5,15 +5,18 @@ package struct RangeSample: Equatable, Sendable {
     package let id: UInt64
     /// The time at which its first byte arrived.
     package let firstByte: Duration
-    /// Bytes on the wire since then.
+    /// Bytes since then, as the blob stores them.
     package let bytes: Int
+    /// The same bytes as they were sent. A peer compresses in its own way.
+    package let wireBytes: Int
     /// The time that it waited for a CPU of this node before it could start.
     package let lag: Duration
 
-    package init(id: UInt64, firstByte: Duration, bytes: Int, lag: Duration = .zero) {
+    package init(id: UInt64, firstByte: Duration, bytes: Int, wireBytes: Int? = nil, lag: Duration = .zero) {
         self.id = id
         self.firstByte = firstByte
         self.bytes = bytes
+        self.wireBytes = wireBytes ?? bytes
         self.lag = lag
     }
 }

@@ -36,8 +36,8 @@ extension FetchScheduler {
         var (arrived, since): (Int, [NodeName: Duration?]) = (0, [:])
         for sample in list {
             guard let range: Range = ranges[sample.id], let name: NodeName = range.source.peer else { continue }
-            arrived += sample.bytes - range.received
-            ranges[sample.id]?.received = sample.bytes
+            arrived += sample.wireBytes - range.received
+            ranges[sample.id]?.received = sample.wireBytes
             // A parent's pace is that of the registry, and background work pauses.
             let counts: Bool = !range.source.isParent && !range.isCancelled && (range.rank < .replay || range.isJoined)
             let earlier: Duration? = since[name] ?? nil

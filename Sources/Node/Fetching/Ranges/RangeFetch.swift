@@ -32,6 +32,8 @@ final class RangeFetch: Sendable {
     /// so that the engine does not wait for a copy in order to read them. A peer's frame counts with its raw size.
     private let firstByte: Atomic<UInt64> = Atomic(0)
     private let received: Atomic<UInt64> = Atomic(0)
+    /// The bytes that were taken. A peer's frame counts with its compressed size.
+    private let sent: Atomic<Int> = Atomic(0)
     /// `RangeSample.lag` in nanoseconds.
     private let lag: Atomic<UInt64> = Atomic(0)
     /// Bytes on the wire per byte taken. An archive arrives here decompressed.
@@ -74,6 +76,7 @@ final class RangeFetch: Sendable {
         return RangeSample(
             id: plan.id, firstByte: begun.time + .nanoseconds(first - begun.clock.nanoseconds),
             bytes: Int(Double(received.load(ordering: .relaxed)) * wireRatio),
+            wireBytes: plan.source.peer == nil ? nil : sent.load(ordering: .relaxed),
             lag: .nanoseconds(lag.load(ordering: .relaxed)))
     }
 
@@ -109,6 +112,7 @@ final class RangeFetch: Sendable {
                 rest = rest.dropFirst(count)
                 state.filled += count
                 received.add(UInt64(count), ordering: .relaxed)
+                sent.add(count, ordering: .relaxed)
                 guard state.filled == size else { continue }
                 if !hasStoredFrames { received.add(UInt64(max(0, rawSize - size)), ordering: .relaxed) }
                 handOn(chunk, slot, &state)
