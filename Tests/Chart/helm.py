@@ -38,7 +38,8 @@ Objects = dict[tuple[str, str], Any]
 
 def discovery() -> dict[str, Any]:
     """The discovery documents of the API server, by path."""
-    groups = [{"name": name.split("/")[0], "versions": [{"groupVersion": name, "version": name.split("/")[1]}]} for name in KINDS if name != "v1"]
+    groups = [{"name": name.split("/")[0], "versions": [{"groupVersion": name, "version": name.split("/")[1]}]}
+              for name in KINDS if name != "v1"]
     documents: dict[str, Any] = {
         "/version": {"major": "1", "minor": "34", "gitVersion": "v1.34.0"},
         "/api": {"kind": "APIVersions", "versions": ["v1"]},
