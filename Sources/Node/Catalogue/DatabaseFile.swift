@@ -93,8 +93,8 @@ package struct DatabaseFile: Sendable {
             if isExclusive { try database.execute(sql: "PRAGMA locking_mode = EXCLUSIVE") }
             // The first makes SQLite read a truncated file, and the second makes it check more of each page.
             if isDamaged { try database.execute(sql: "PRAGMA writable_schema = ON; PRAGMA cell_size_check = ON") }
-            // 1 MiB of pages per connection, three connections per pool: the agent's memory is for chunks.
-            try database.execute(sql: "PRAGMA cache_size = -1024")
+            // 256 KiB of pages per connection, three connections per pool: the kernel caches the file as well.
+            try database.execute(sql: "PRAGMA cache_size = -256")
         }
         return configuration
     }
