@@ -7,7 +7,7 @@ import tempfile
 from typing import Any
 
 import yaml
-from helm import CHART, APIServer, Objects, api_server, expect, render
+from helm import CHART, APIServer, Objects, api_server, expect, render, template
 
 SPIRE = ("--set", "certificates.mode=spire,certificates.spire.helperImage=r.example:5000/helper:1,containerd.defaultSnapshotter=true")
 CERT_MANAGER = ("--set", "certificates.mode=certManager,containerd.defaultSnapshotter=true")
@@ -61,7 +61,17 @@ def check_cert_manager() -> None:
                    f"with {options}, the CAs come from {source}")
 
 
+def check_wrong_values() -> None:
+    for key, value in [("chunkd.cluster.trustDomain", "spiffe://Example.org"), ("certificates.certManager.duration", "30d"),
+                       ("certificates.certManager.issuer.kind", "clusterissuer")]:
+        result = template(None, CHART, *CERT_MANAGER, "--set", f"{key}={value}")
+        expect(f"{key} is {value}, but" in result.stderr, f"{key}={value} is not explained: {result.stderr}")
+    render(None, CHART, *CERT_MANAGER, "--set", "certificates.certManager.issuer.kind=AWSPCAIssuer,certificates.certManager.duration=1h30m",
+           "--set", "certificates.certManager.issuer.group=awspca.cert-manager.io")
+
+
 if __name__ == "__main__":
     with api_server() as address:
         check_spire(address)
     check_cert_manager()
+    check_wrong_values()

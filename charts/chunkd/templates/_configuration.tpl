@@ -17,6 +17,21 @@
 {{- if and (not $peers) (or (dig "cluster" "seeds" "" .Values.chunkd) (dig "cluster" "seedsFile" "" .Values.chunkd)) -}}
 {{- fail "chunkd.cluster.seeds needs certificates: set certificates.mode, or chunkd.cluster.certFile" -}}
 {{- end -}}
+{{- $domain := dig "cluster" "trustDomain" "" .Values.chunkd -}}
+{{- if and $peers (not (regexMatch "^[a-z0-9._-]*$" $domain)) -}}
+{{- fail (printf "chunkd.cluster.trustDomain is %s, but must be a lowercase name without a scheme, such as example.org" $domain) -}}
+{{- end -}}
+{{- if eq $certificates "certManager" -}}
+{{- $manager := .Values.certificates.certManager -}}
+{{- range $key, $value := pick $manager "duration" "renewBefore" -}}
+{{- if not (regexMatch "^([0-9.]+(ns|us|µs|ms|s|m|h))*$" $value) -}}
+{{- fail (printf "certificates.certManager.%s is %s, but cert-manager accepts only hours, minutes and seconds, such as 720h" $key $value) -}}
+{{- end -}}
+{{- end -}}
+{{- if and (eq "cert-manager.io" ($manager.issuer.group | default "cert-manager.io")) (not (has ($manager.issuer.kind | default "Issuer") (list "Issuer" "ClusterIssuer"))) -}}
+{{- fail (printf "certificates.certManager.issuer.kind is %s, but must be Issuer or ClusterIssuer, unless the issuer has another group" $manager.issuer.kind) -}}
+{{- end -}}
+{{- end -}}
 {{- if and $containerd.restart (not $snapshots) -}}
 {{- fail "containerd.restart needs containerd.register: nothing else takes a restart" -}}
 {{- end -}}
