@@ -18,7 +18,7 @@ struct IdentityDiagnosis {
             ClusterProblem(
                 reason: "no_certificate", check: "certificate", status: .fail,
                 found: "this node has no usable certificate, so it reads from registries: \(missingIdentity)",
-                advice: "provide the files, readable by chunkd's user (chunkctl pki inspect checks them), and it joins "
+                advice: "provide a certificate with its key and CA, readable by chunkd's user, and it joins "
                     + "within seconds; with SPIRE, see kubectl logs POD -c spiffe-helper")
         ]
     }
@@ -70,7 +70,7 @@ struct IdentityDiagnosis {
         let cure: String =
             isEarly
             ? "check the clock; the certificate is loaded once it is valid"
-            : "install a valid certificate with its key and CA (chunkctl pki inspect checks them)"
+            : "install a valid certificate with its key and CA (chunkctl pki inspect checks the certificate)"
         return ClusterProblem(
             reason: "certificate_not_loaded", check: "certificate", status: isEarly ? .warn : .fail,
             found: "the new certificate files did not load: \(error.message)",

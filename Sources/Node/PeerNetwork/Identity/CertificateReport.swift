@@ -84,7 +84,7 @@ package struct CertificateReport: Sendable, Encodable {
         }
         self.name = name?.text
         if isNode, !certificate.isForBothSides {
-            problems.append("extended key usage: expected server and client authentication both")
+            problems.append(PeerVerifier.usageProblem)
         }
         if !isAuthority {
             do throws(IdentityError) { try certificate.checkUsable(intermediates: chain.dropFirst()) } catch {

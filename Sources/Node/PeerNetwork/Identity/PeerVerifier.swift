@@ -95,14 +95,15 @@ package final class PeerVerifier: Sendable {
                 leaf: leaf))
     }
 
+    static let usageProblem: String = "the extended key usage must include serverAuth and clientAuth"
+
     /// Verifies a chain, without the time and the deny list.
     func peer(_ chain: [Certificate]) throws(IdentityError) -> VerifiedPeer {
         let leaf = chain[0]
         let times = try store.verify(chain, now: clock())
         guard !leaf.isAuthority else { throw IdentityError(.notALeaf, "the certificate is a CA certificate") }
         guard leaf.isForBothSides else {
-            throw IdentityError(
-                .wrongUsage, "extended key usage: expected server and client authentication, found another")
+            throw IdentityError(.wrongUsage, Self.usageProblem)
         }
         let name = try trustDomain.name(in: try leaf.uriName())
         return VerifiedPeer(name: name, notAfter: times.notAfter, notBefore: times.notBefore, leaf: leaf)
@@ -191,7 +192,10 @@ final class TrustStore: @unchecked Sendable {
             case X509_V_ERR_CERT_CHAIN_TOO_LONG, X509_V_ERR_PATH_LENGTH_EXCEEDED: .chainTooLong
             default: .invalidCertificate
             }
-        return IdentityError(reason, "certificate chain: \(words)")
+        let hint: String =
+            code == X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY
+            ? " (its CA is not trusted, or its file lacks an intermediate CA)" : ""
+        return IdentityError(reason, "certificate chain: \(words)\(hint)")
     }
 }
 

@@ -52,7 +52,9 @@ package struct TrustDomain: Hashable, Sendable, CustomStringConvertible {
         // and would be dropped with it.
         guard id.utf8.starts(with: prefix.utf8), let name = NodeName(Substring(id.utf8.dropFirst(prefix.utf8.count)))
         else {
-            throw IdentityError(.notANode, "expected \(prefix)NAME, found \(id)")
+            let rule: String =
+                id.utf8.starts(with: prefix.utf8) ? " (NAME: 1 to \(NodeName.maxByteCount) of a-z 0-9 . -)" : ""
+            throw IdentityError(.notANode, "expected \(prefix)NAME, found \(id)\(rule)")
         }
         return name
     }
