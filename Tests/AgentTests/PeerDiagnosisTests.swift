@@ -102,7 +102,29 @@ import Testing
         let found = diagnosis(members).all()
         try #require(found.map(\.reason) == ["wrong_address", "large_packets_dropped", "slow_link"])
         #expect(found[0].advice.contains("cluster.advertise") && found[1].advice.contains("MTU"))
-        #expect(found[2].found.hasSuffix("(8 Mbit/s)"))
+        #expect(found[2].found.hasSuffix("Z, 8 Mbit/s)"))
+    }
+
+    @Test mutating func aSlowLinkIsListedUntilAFastDownload() throws {
+        let peer = try member(1, .alive)
+        selector.noteOutrun(peer.record.name, rate: 1e6, now: .zero)
+        for (bytes, milliseconds, reasons) in [
+            (4096, 0, ["slow_link"]), (1 << 20, 900, ["slow_link"]), (1 << 20, 20, []),
+        ] {
+            selector.noteSent(bytes, in: .milliseconds(milliseconds), by: peer.record.name)
+            #expect(diagnosis([peer]).all().map(\.reason) == reasons)
+        }
+    }
+
+    @Test func aSlowLinkIsSkippedForAllRepositoriesUnlessTheOriginFails() throws {
+        let peer = try member(1, .alive).record.name
+        for (fault, others) in [(SkippedPeers.Fault.timedOut, Set<NodeName>()), (.slowLink, [peer])] {
+            var skipped = SkippedPeers()
+            for _ in 1...3 { skipped.note(fault, of: peer, in: "a", now: .zero) }
+            #expect(skipped.peers(of: "a", isLastResort: false, now: .seconds(100)) == [peer])
+            #expect(skipped.peers(of: "b", isLastResort: false, now: .seconds(100)) == others)
+            #expect(skipped.peers(of: "b", isLastResort: true, now: .seconds(100)).isEmpty)
+        }
     }
 
     @Test func aClockStepIsNamedForTenMinutes() {

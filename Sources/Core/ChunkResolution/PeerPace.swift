@@ -5,6 +5,8 @@ package struct PeerPace: Sendable {
     private var covered: Duration
     /// The time of the first byte.
     package private(set) var firstByte: Duration?
+    /// The bytes on the wire so far.
+    package private(set) var bytes: Int = 0
     /// Whether this node made the peer wait. The time that the request took then says nothing about the peer.
     package var wasPaused = false
 
@@ -16,6 +18,7 @@ package struct PeerPace: Sendable {
     package mutating func noteBytes(_ count: Int, now: Duration) {
         covered = firstByte == nil ? now : min(now, covered + .seconds(Double(count) / limits.minThroughput))
         firstByte = firstByte ?? now
+        bytes += count
     }
 
     /// The outcome if this node ends the request now.

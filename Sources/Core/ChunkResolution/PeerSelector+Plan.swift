@@ -286,11 +286,20 @@ extension PeerSelector {
         package let dropsLargePackets: Bool
         /// Its bytes per second, if readers have lately left it for the registry.
         package let outrunRate: Double?
+        package let outrunAt: Duration?
     }
 
-    /// Notes `FetchScheduler.Directive.outrun`. It influences no plan.
+    /// Notes that a download has left a slow peer for the registry. It influences no plan.
     package mutating func noteOutrun(_ peer: NodeName, rate: Double, now: Duration) {
         change(peer, now) { $0.outrun = (rate, now) }
+    }
+
+    /// Forgets that a peer was slow once it sends much faster. A short response may be a burst.
+    package mutating func noteSent(_ wireBytes: Int, in time: Duration, by peer: NodeName) {
+        guard let slow: Double = peers[peer]?.outrun?.rate, wireBytes >= 1 << 19,
+            Double(wireBytes) >= 4 * slow * (time / .seconds(1))
+        else { return }
+        peers[peer]?.outrun = nil
     }
 
     /// The experience with a peer; nil when there is none.
@@ -308,6 +317,7 @@ extension PeerSelector {
             backOff: now < record.backOffUntil ? record.backOffUntil - now : nil,
             quarantineReason: quarantine?.reason, quarantine: quarantine.map { $0.until - now },
             dropsLargePackets: probes[peer]?.onlySmall ?? 0 >= 2,
-            outrunRate: record.outrun.flatMap { now - $0.at < limits.maxBackOff ? $0.rate : nil })
+            outrunRate: record.outrun.flatMap { now - $0.at < limits.maxBackOff ? $0.rate : nil },
+            outrunAt: record.outrun?.at)
     }
 }

@@ -105,6 +105,8 @@ package final class PeerChunkSource: PeerFetcher {
                 let (outcome, end) = learn(
                     result, asking, begun: begun, first: first, ended: wasPaused ? first ?? now : now)
                 note(outcome)
+                let sent: Int = wasPaused ? 0 : pace.withLock { $0.bytes }
+                view.state.withLock { [now] in $0.selector.noteSent(sent, in: now - begun, by: name) }
                 return end
             } catch {
                 view.metrics.noteFetchError(Self.source, error.reason)

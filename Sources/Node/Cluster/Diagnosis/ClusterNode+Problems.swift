@@ -52,6 +52,6 @@ extension ClusterNode {
             reason: "not_reachable", check: "peer address", status: .warn, address: address,
             found: "this node reaches its peers, but none of them reaches it at \(address)",
             advice: "allow that TCP port in this node's firewall, or set cluster.advertise to a reachable address; "
-                + "on Kubernetes, check network policies and the kubelet's --node-ip")
+                + "on Kubernetes, check the kubelet's --node-ip, and without hostNetwork the network policies")
     }
 }

@@ -79,7 +79,8 @@ struct PeerDiagnosis {
         guard let status else { return nil }
         if let left: Duration = status.quarantine { return report(.quarantined, "until \(time(now + left))") }
         guard let left: Duration = status.backOff else {
-            return status.outrunRate.map { report(.slowLink, "\(max(1, Int(($0 * 8e-6).rounded()))) Mbit/s") }
+            guard let rate: Double = status.outrunRate, let moment: Duration = status.outrunAt else { return nil }
+            return report(.slowLink, "at \(time(moment)), \(max(1, Int((rate * 8e-6).rounded()))) Mbit/s")
         }
         var problem: ClusterProblem = report(.backingOff, "until \(time(now + left))")
         if left < Self.longBackOff { problem.status = .ok }

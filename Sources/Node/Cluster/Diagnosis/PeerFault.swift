@@ -70,7 +70,7 @@ enum PeerFault: String, CaseIterable, Sendable {
         case .seedUnreachable, .unreachable: "is unreachable"
         case .wrongAddress: "advertises an address at which another node answers"
         case .largePacketsDropped: "is reachable only with small packets"
-        case .slowLink: "is much slower than the registry, which readers use instead"
+        case .slowLink: "was so slow that the registry was used instead"
         case .seedUnresolved: "does not resolve"
         case .seedsFile: "cannot be read"
         case .quarantined: "is quarantined for sending corrupt data"
@@ -97,14 +97,17 @@ enum PeerFault: String, CaseIterable, Sendable {
         case .seedUnresolved: "correct the name in cluster.seeds or cluster.seedsFile, or check this node's DNS"
         case .seedsFile: "create the file, and let chunkd's user read it"
         case .unreachable:
-            "check that chunkd runs there, that it advertises the right address (cluster.advertise), and that firewalls "
-                + "allow the TCP port; a removed node is listed for an hour"
+            "check that chunkd runs there, that it advertises the right address (cluster.advertise; on Kubernetes, "
+                + "the kubelet's --node-ip), and that firewalls allow the TCP port; a removed node is listed for an hour"
         case .wrongAddress:
             "set cluster.advertise on that node to an address that its peers reach; on Kubernetes it is the pod's IP, "
                 + "so check the kubelet's --node-ip, unless the pod is gone"
         case .largePacketsDropped:
-            "lower the MTU of both nodes, or of the pod network, to that of the path, and allow ICMP \"packet too big\""
-        case .slowLink: "check the speed and load of both nodes' links, and that node's cluster.uploadRate"
+            "lower the MTU of both nodes (without hostNetwork, of the pod network) to that of the path, "
+                + "and allow ICMP \"packet too big\""
+        case .slowLink:
+            "check the speed and load of both nodes' links, and that node's cluster.uploadRate; "
+                + "it is listed until a fast download, or for ten minutes"
         case .quarantined: "run chunkctl verify on that node, and check its disk and memory"
         case .backingOff: "it is retried automatically; if this recurs, check that node's load and network"
         case .denied: "to admit it again, remove its name from cluster.denyFile"

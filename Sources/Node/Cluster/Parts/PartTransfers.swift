@@ -118,14 +118,29 @@ package final class PartTransfers: Sendable {
         _ part: PeerPart, _ asked: PeerSearch.Request, _ peer: PeerEndpoint, into file: File, within time: Duration
     ) async throws -> PeerSearch.Outcome? {
         let writer = SinkWriter(isHashing: part.kind != .piece)
-        let result: ChunkFetchResult = try await withPeerTimeout(time, peer.name) { [self] in
-            var request: PartRequest = part.request(asker: view.own, holder: peer.name)
-            (request.fetch, request.wait) = (asked.fetch, asked.wait)
-            // A parent asks its children before it responds. If both kinds of request shared their connections, two
-            // nodes could each wait for a request that is queued behind their own.
-            return try await (part.kind.isRelayed ? client : urgentClient).fetch(
-                request, from: peer, size: part.size, priority: asked.fetch ? .prefetch : .onDemand
-            ) { writer.write($0, to: file) }
+        let begun: Duration = view.now
+        let isArriving = Atomic(false)
+        let result: ChunkFetchResult
+        do {
+            result = try await withPeerTimeout(time, peer.name) { [self] in
+                var request: PartRequest = part.request(asker: view.own, holder: peer.name)
+                (request.fetch, request.wait) = (asked.fetch, asked.wait)
+                // A parent asks its children before it responds. If both kinds of request shared their connections, two
+                // nodes could each wait for a request that is queued behind their own.
+                return try await (part.kind.isRelayed ? client : urgentClient).fetch(
+                    request, from: peer, size: part.size, priority: asked.fetch ? .prefetch : .onDemand
+                ) {
+                    isArriving.store(true, ordering: .relaxed)
+                    return writer.write($0, to: file)
+                }
+            }
+        } catch let error as PeerError where error.code == .timeout && part.kind == .piece && !asked.fetch {
+            if isArriving.load(ordering: .relaxed) { noteIfSlow(peer.name) }
+            throw error
+        }
+        if part.kind == .piece {
+            let time: Duration = view.now - begun
+            view.state.withLock { $0.selector.noteSent(Int(writer.count), in: time, by: peer.name) }
         }
         if let outcome = Self.outcome(of: result) { return outcome }
         if let failure = writer.failure { throw failure }
@@ -141,6 +156,13 @@ package final class PartTransfers: Sendable {
         // A node verifies metadata itself before each response.
         if part.kind.isRelayed { complain(about: [part], to: peer.name) }
         return .answered
+    }
+
+    /// A piece also times out on a fast link, if the peer stops or has many to send.
+    private func noteIfSlow(_ peer: NodeName) {
+        guard let rate: Int = client.linkRate(from: peer), rate < LayerPieces.size else { return }
+        skipped.withLock { $0.note(.slowLink, of: peer, in: "", now: view.now) }
+        view.state.withLock { [now = view.now] in $0.selector.noteOutrun(peer, rate: Double(rate), now: now) }
     }
 
     /// Nil if the peer has delivered.

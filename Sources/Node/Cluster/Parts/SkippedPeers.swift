@@ -2,7 +2,8 @@ import ChunkModel
 
 /// The peers that are not asked for whole blobs and pieces. A value.
 ///
-/// A peer is skipped for one repository only, since it may have forwarded that origin's delays or wrong bytes.
+/// A peer is skipped for one repository only, since it may have forwarded that origin's delays or wrong bytes. A slow link
+/// concerns all.
 struct SkippedPeers {
     enum Fault {
         case failed
@@ -10,6 +11,8 @@ struct SkippedPeers {
         case timedOut
         /// The peer used up a piece's whole time, which is too costly to try again at once.
         case stalled
+        /// A piece that the peer had was still arriving at its timeout.
+        case slowLink
     }
 
     private struct Record {
@@ -25,17 +28,23 @@ struct SkippedPeers {
     /// How long a peer is skipped after wrong bytes, and how long any record outlives its effect.
     private static let memory: Duration = .seconds(600)
 
+    /// The key of the records that apply to every repository.
+    private static let all: String = ""
+
     private var records: [String: [NodeName: Record]] = [:]
 
     /// - Parameter isLastResort: the origin has failed, so that only wrong bytes count.
     func peers(of repository: String, isLastResort: Bool, now: Duration) -> Set<NodeName> {
-        Set((records[repository] ?? [:]).filter { now < $1.distrustEnd || now < $1.backoffEnd && !isLastResort }.keys)
+        let applicable = [repository, Self.all].flatMap { records[$0] ?? [:] }
+        return Set(applicable.filter { now < $1.distrustEnd || now < $1.backoffEnd && !isLastResort }.map(\.key))
     }
 
-    mutating func noteSuccess(of peer: NodeName, in repository: String) { records[repository]?[peer]?.failures = 0 }
+    mutating func noteSuccess(of peer: NodeName, in repository: String) {
+        for key in [repository, Self.all] { records[key]?[peer]?.failures = 0 }
+    }
 
     mutating func note(_ fault: Fault, of peer: NodeName, in repository: String, now: Duration) {
-        change(peer, repository, now) { record in
+        change(peer, fault == .slowLink ? Self.all : repository, now) { record in
             // Requests that were in flight together are one incident.
             guard now >= record.backoffEnd else { return }
             record.failures += 1

@@ -80,7 +80,7 @@ package final class PeerClient: Sendable {
             observer: observer, onTimeout: onTimeout)
     }
 
-    /// The bytes per second at which a peer's chunks have lately crossed the link; nil until that is known.
+    /// The bytes per second at which a peer's responses have lately crossed the link; nil until that is known.
     package func linkRate(from peer: NodeName) -> Int? { links.withLock { $0[peer] }?.rate }
 
     private func link(from peer: NodeName) -> PeerLink {
@@ -129,8 +129,7 @@ package final class PeerClient: Sendable {
         http.priority = priority
         http.bufferSize = .blob
         http.timeouts = PeerHTTP.timeouts(connect: limits.connect, firstByte: firstByte)
-        let response = ChunkResponse(
-            limit: limit, link: call.kind == .chunks ? link(from: peer.name) : nil, frames: frames, sink: sink)
+        let response = ChunkResponse(limit: limit, link: link(from: peer.name), frames: frames, sink: sink)
         defer { response.end() }
         let result: TransferResult
         do throws(PeerError) {
