@@ -27,11 +27,12 @@ def attach(name: str) -> int:
 def main() -> None:
     one, other = attach(sys.argv[1]), attach(sys.argv[2])
     delay, loss = int(sys.argv[3]) / 2000, int(sys.argv[4]) / 100
+    losses = random.Random(1)
     waiting: collections.deque[tuple[float, int, bytes]] = collections.deque()
     while True:
         for tap in select.select([one, other], [], [], max(0, waiting[0][0] - time.monotonic()) if waiting else None)[0]:
             frame = os.read(tap, 65536)
-            if random.random() >= loss and len(waiting) < QUEUE:
+            if losses.random() >= loss and len(waiting) < QUEUE:
                 waiting.append((time.monotonic() + delay, other if tap == one else one, frame))
         while waiting and waiting[0][0] <= time.monotonic():
             with contextlib.suppress(OSError):
