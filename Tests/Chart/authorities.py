@@ -37,7 +37,8 @@ def check_spire(server: str) -> None:
     for others, options, wanted in [(["spire-server-spire"] * 2, (), "spire-server-spire"), (["a", "b"], (), None), ([], (), None),
                                     (["a"], ("--set", "certificates.spire.className=b"), "b")]:
         APIServer.spiffe_ids = [{"apiVersion": "spire.spiffe.io/v1alpha1", "kind": IDENTITY[0], "metadata": {"name": name},
-                                 "spec": {"className": kind}} for name, kind in [(IDENTITY[1], "old"), *zip("xy", others)]]
+                                 "spec": {"className": kind}}
+                                for name, kind in [(IDENTITY[1], "old"), *zip("xy", others, strict=False)]]
         objects = render(server, CHART, *SPIRE, *options)
         found = objects[IDENTITY]["spec"].get("className"), objects[IDENTITY]["metadata"]["labels"].get("spire.spiffe.io/class-name")
         expect(found == (wanted, wanted), f"beside the classes {others}, the class is {found}")
