@@ -60,7 +60,7 @@ extension FetchScheduler {
         // In a rollout, the other nodes have their share of the peer's link, and would all go to the registry too.
         let link: Double = max(1, rate) * Double(1 + state.downloaders)
         let registry: Double = estimate(of: MeteredLink.registry(origin.registry)).bandwidth
-        let saved: Double = Double(limits.peerRangeBytes) * (1 / link - 1 / registry)
+        let saved = Double(limits.peerRangeBytes) * (1 / link - 1 / registry)
         return registry >= link * Self.outrunFactor && saved >= Self.outrunSeconds
     }
 

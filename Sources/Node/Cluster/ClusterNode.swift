@@ -135,7 +135,7 @@ package final class ClusterNode: Sendable {
                 onTimeout: { view.noteTimeout(of: $0) })
         }
         client = makeClient()
-        let waiting: WaitingRoom = WaitingRoom()
+        let waiting = WaitingRoom()
         blobs = SharedBlobs(view, waiting: waiting)
         // This precedes the listener of gossip, which signs the record.
         if known == nil { Self.takeName(from: store, view, blobs) }

@@ -20,7 +20,7 @@ struct ClockSteps {
 
     /// Notes the record of an earlier process of this node. Its boot id is its start, in milliseconds since 1970.
     mutating func note(earlierBoot boot: UInt64, unixSeconds: Double, now: Duration) {
-        let ahead: Double = Double(boot) / 1000 - unixSeconds
+        let ahead = Double(boot) / 1000 - unixSeconds
         if ahead >= Self.least { step = ("back by at least \(Int(ahead)) s before the agent started", now) }
     }
 
