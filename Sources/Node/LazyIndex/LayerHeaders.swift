@@ -29,6 +29,16 @@ extension LayerData {
     }
 }
 
+extension LayerPaths {
+    package init(compressedHeaders headers: [UInt8]) throws {
+        self.init()
+        var decompressor = try StreamDecompressor(limit: Limits.maxLayerHeaders)
+        try headers.withUnsafeBytes { raw in
+            try decompressor.feed(raw) { piece throws(LayerError) in try read(headers: piece) }
+        }
+    }
+}
+
 extension LayerPlaces {
     /// Decompresses the window of a checkpoint: the bytes of the archive that a decoder needs to start there.
     package static func window(from stored: [UInt8]) throws -> [UInt8] {

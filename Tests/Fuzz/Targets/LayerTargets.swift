@@ -32,8 +32,20 @@ let layerFuzzTargets: [FuzzTarget] = [
     require(PackTable(table.text, packSize: size) == table, "writing and reading changes the table")
 }
 
+/// Headers need not fit the chunk index that a peer sends with them.
+private func fuzzLayerPaths(_ bytes: [UInt8]) {
+    var paths = LayerPaths()
+    try? bytes.withUnsafeBytes { try paths.read(headers: $0) }
+    guard let digest = Digest(rawBytes: [UInt8](repeating: 0, count: 32)),
+        let index = try? ChunkIndex(chunks: (1...8).map { (4096 * $0, digest) })
+    else { return }
+    let bases = paths.bases(of: index, in: paths, index, limit: (3, 8192)).bases
+    require(bases.count == 8 && bases.allSatisfy { $0.count <= 2 && $0.allSatisfy { $0 < 8 } }, "wrong bases")
+}
+
 /// The layers of an image, as headers without data, one behind the other.
 @Sendable private func fuzzLayerHeaders(_ bytes: [UInt8]) {
+    fuzzLayerPaths(bytes)
     fuzzLayerHeaders(bytes, above: nil)
     fuzzLayerHeaders(bytes, above: LinkedLayers())
 }
