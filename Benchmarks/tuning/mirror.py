@@ -38,13 +38,15 @@ def ranges(bench: Bench, rounds: int) -> None:
     image = bench.real_image("python", is_indexed=False)
     size, layer = max((Path(blob).stat().st_size, Path(blob)) for blob in image.blobs)
     path = f"/v2/{image.repository}/blobs/sha256:{layer.parent.name}"
+    manifest = rig.run("skopeo", "inspect", "--format", "{{.Digest}}", "--tls-verify=false",
+                       f"docker://{image.reference(bench.storage.host)}").strip()
     mirrored, direct = [], []
     for _ in range(rounds):
         with Testbed(bench, 1, Shape(link_rate=125_000_000), settings='mirror: {enabled: true, registries: "*"}') as testbed:
             query = f"?ns={testbed.registry.host}"
             usage.prepare(image.blobs, 2 * size)
             rig.run(*CURL, "-f", "-H", "Accept: application/vnd.oci.image.manifest.v1+json",
-                    f"http://{MIRROR}/v2/{image.repository}/manifests/{image.tag}{query}")
+                    f"http://{MIRROR}/v2/{image.repository}/manifests/{manifest}{query}")
             direct.append(download(f"http://{testbed.registry.host}{path}", size))
             mirrored.append(download(f"http://{MIRROR}{path}{query}", size))
     report.ratio("a layer in parallel ranges, registry at 1 Gbit/s: time through the mirror ÷ direct", "≤ 1.2", "seconds", "s",

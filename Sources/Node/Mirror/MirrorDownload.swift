@@ -28,6 +28,8 @@ final class MirrorDownload: BlobSink, Hashable {
         var isOver: Bool = false
     }
 
+    private static let syncBytes: UInt64 = 16 << 20
+
     let blob: Descriptor
     /// The `HOST[:PORT]/REPOSITORY` that it is downloaded for.
     let repository: String
@@ -51,6 +53,16 @@ final class MirrorDownload: BlobSink, Hashable {
         try draft.file.writeAll(bytes, at: offset)
         state.withLock { $0.readable = min(offset + UInt64(bytes.count), blob.size - 1) }
         progress.wake()
+    }
+
+    /// Syncs the registry's bytes as they arrive, so that the last byte does not wait for all of them to reach the disk.
+    /// Returns when it is cancelled.
+    func syncAlong(on disk: WorkQueue) async throws {
+        var synced: UInt64 = 0
+        while let (file, end) = await partialBytes(from: synced + Self.syncBytes), !Task.isCancelled {
+            try await disk.run { try file.dataSync() }
+            synced = end
+        }
     }
 
     /// Releases the drafts, which deletes those that were not committed.

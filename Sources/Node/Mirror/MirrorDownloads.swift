@@ -124,12 +124,18 @@ extension MirrorService {
             return try await cluster.transfers.fetch(
                 part, of: reference.name, into: download.draft.file, within: timeout, isLastResort: isLastResort)
         }
+        let syncs = Task { try await download.syncAlong(on: disk) }
+        defer { syncs.cancel() }
         let peer: NodeName? = try await LayerFetcher(access.client, meter: parts.limit)
             .fetch(blob, of: reference, peers: peers, into: download)
+        syncs.cancel()
+        // The kernel reports a failed write only once.
+        try await syncs.value
         let lease: BlobCache.Lease = try await disk.run { try cache.commit(download.draft, blob.digest) }
         let source: String = peer == nil ? "registry" : "peer"
         parts.mirrorMetrics.bytes[source].increment(by: blob.size)
         parts.metrics.downloadedBytes[source].increment(by: blob.size)
+        parts.metrics.plainPullBytes.increment(by: blob.size)
         parts.mirrorMetrics.cacheBytes.set(cache.bytes)
         await note(blob.digest, in: reference)
         parts.cluster?.wholes.note(whole: blob.digest, isHere: true)
