@@ -106,7 +106,7 @@ static void *download(void *unused) {
 }
 
 static void read_back(const char *path) {
-    static char piece[MIB];
+    static _Alignas(4096) char piece[MIB];
     int file = open(path, O_RDONLY);
     for (long offset = 0; offset < size; offset += MIB) {
         pthread_mutex_lock(&lock);

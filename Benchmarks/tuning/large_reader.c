@@ -28,9 +28,10 @@ static double seconds(clockid_t clock) {
 
 static void *read_part(void *argument) {
     long part = (long)argument, end = size * (part + 1) / thread_count;
-    char *piece = malloc(PIECE);
+    // Aligned like the baseline's. On AMD CPUs, the kernel copies several times slower to malloc's offset of 16 bytes.
+    char *piece = aligned_alloc(4096, PIECE);
     if (!piece)
-        err(1, "malloc");
+        err(1, "aligned_alloc");
     for (long offset = size * part / thread_count; offset < end; offset += PIECE) {
         long count = end - offset < PIECE ? end - offset : PIECE;
         if (mapping)
