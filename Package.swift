@@ -322,7 +322,7 @@ let package = Package(
             name: "FuzzTests",
             dependencies: [
                 "AgentTelemetry", "ChartPrograms", "ChunkModel", "Cluster", "Concurrency", "Containerd", "ControlTool",
-                "Deflate",
+                "Deflate", "Fetching",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
                 "NodePlan", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter", "TOMLReading",
                 "Zstandard",

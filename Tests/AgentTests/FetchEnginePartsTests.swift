@@ -43,7 +43,9 @@ import Zstandard
             SourceExchange(framed: client.makeControl()) { sink in
                 for chunk in chunks {
                     for half in [chunk.prefix(3), chunk.dropFirst(3)] {
-                        _ = half.withUnsafeBytes { sink($0, chunk.count < chunkSize ? chunk.count : nil) }
+                        _ = half.withUnsafeBytes {
+                            sink($0, chunk.count < chunkSize ? PeerFrame(size: chunk.count) : nil)
+                        }
                     }
                 }
                 return RangeEnd("peer")

@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import Fetching
 import ImageFormat
 import Integrity
 import LazyIndex
@@ -82,7 +83,9 @@ import Zstandard
                     framed.contains(number)
                     ? try chunks[number].withUnsafeBytes { try FrameCompressor().compress($0) } : chunks[number]
                 for half in [bytes.prefix(5), bytes.dropFirst(5)] {
-                    half.withUnsafeBytes { run.append($0, frameSize: framed.contains(number) ? bytes.count : nil) }
+                    half.withUnsafeBytes {
+                        run.append($0, of: framed.contains(number) ? PeerFrame(size: bytes.count) : nil)
+                    }
                 }
             }
             return run.verified(1..<4, of: index)

@@ -196,6 +196,16 @@ import Testing
         #expect(outcomes[0] == outcomes[1] && outcomes[0].contains(.complain(Self.name("liar"), key(0))))
     }
 
+    @Test func aFailedDeltaIsRequestedAgainAndBlamesNobody() throws {
+        var scheduler = scheduler()
+        let plan = try #require(miss(&scheduler, 0, [peer("a"), .registry]).first)
+        #expect(scheduler.handle(.deltaFailed(key(0), range: plan.id + 1), now: .zero).isEmpty)
+        #expect(scheduler.handle(.deltaFailed(key(0), range: plan.id), now: .zero) == [.locate(key(0))])
+        let again = plans(scheduler.handle(.located([LocatedChunk(key(0), [peer("a"), .registry])]), now: .zero))
+        #expect(again.map(\.source) == [peer("a")])
+        #expect(scheduler.handle(.rangeEnded(id: plan.id, delivered: 1, failure: nil), now: .zero).isEmpty)
+    }
+
     @Test func aLiarLosesEverythingItWasToBring() {
         var scheduler = scheduler()
         scheduler.register(BlobID(2), Blobs.layout(chunks: 8, firstContent: 1000))

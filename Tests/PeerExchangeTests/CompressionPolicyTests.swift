@@ -22,6 +22,18 @@ import Testing
         return (0..<10_000).first { _ in policy.admit(Self.size, of: request, waited: waited) == nil } ?? .max
     }
 
+    @Test func deltasAreMadeUnlessAReaderOnAFastLinkWaits() {
+        let wanted = [
+            request(.background, link: Self.fast), request(.ahead, link: Self.fast, isOtherZone: true),
+            request(.demand, link: Self.slow),
+        ]
+        for asked in wanted {
+            #expect(policy.effort(for: asked, hasBase: true) == .delta && policy.effort(for: asked) != .delta)
+        }
+        #expect(policy.effort(for: request(.demand, link: Self.gigabit, isOtherZone: true), hasBase: true) == .fast)
+        #expect(policy.effort(for: request(.ahead, link: nil), hasBase: true) == nil)
+    }
+
     @Test(arguments: PeerRank.allCases) func aClientThatOffersNothingGetsRawChunks(rank: PeerRank) {
         let old = ChunkRequest(chunk: id, blob: id, at: 0, rank: rank)
         #expect(policy.effort(for: old) == nil && admitted(old) == 0)

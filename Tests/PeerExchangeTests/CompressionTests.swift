@@ -114,7 +114,8 @@ import Zstandard
             [UInt8](repeating: 0, count: Limits.maxChunkSize), [1], generator.compressibleBytes(4096),
         ])
         client = PeerClient(
-            store: try await pki.store("a"), onReceived: { [wire] in wire.bytes.add($0, ordering: .relaxed) })
+            store: try await pki.store("a"),
+            onReceived: { [wire] bytes, _ in wire.bytes.add(bytes, ordering: .relaxed) })
     }
 
     private static let areFrames = [true, false, false, true, false, true]

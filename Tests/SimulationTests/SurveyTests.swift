@@ -46,6 +46,10 @@ import Testing
         }
         // The engine follows the fields that older releases know.
         (report.summary.engine, report.summary.kernelDefect) = ("fuse", "short_reads")
+        var measured = NodeReport()
+        measured.summary.wire = NodeReport.Wire(plainPulls: 9, peers: 5, otherZones: 2)
+        #expect(try NodeReport(decoding: measured.encoded()) == measured)
+        #expect(measured.encoded().starts(with: NodeReport().encoded()))
         #expect(try report.encoded().starts(with: bytes) && NodeReport(decoding: report.encoded() + [1]) == report)
         image.references = Array(repeating: String(repeating: "é", count: 300), count: 9)
         report.images = Array(repeating: image, count: 600)

@@ -84,6 +84,11 @@ extension FetchScheduler {
         if !goOnWithSecond(key) { locateAgain(key) }
     }
 
+    mutating func noteDeltaFailed(_ key: ChunkKey, _ range: UInt64) {
+        if states[key]?.hedge?.range == range { states[key]?.hedge = nil }
+        if states[key]?.phase == .fetching(range: range) { leavePeer(key, isFailure: false) }
+    }
+
     /// Looks for further peers, after a peer has failed and a registry was asked beside it. They are asked too if the
     /// registry says nothing.
     mutating func lookBeyondRegistry(_ key: ChunkKey, _ now: Duration) {

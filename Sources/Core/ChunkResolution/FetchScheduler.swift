@@ -30,6 +30,8 @@ package struct FetchScheduler {
         /// The stored bytes of this chunk, which was being fetched, are damaged. `from` nil is the chunk's current
         /// registry. `isPastCaches`: the range had `bypassCaches`.
         case undecodable(ChunkKey, from: FetchSource? = nil, isPastCaches: Bool = false)
+        /// A delta in this range did not give the chunk. Either node's base may be damaged, so nobody is blamed.
+        case deltaFailed(ChunkKey, range: UInt64)
         /// The gate's verdict on a fill or a copy, and the source of those bytes; nil is the chunk's current source.
         case filled(ChunkKey, GateProtocol.FillStatus, errno: UInt32, from: FetchSource? = nil)
         /// The gate went away, and every request to it is void. It will send its misses again.
@@ -349,6 +351,7 @@ package struct FetchScheduler {
         case .throttled(let id): noteThrottled(id, now)
         case .rangeEnded(let id, let delivered, let failure): noteRangeEnded(id, delivered, failure, now)
         case .undecodable(let key, let from, let isPastCaches): noteMismatch(key, from, isPastCaches, now)
+        case .deltaFailed(let key, let range): noteDeltaFailed(key, range)
         case .filled(let key, let status, let errno, let from): noteFilled(key, status, errno, from, now)
         case .gateLost: dropEverything()
         case .forget(let blob): forget(blob)

@@ -12,6 +12,7 @@ package final class AgentMetrics: Sendable {
     let fetchedBytes: MetricFamily<Counter>
     /// Unlike those of `fetchedBytes`, its series exist from the start, so a rate includes a node's first download.
     package let downloadedBytes: MetricFamily<Counter>
+    package let plainPullBytes: Counter
     let fetchedChunks: MetricFamily<Counter>
     let fetchErrors: MetricFamily<Counter>
     let failedReads: MetricFamily<Counter>
@@ -72,6 +73,9 @@ package final class AgentMetrics: Sendable {
             "chunkd_downloaded_bytes_total",
             "Bytes of chunks, layers and mirrored blobs, as transferred. Chunks from peers count uncompressed.",
             labels: [MetricLabel("source", values: ["peer", "registry", "store"])])
+        plainPullBytes = registry.counter(
+            "chunkd_plain_pull_bytes_total", "Bytes that plain pulls would have downloaded: the size of each new layer."
+        )
         fetchedBytes = registry.counters(
             "chunkd_fetched_bytes_total",
             "Chunk bytes as transferred, by source. Chunks from peers count uncompressed.",

@@ -14,6 +14,9 @@ package struct ClusterMetrics: Sendable {
     let servedChunkBytes: Counter
     let sentWireBytes: Counter
     let receivedWireBytes: Counter
+    let crossZoneBytes: Counter
+    let zone: MetricFamily<Gauge>
+    let deltas: MetricFamily<Counter>
     let ignoredTraces: Counter
     let complaints: Counter
     let quarantined: MetricFamily<Counter>
@@ -53,6 +56,13 @@ package struct ClusterMetrics: Sendable {
             "chunkd_peer_sent_wire_bytes_total", "Image bytes sent to peers, after compression.")
         receivedWireBytes = registry.counter(
             "chunkd_peer_received_wire_bytes_total", "Image bytes received from peers, before decompression.")
+        crossZoneBytes = registry.counter(
+            "chunkd_peer_received_cross_zone_bytes_total",
+            "Image bytes received from peers in other zones, before decompression.")
+        zone = registry.gauges("chunkd_zone_info", "1 for this node's zone.", labels: [MetricLabel("zone", upTo: 4)])
+        deltas = registry.counters(
+            "chunkd_peer_deltas_total", "Chunks received as deltas. A failed one is requested again in full.",
+            labels: [MetricLabel("result", values: ["applied", "failed"])])
         ignoredTraces = registry.counter(
             "chunkd_trace_contexts_ignored_total", "Peer requests with a malformed trace context.")
         complaints = registry.counter(

@@ -86,6 +86,8 @@ package final class ClusterNode: Sendable {
     package let transfers: PartTransfers
     package let wholes: WholeSharing
     package let files: FileSharing
+    package let deltas: DeltaPlans
+    package let leads: RolloutLeads
     let view: ClusterView
     let advertised: Mutex<AdvertisedAddress>
     private let zone: Mutex<String>
@@ -118,6 +120,7 @@ package final class ClusterNode: Sendable {
         listen = settings.listen.accepting(advertise)
         advertised = Mutex(AdvertisedAddress(advertise, settings))
         zone = Mutex(settings.zone)
+        parts.clusterMetrics.zone[settings.zone].set(1)
         port = ServedPort(.peers, listen, parts.metrics, parts.logger)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
         guard
@@ -131,7 +134,10 @@ package final class ClusterNode: Sendable {
         let makeClient: () -> PeerClient = { [store, view] in
             PeerClient(
                 store: store, observer: observer,
-                onReceived: { parts.clusterMetrics.receivedWireBytes.increment(by: $0) },
+                onReceived: { bytes, peer in
+                    parts.clusterMetrics.receivedWireBytes.increment(by: bytes)
+                    if view.isInOtherZone(peer) { parts.clusterMetrics.crossZoneBytes.increment(by: bytes) }
+                },
                 onTimeout: { view.noteTimeout(of: $0) })
         }
         client = makeClient()
@@ -142,7 +148,9 @@ package final class ClusterNode: Sendable {
         gossip = GossipShell(view, client: client, store: store)
         seeds = SeedFinder(settings, view: view, gossip: gossip)
         trackers = Trackers(view, client: client, gossip: gossip)
-        chunks = PeerChunkSource(view, blobs: blobs, client: client, gate: parts.gate)
+        deltas = DeltaPlans(view, blobs: blobs)
+        leads = RolloutLeads(view, trackers: trackers)
+        chunks = PeerChunkSource(view, blobs: blobs, deltas: deltas, client: client, gate: parts.gate)
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
@@ -215,7 +223,8 @@ package final class ClusterNode: Sendable {
     /// Moves this node to a zone that was unknown at its start. A name that is too long is ignored.
     package func setZone(_ name: String) {
         guard name.utf8.count <= MembershipLimits.maxZoneBytes else { return }
-        zone.withLock { $0 = name }
+        parts.clusterMetrics.zone[zone.withLock { exchange(&$0, with: name) }].set(0)
+        parts.clusterMetrics.zone[name].set(1)
         view.state.withLock { [now = view.now] in _ = $0.index.setMember(own, zone: name, now: now) }
         checkRecord()
     }
@@ -306,6 +315,7 @@ package final class ClusterNode: Sendable {
             group.addTask { await self.again(every: Self.addressInterval) { self.checkRecord() } }
             group.addTask { await self.again(every: TrackerSchedule.announceInterval) { self.announce() } }
             group.addTask { await self.again(every: Self.expiryInterval) { self.metadata.expire(at: self.view.now) } }
+            group.addTask { await self.again(every: Self.expiryInterval) { self.deltas.expire(at: self.view.now) } }
             group.addTask { await self.again(every: Self.identityInterval) { self.view.updateMetrics() } }
             group.addTask {
                 await self.again(every: Self.sweepInterval) {

@@ -40,13 +40,31 @@ package struct PeerTraffic: Codable, Equatable, Sendable {
     package init(node: String, bytes: UInt64) { (self.node, self.bytes) = (node, bytes) }
 }
 
-/// Bytes that the nodes of one zone sent to those of another, or of the same one.
+/// Bytes that the nodes of one zone sent to those of another, or of the same one. Chunks count uncompressed.
 package struct ZoneTraffic: Codable, Equatable, Sendable {
     package var from: String
     package var to: String
     package var bytes: UInt64
 
     package init(from: String, to: String, bytes: UInt64) { (self.from, self.to, self.bytes) = (from, to, bytes) }
+}
+
+/// What the nodes of one zone have received since they started, as it crossed the network.
+package struct ZoneBytes: Codable, Equatable, Sendable {
+    package var zone: String
+    /// Nodes of older releases are left out.
+    package var nodeCount: Int
+    /// What they would have downloaded from registries without chunkd: the size of each layer that was new to a node.
+    package var plainPullBytes: UInt64 = 0
+    /// From registries and buckets.
+    package var originBytes: UInt64 = 0
+    /// From peers in this zone, or without a known zone.
+    package var sameZoneBytes: UInt64 = 0
+    package var otherZoneBytes: UInt64 = 0
+
+    package init(zone: String, nodeCount: Int) { (self.zone, self.nodeCount) = (zone, nodeCount) }
+
+    package var wireBytes: UInt64 { originBytes &+ sameZoneBytes &+ otherZoneBytes }
 }
 
 /// The counters of one node, or their sums.
@@ -179,6 +197,8 @@ package struct ClusterReply: Codable, Equatable, Sendable {
     package var nodes: [ClusterNodeStat] = []
     package var unanswered: [UnansweredNode] = []
     package var zoneTraffic: [ZoneTraffic] = []
+    /// Sorted by name. Nil from an older release.
+    package var zones: [ZoneBytes]?
     /// The last 30 minutes, oldest first and without gaps. The last interval is still running.
     package var history: [TrafficSample] = []
     package var images: [ClusterImage] = []

@@ -8,6 +8,7 @@ import LinuxSystem
 import Logging
 import RegistryClient
 import Settings
+import Synchronization
 
 /// Isolates the state of all image types. A call from one to another therefore does not suspend, and no other task
 /// runs between a check in one type and an action in another. Slow work is done elsewhere.
@@ -112,9 +113,11 @@ package struct ImageService: Sendable {
             parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
             replayer: replayer, layers: layers, kept: KeptImages(parts, table, locks, preheat))
         space = SpaceManager(parts, evictor, hydrator, exchange, settings, shrinkMirror)
+        let earlier = EarlierBuilds(parts: parts, table: table, work: puller.work)
+        parts.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
-            exchange: exchange, offers: offers, table: table)
+            exchange: exchange, offers: offers, table: table, earlier: earlier)
         stalls = puller.stalls
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: parts.content, disk: parts.disk),

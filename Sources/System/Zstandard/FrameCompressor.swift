@@ -32,6 +32,20 @@ package struct FrameCompressor: ~Copyable {
 
     deinit { ZSTD_freeCCtx(context) }
 
+    /// Compresses a chunk into a frame that may refer to `base`, of up to 4 MiB. Only a decoder with the same base can
+    /// read it. The tables are large enough to index all of the base, and are freed at once.
+    package static func delta(
+        _ chunk: UnsafeRawBufferPointer, from base: UnsafeRawBufferPointer, into output: UnsafeMutableRawBufferPointer
+    ) throws(ZstandardError) -> Int {
+        let compressor = try FrameCompressor()
+        for (parameter, value) in [(ZSTD_c_windowLog, 23), (ZSTD_c_hashLog, 19), (ZSTD_c_chainLog, 18)] {
+            ZSTD_CCtx_setParameter(compressor.context, parameter, Int32(value))
+        }
+        let result: Int = ZSTD_CCtx_refPrefix(compressor.context, base.baseAddress, base.count)
+        guard ZSTD_isError(result) == 0 else { throw ZstandardError(.library, errorName(result)) }
+        return try compressor.compress(chunk, into: output)
+    }
+
     /// The largest size in bytes of a frame for `rawSize` bytes.
     package static func bound(rawSize: Int) -> Int { ZSTD_compressBound(rawSize) }
 

@@ -18,8 +18,10 @@ package struct FrameDecompressor: ~Copyable {
 
     /// Decompresses `frame`, which must be exactly one zstd frame, into `output`, which it must fill exactly.
     /// After an error the output holds rubbish.
+    /// - Parameter base: that of `FrameCompressor.delta`. A wrong one may give wrong bytes without an error.
     package func decompress(
-        _ frame: UnsafeRawBufferPointer, into output: UnsafeMutableRawBufferPointer
+        _ frame: UnsafeRawBufferPointer, from base: UnsafeRawBufferPointer? = nil,
+        into output: UnsafeMutableRawBufferPointer
     ) throws(ZstandardError) {
         // libzstd decompresses a sequence of frames in one call, so a skippable or second frame would not be noticed.
         let size = ZSTD_findFrameCompressedSize(frame.baseAddress, frame.count)
@@ -32,6 +34,12 @@ package struct FrameDecompressor: ~Copyable {
             // The two top values are ZSTD_CONTENTSIZE_UNKNOWN and _ERROR.
             let found = content > .max - 2 ? "an unknown size" : "\(content) bytes"
             throw ZstandardError(.wrongSize, "frame says \(found), expected \(output.count) bytes")
+        }
+        // A prefix is plain content whatever it begins with, unlike a dictionary. It applies to one frame.
+        if let base, case let result = ZSTD_DCtx_refPrefix(context, base.baseAddress, base.count),
+            ZSTD_isError(result) != 0
+        {
+            throw ZstandardError(.library, errorName(result))
         }
         let written = ZSTD_decompressDCtx(context, output.baseAddress, output.count, frame.baseAddress, frame.count)
         guard ZSTD_isError(written) == 0 else { throw ZstandardError(.badFrame, errorName(written)) }

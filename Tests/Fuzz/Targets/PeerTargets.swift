@@ -16,7 +16,7 @@ let peerFuzzTargets: [FuzzTarget] = [
     guard let first = bytes.first, let decompressor = try? FrameDecompressor() else { return }
     let (body, sizes) = (Array(bytes.dropFirst()), [64, 1, 4096, 8])
     func read(step: Int, pauses: Bool) -> (payloads: [[UInt8]], frames: [Bool], rawBytes: UInt64?) {
-        var reader = RecordReader(sizes: sizes)
+        var reader = RecordReader(sizes: sizes, takesDeltas: first & 1 == 1)
         var (payloads, frames, left, hasPaused) = ([[UInt8]](), [Bool](), 0, false)
         func take(_ piece: UnsafeRawBufferPointer, _ record: ChunkRecord) -> SinkDecision {
             if left == 0 {
@@ -68,6 +68,9 @@ let peerFuzzTargets: [FuzzTarget] = [
         require((1...PeerProtocol.maxCount).contains(request.count), "\(request.count) chunks")
         require((0...PeerProtocol.maxChunkNumber).contains(request.at), "chunk \(request.at)")
         require(request.wait >= .zero && request.wait <= PeerProtocol.maxWait, "a wait of \(request.wait)")
+        let bases = request.deltas?.bases ?? []
+        require(bases.count <= PeerProtocol.maxCount, "bases of \(bases.count) chunks")
+        require(bases.allSatisfy { $0.count <= DeltaOffer.limit.chunks }, "too many bases")
     }
     // The decoded request is encoded again and means the same.
     var written: [String: String] = [:]

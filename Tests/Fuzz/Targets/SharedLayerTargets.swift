@@ -1,4 +1,5 @@
 import ChunkModel
+import Fetching
 import Integrity
 import LazyIndex
 import Zstandard
@@ -8,6 +9,7 @@ import Zstandard
 let sharedLayerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "archive-assembly", run: fuzzArchiveAssembly),
     FuzzTarget(name: "chunk-run", run: fuzzChunkRun),
+    FuzzTarget(name: "delta", run: fuzzDelta),
     FuzzTarget(name: "manifest-record", run: fuzzManifestRecord),
 ]
 
@@ -34,11 +36,35 @@ let sharedLayerFuzzTargets: [FuzzTarget] = [
     var run = ChunkRun()
     for part in bytes.split(separator: 255) {
         let isFrame = part.first.map { $0 & 1 == 1 } ?? false
-        part.dropFirst().withUnsafeBytes { run.append($0, frameSize: isFrame ? $0.count : nil) }
+        part.dropFirst().withUnsafeBytes { run.append($0, of: isFrame ? PeerFrame(size: $0.count) : nil) }
     }
     let found = run.verified(1..<3, of: index)
     require(found.count <= 2 && found.bytes == Array(repeatElement(chunk, count: found.count).joined()), "wrong chunks")
     require(found.count > 0 || found.isWrong, "an empty response is accepted")
+}
+
+/// A peer's delta stays within its output, and leaves no base behind for the next frame. Any input is a usable base too.
+@Sendable private func fuzzDelta(_ bytes: [UInt8]) {
+    guard let decompressor = try? FrameDecompressor(), !bytes.isEmpty else { return }
+    let base = Array("The quick brown fox jumps over the lazy dog, and then it does so again.".utf8)
+    func decode(_ frame: [UInt8], from base: [UInt8], size: Int) -> [UInt8]? {
+        var output = [UInt8](repeating: 0, count: size)
+        let done: Void? = frame.withUnsafeBytes { frame in
+            base.withUnsafeBytes { base in
+                output.withUnsafeMutableBytes { try? decompressor.decompress(frame, from: base, into: $0) }
+            }
+        }
+        return done == nil ? nil : output
+    }
+    _ = decode(bytes, from: base, size: base.count)
+    let chunk = Array(bytes.dropFirst()) + base
+    var frame = [UInt8](repeating: 0, count: FrameCompressor.bound(rawSize: chunk.count))
+    let size = chunk.withUnsafeBytes { chunk in
+        bytes.withUnsafeBytes { base in
+            frame.withUnsafeMutableBytes { try? FrameCompressor.delta(chunk, from: base, into: $0) }
+        }
+    }
+    require(decode(Array(frame.prefix(size ?? 0)), from: bytes, size: chunk.count) == chunk, "another chunk")
 }
 
 @Sendable private func fuzzManifestRecord(_ bytes: [UInt8]) {

@@ -27,7 +27,12 @@ extension NodeReport {
             out.integer(entry.totalBytes)
         }
         var tail = ByteWriter()
-        if !summary.engine.isEmpty { for text in [summary.engine, summary.kernelDefect] { tail.text(text) } }
+        if !summary.engine.isEmpty || summary.wire != nil {
+            for text in [summary.engine, summary.kernelDefect] { tail.text(text) }
+        }
+        if let wire = summary.wire {
+            for bytes in [wire.plainPulls, wire.peers, wire.otherZones] { tail.integer(bytes) }
+        }
         var room: Int = Self.maxBytes - out.bytes.count - 2 - tail.bytes.count
         let fitting: ArraySlice<[UInt8]> = images.prefix(Self.maxImages).map(Self.encode).prefix { image in
             room -= image.count
@@ -73,9 +78,9 @@ extension NodeReport {
             return image
         }
         // The reports of older releases end here.
-        if let engine = try? input.text(), !engine.isEmpty, let defect = try? input.text() {
-            (summary.engine, summary.kernelDefect) = (engine, defect)
-        }
+        guard let engine = try? input.text(), let defect = try? input.text() else { return }
+        if !engine.isEmpty { (summary.engine, summary.kernelDefect) = (engine, defect) }
+        summary.wire = try? Wire(plainPulls: input.number(), peers: input.number(), otherZones: input.number())
     }
 }
 

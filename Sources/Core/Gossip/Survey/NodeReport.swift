@@ -18,6 +18,18 @@ package struct NodeReport: Equatable, Sendable {
         package init(source: String, bytes: UInt64) { (self.source, self.bytes) = (source, bytes) }
     }
 
+    /// Bytes as they crossed the network, and those that plain pulls would have moved.
+    package struct Wire: Equatable, Sendable {
+        package let plainPulls: UInt64
+        package let peers: UInt64
+        /// The part of `peers` that came from other zones.
+        package let otherZones: UInt64
+
+        package init(plainPulls: UInt64, peers: UInt64, otherZones: UInt64) {
+            (self.plainPulls, self.peers, self.otherZones) = (plainPulls, peers, min(otherZones, peers))
+        }
+    }
+
     /// The node's row in the cluster view.
     package struct Summary: Equatable, Sendable {
         package var uptimeSeconds: UInt64 = 0
@@ -37,6 +49,8 @@ package struct NodeReport: Equatable, Sendable {
         package var engine: String = ""
         /// The code of a `KernelDefect`, or empty.
         package var kernelDefect: String = ""
+        /// Nil for an older release.
+        package var wire: Wire?
     }
 
     package struct Image: Equatable, Sendable {

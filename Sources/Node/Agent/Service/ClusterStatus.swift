@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkModel
 import Cluster
 import Concurrency
@@ -5,6 +6,7 @@ import ControlAPI
 import Images
 import LinuxSystem
 import OCISpec
+import Telemetry
 
 /// Supplies this node's status to the cluster view, and answers requests for that view. Thread-safe.
 struct ClusterStatus: Sendable {
@@ -23,13 +25,17 @@ struct ClusterStatus: Sendable {
             let free: UInt64 = await images.parts.disk.run { (try? FileSystemSpace(at: stateDirectory))?.free ?? 0 }
             // Read first, so that an entry is never ready while its image appears incomplete.
             let preheat: [PreheatStatus] = images.preheat.report.images
-            return LocalStatus(stat: await status.stat(), preheat: preheat, freeBytes: free)
+            return LocalStatus(
+                stat: await status.stat(), preheat: preheat, freeBytes: free,
+                plainPullBytes: images.parts.metrics.plainPullBytes.value)
         }
         surveyor = Surveyor(cluster: images.parts.cluster, registry: images.parts.registry) {
             if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
                 return local
             }
-            return LocalStatus(stat: status.fallback(), preheat: images.preheat.report.images, freeBytes: 0)
+            return LocalStatus(
+                stat: status.fallback(), preheat: images.preheat.report.images, freeBytes: 0,
+                plainPullBytes: images.parts.metrics.plainPullBytes.value)
         }
     }
 

@@ -49,11 +49,14 @@ struct Prefetcher {
         // The sizes come from the registry, so their sum must not overflow.
         try await admit(resolved.missingLayers.reduce(0) { $0 + min($1.descriptor.size, 1 << 50) })
         let pulled = Mutex<UInt64>(0)
+        let leads: RolloutLeads? = images.parts.cluster?.leads
+        defer { leads?.resign(resolved.digest) }
         let manifest = try await images.opener.pull(resolved) { done, total in
             pulled.withLock { $0 = total }
             progress(ProgressReport("pull", done: done, of: total))
         }
         let info = try await images.opener.open(manifest, name: name, mount: false)
+        leads?.resign(resolved.digest)
         let chunks = info.chunkCount
         let resident = info.residentCount
         let total = info.rawSize

@@ -87,7 +87,8 @@ struct BlobTable {
         case .serve(let ticket):
             let run: Range<Int> = swarm.run(from: request.at, limit: request.count)
             let bytes = ChunkBytes(
-                file: file, range: swarm.layout.rawRange(of: run), sizes: run.map { swarm.layout.index[$0].size })
+                file: file, range: swarm.layout.rawRange(of: run), sizes: run.map { swarm.layout.index[$0].size },
+                bases: bases(of: request, from: peer))
             return .serve(ticket: ticket, bytes, residency: swarm.window(around: request.at))
         }
     }

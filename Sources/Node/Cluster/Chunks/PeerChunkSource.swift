@@ -18,13 +18,14 @@ package final class PeerChunkSource: PeerFetcher {
     private let client: PeerClient
     private let gate: GateClient
     private let introducer: Introducer
+    private let deltas: DeltaPlans
     /// The latest request for a blob's descriptor. Each waits for the one before it, because a model can have more
     /// files than the gate accepts requests at once.
     private let lastOpening: Mutex<Task<Void, Never>?> = Mutex(nil)
     private var now: Duration { view.now }
 
-    init(_ view: ClusterView, blobs: SharedBlobs, client: PeerClient, gate: GateClient) {
-        (self.view, self.blobs, self.client, self.gate) = (view, blobs, client, gate)
+    init(_ view: ClusterView, blobs: SharedBlobs, deltas: DeltaPlans, client: PeerClient, gate: GateClient) {
+        (self.view, self.blobs, self.deltas, self.client, self.gate) = (view, blobs, deltas, client, gate)
         introducer = Introducer(view, blobs: blobs, client: client)
     }
 
@@ -73,6 +74,9 @@ package final class PeerChunkSource: PeerFetcher {
         guard case .peer(let name, let isFetch) = plan.source, let asking = asking(request, name, isFetch) else {
             return RangeEnd(Self.source, failure: .permanent, word: "unknown", isError: true)
         }
+        let offered: OfferedDeltas? = await offerDeltas(asking, request)
+        var wanted: ChunkRequest = asking.request
+        wanted.deltas = offered?.offer
         let begun = now
         let patience = view.state.withLock {
             $0.selector.noteStarted(name, bytes: asking.bytes, wait: plan.wait, now: begun)
@@ -89,18 +93,18 @@ package final class PeerChunkSource: PeerFetcher {
                     now: time)
             }
         }
-        @Sendable func take(_ piece: UnsafeRawBufferPointer, frameSize: Int?) -> SinkDecision {
+        @Sendable func take(_ piece: UnsafeRawBufferPointer, _ frame: PeerFrame?) -> SinkDecision {
             pace.withLock { $0.noteBytes(piece.count, now: now) }
-            let decision = sink(piece, frameSize)
+            let decision = sink(piece, frame)
             if decision == .pause { pace.withLock { $0.wasPaused = true } }
             return decision
         }
         return await withTaskCancellationHandler {
             do throws(PeerError) {
                 let result = try await client.fetch(
-                    asking.request, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: patience,
-                    handle: handle, frames: FrameSink(sizes: asking.sizes) { take($0, frameSize: $1) },
-                    sink: { take($0, frameSize: nil) })
+                    wanted, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: patience,
+                    handle: handle, frames: FrameSink(sizes: asking.sizes, deltas: offered, take: take),
+                    sink: { take($0, nil) })
                 let (first, wasPaused) = pace.withLock { ($0.firstByte, $0.wasPaused) }
                 let (outcome, end) = learn(
                     result, asking, begun: begun, first: first, ended: wasPaused ? first ?? now : now)
@@ -121,6 +125,14 @@ package final class PeerChunkSource: PeerFetcher {
             // The reader's next miss comes before this request has ended, and must not wait for the same peer again.
             note(pace.withLock { $0.cancellation(now: now) })
         }
+    }
+
+    private func offerDeltas(_ asking: Asking, _ asked: SourceRequest) async -> OfferedDeltas? {
+        let (request, index): (ChunkRequest, ChunkIndex) = (asking.request, asked.description.layout.index)
+        guard request.compression?.invitesDeltas(for: request.rank) == true,
+            let plan = await deltas.plan(for: asked.blob, index, mayWait: request.rank != .demand)
+        else { return nil }
+        return deltas.offer(plan, for: request.at..<request.at + request.count, of: index, to: asking.endpoint.name)
     }
 
     private func asking(_ asked: SourceRequest, _ name: NodeName, _ isFetch: Bool) -> Asking? {

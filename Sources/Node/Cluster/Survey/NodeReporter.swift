@@ -6,15 +6,17 @@ import LinuxSystem
 import OCISpec
 import PeerNetwork
 import Synchronization
+import Telemetry
 
 /// The state of this node, including private names.
 package struct LocalStatus: Sendable {
     let stat: StatReply
     let preheat: [PreheatStatus]
     let freeBytes: UInt64
+    let plainPullBytes: UInt64
 
-    package init(stat: StatReply, preheat: [PreheatStatus], freeBytes: UInt64) {
-        (self.stat, self.preheat, self.freeBytes) = (stat, preheat, freeBytes)
+    package init(stat: StatReply, preheat: [PreheatStatus], freeBytes: UInt64, plainPullBytes: UInt64 = 0) {
+        (self.stat, self.preheat, self.freeBytes, self.plainPullBytes) = (stat, preheat, freeBytes, plainPullBytes)
     }
 }
 
@@ -51,6 +53,10 @@ final class NodeReporter: Sendable {
         var report: NodeReport = NodeReport(status, shared: cluster?.images.identities ?? [:], isForPeers: isForPeers)
         record(status.stat.traffic ?? TrafficStat())
         report.history = history.withLock { $0.intervals }
+        let counters: ClusterMetrics? = cluster?.view.clusterMetrics
+        report.summary.wire = NodeReport.Wire(
+            plainPulls: status.plainPullBytes, peers: counters?.receivedWireBytes.value ?? 0,
+            otherZones: counters?.crossZoneBytes.value ?? 0)
         guard let cluster else { return report }
         let membership: Membership = cluster.view.state.withLock { $0.membership }
         var peers: [String: UInt64] = [:]

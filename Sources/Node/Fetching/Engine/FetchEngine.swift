@@ -124,6 +124,9 @@ package final class FetchEngine {
         case .located(let answers): noteLocated(answers)
         case .rangeEnded(let id, let delivered, let end): noteRangeEnded(id, delivered, end)
         case .undecodable(let key, let plan): noteUndecodable(key, plan)
+        case .deltaFailed(let key, let range):
+            misses.spans.spoiled(key, now: SpanRecorder.now)
+            perform(.deltaFailed(key, range: range))
         case .roomMade(let made):
             isMakingRoom = false
             perform(.roomMade(made))

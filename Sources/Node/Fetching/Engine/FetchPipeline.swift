@@ -31,6 +31,7 @@ package final class FetchPipeline: Sendable {
         case located([(ChunkKey, [ChunkPlace])])
         case rangeEnded(id: UInt64, delivered: Int, RangeEnd)
         case undecodable(ChunkKey, of: RangePlan)
+        case deltaFailed(ChunkKey, range: UInt64)
         /// The answer to `Notice.diskFull`: whether space was freed.
         case roomMade(Bool)
         /// Pauses all other hydration jobs, since the disk is nearly full; nil pauses none. Chunks that a reader or an

@@ -29,7 +29,10 @@ package final class DecodePool: Sendable {
         // @unchecked: `output` is an arena slot that belongs to this job alone until `done` was called.
         let frame: FrameBuffer
         let output: UnsafeMutableRawBufferPointer
+        let delta: Delta?
     }
+
+    typealias Delta = (decoder: any DeltaDecoder, chunk: Int)
 
     private final class Context: @unchecked Sendable {
         // @unchecked: it is either among the spare ones or used by one job.
@@ -53,9 +56,10 @@ package final class DecodePool: Sendable {
     /// Decodes a frame into exactly `output`. `done` is called on a decoder's thread, with true when that worked. The
     /// number of jobs is bounded by the arena's slots. After `stop` jobs are dropped, and `done` is not called.
     func decode(
-        _ frame: FrameBuffer, into output: UnsafeMutableRawBufferPointer, done: @escaping @Sendable (Bool) -> Void
+        _ frame: FrameBuffer, as delta: Delta? = nil, into output: UnsafeMutableRawBufferPointer,
+        done: @escaping @Sendable (Bool) -> Void
     ) {
-        let job = Job(frame: frame, output: output)
+        let job = Job(frame: frame, output: output, delta: delta)
         work.post { done(self.run(job)) }
     }
 
@@ -63,6 +67,9 @@ package final class DecodePool: Sendable {
         // There is no context only when memory is short. The frame then counts as undecodable and is tried again.
         guard let context: Context = spare.withLock({ $0.popLast() }) ?? (try? Context()) else { return false }
         defer { spare.withLock { if $0.count < Self.maxSpare { $0.append(context) } } }
+        if let (decoder, chunk) = job.delta {
+            return decoder.decode(job.frame.bytes, of: chunk, into: job.output, with: context.decompressor)
+        }
         return (try? context.decompressor.decompress(job.frame.bytes, into: job.output)) != nil
     }
 }

@@ -32,7 +32,8 @@ final class RangeFetch: Sendable {
     /// so that the engine does not wait for a copy in order to read them. A peer's frame counts with its raw size.
     private let firstByte: Atomic<UInt64> = Atomic(0)
     private let received: Atomic<UInt64> = Atomic(0)
-    /// The bytes that were taken. A peer's frame counts with its compressed size.
+    /// The bytes that were taken. A peer's frame counts with its compressed size, and a delta like a typical frame, or
+    /// its sender would seem slow.
     private let sent: Atomic<Int> = Atomic(0)
     /// `RangeSample.lag` in nanoseconds.
     private let lag: Atomic<UInt64> = Atomic(0)
@@ -90,7 +91,7 @@ final class RangeFetch: Sendable {
     }
 
     /// Takes the next bytes of the range: see `SourceExchange.FramedSink`.
-    func take(_ piece: UnsafeRawBufferPointer, frameSize peerFrame: Int?) -> SinkDecision {
+    func take(_ piece: UnsafeRawBufferPointer, of peerFrame: PeerFrame?) -> SinkDecision {
         if firstByte.load(ordering: .relaxed) == 0 { firstByte.store(Monotonic.now.nanoseconds, ordering: .relaxed) }
         return state.withLock { state in
             let again = min(state.taken, piece.count)
@@ -100,7 +101,7 @@ final class RangeFetch: Sendable {
                 let chunk = plan.chunks.lowerBound + state.delivered
                 let rawSize: Int = parts.layout.index[chunk].size
                 let frameSize: Int? =
-                    hasStoredFrames ? parts.layout.storedRange(of: chunk..<chunk + 1).count : peerFrame
+                    hasStoredFrames ? parts.layout.storedRange(of: chunk..<chunk + 1).count : peerFrame?.size
                 let size: Int = frameSize ?? rawSize
                 guard let slot = slot(rawSize, frameSize, &state) else {
                     // The bytes taken from this piece stay taken. libcurl offers all of it again.
@@ -115,7 +116,8 @@ final class RangeFetch: Sendable {
                 sent.add(count, ordering: .relaxed)
                 guard state.filled == size else { continue }
                 if !hasStoredFrames { received.add(UInt64(max(0, rawSize - size)), ordering: .relaxed) }
-                handOn(chunk, slot, &state)
+                if peerFrame?.deltas != nil { sent.add(max(0, rawSize / 3 - size), ordering: .relaxed) }
+                handOn(chunk, slot, deltas: peerFrame?.deltas, &state)
             }
             return .continue
         }
@@ -142,7 +144,7 @@ final class RangeFetch: Sendable {
         }
     }
 
-    private func handOn(_ chunk: Int, _ slot: UInt32, _ state: inout State) {
+    private func handOn(_ chunk: Int, _ slot: UInt32, deltas: (any DeltaDecoder)?, _ state: inout State) {
         let size = parts.layout.index[chunk].size
         state.delivered += 1
         state.filled = 0
@@ -151,12 +153,14 @@ final class RangeFetch: Sendable {
         state.decoding += 1
         parts.slots.markDecoding(slot)
         let output = UnsafeMutableRawBufferPointer(rebasing: parts.arena.slot(slot).prefix(size))
-        parts.decoders.decode(frame, into: output) { isGood in
+        parts.decoders.decode(frame, as: deltas.map { ($0, chunk) }, into: output) { isGood in
             if isGood {
                 self.fill(chunk, slot, size)
             } else {
                 self.parts.slots.abandon(slot)
-                self.parts.results.post(.undecodable(ChunkKey(self.plan.blob, chunk), of: self.plan))
+                let key = ChunkKey(self.plan.blob, chunk)
+                self.parts.results.post(
+                    deltas == nil ? .undecodable(key, of: self.plan) : .deltaFailed(key, range: self.plan.id))
             }
             self.noteDecoded()
         }

@@ -69,7 +69,7 @@ struct RangeRunner {
         Task { [metrics, logger, results] in
             let begin = Monotonic.now
             range.noteRunning(at: begin)
-            let end = await exchange.runFramed { range.take($0, frameSize: $1) }
+            let end = await exchange.runFramed { range.take($0, of: $1) }
             if let message = end.message, let word = end.word, end.isError {
                 metrics.noteFetchError(end.source, word)
                 logger.warning(

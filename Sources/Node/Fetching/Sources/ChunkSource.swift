@@ -41,8 +41,8 @@ package struct SourceRequest: Sendable {
 /// One request to a source.
 package struct SourceExchange: Sendable {
     package typealias Sink = @Sendable (UnsafeRawBufferPointer) -> SinkDecision
-    /// With a `frameSize`, the bytes belong to one zstd frame of that size, which stands for the next chunk.
-    package typealias FramedSink = @Sendable (UnsafeRawBufferPointer, _ frameSize: Int?) -> SinkDecision
+    /// With a frame, the bytes belong to it, and it stands for the next chunk.
+    package typealias FramedSink = @Sendable (UnsafeRawBufferPointer, PeerFrame?) -> SinkDecision
     package typealias Resume = @Sendable () -> Void
 
     /// Called when a paused sink may take the same bytes again.
@@ -67,7 +67,7 @@ package struct SourceExchange: Sendable {
 
     /// Streams from a source that is not a peer.
     package func run(_ sink: @escaping Sink) async -> RangeEnd {
-        await runFramed { piece, frameSize in frameSize == nil ? sink(piece) : .stop }
+        await runFramed { piece, frame in frame == nil ? sink(piece) : .stop }
     }
 }
 

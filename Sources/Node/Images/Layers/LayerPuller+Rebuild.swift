@@ -17,7 +17,7 @@ extension LayerPuller {
     /// Nil if none of the copies could be used, so that the layer has to be downloaded. False if the gate had it.
     /// - Parameter isLastResort: the registry has failed, so peers in backoff are asked too.
     func rebuild(
-        from copies: [PeerCopy], _ source: PieceSource, isLastResort: Bool,
+        from copies: [PeerCopy], _ routes: LayerRoutes, _ source: PieceSource, isLastResort: Bool,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool? {
         var tried: Set<Digest?> = []
@@ -27,7 +27,7 @@ extension LayerPuller {
                     tried.insert(blob.index)
                     continue
                 }
-                return try await rebuild(from: copy, source, isLastResort: isLastResort, progress)
+                return try await rebuild(from: copy, routes, source, isLastResort: isLastResort, progress)
             } catch {
                 try Task.checkCancellation()
                 if error is NoHolder { tried.insert(copy.document.chunks?.digest) }
@@ -48,17 +48,22 @@ extension LayerPuller {
     }
 
     private func rebuild(
-        from copy: PeerCopy, _ source: PieceSource, isLastResort: Bool, _ progress: @escaping @Sendable (UInt64) -> Void
+        from copy: PeerCopy, _ routes: LayerRoutes, _ source: PieceSource, isLastResort: Bool,
+        _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
         let layer: OrdinaryImage.Layer = copy.layer
         let limit: UInt64 = Self.limitForPeers(layer.descriptor.size)
-        let assembler = try ArchiveAssembler(headers: try await copy.read(.headers, copy.document.headers))
+        let headers: [UInt8] = try await copy.read(.headers, copy.document.headers)
+        let assembler = try ArchiveAssembler(headers: headers)
         var blob: PeerBlob?
         if let part = copy.document.chunks, let key = copy.blob {
             blob = PeerBlob(key, index: try ChunkIndex(caibx: try await copy.read(.chunks, part)), key: copy.key)
         }
         // The registry's copy of such a layer is small.
         guard blob?.index.rawSize ?? 0 <= limit else { throw NoHolder() }
+        if let index = blob?.index, let plan = await routes.deltas?(index, headers) {
+            blob?.use(plan, of: copy.cluster.deltas)
+        }
         let isNew: Bool? = try await LayerFeed.writing(layer.archive, to: gate, on: work) { feed in
             var runs: OrderedDownload<[UInt8]>? = blob.map { chunks(of: $0, copy, source, isLastResort: isLastResort) }
             defer { runs?.close() }
@@ -97,12 +102,13 @@ extension LayerPuller {
         return OrderedDownload(
             count: runs.count, guaranteed: Self.runsAtOnce,
             admit: { try await source.priority.admit(size($0), of: copy.layer.archive, isPrefetch: source.isPrefetch) },
-            fetch: { number in
+            fetch: { [isBackground = source.isBackground] number in
+                if let own: [UInt8] = await work.run({ blob.copy(of: runs[number]) }) { return own }
                 let found: [UInt8]? = try await source.fetcher.fromPeers(size: size(number)) { timeout in
                     try await copy.cluster.transfers
                         .fetch(
                             runs[number], of: blob, in: source.origin.name, within: timeout, isLastResort: isLastResort,
-                            on: work)
+                            isBackground: isBackground, on: work)
                 }
                 guard let found else { throw NoHolder() }
                 return found

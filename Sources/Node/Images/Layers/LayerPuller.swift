@@ -18,6 +18,8 @@ struct LayerRoutes: Sendable {
     var pieces: [Digest: SharedPull] = [:]
     /// By diff ID.
     var copies: [Digest: [PeerCopy]] = [:]
+    /// Finds the bases of a layer, given its index and its headers. Nil unless the node has an earlier build.
+    var deltas: (@Sendable (ChunkIndex, _ headers: [UInt8]) async -> DeltaPlan?)?
     /// Called when this pull has given the gate a layer.
     var onWritten: @Sendable (OrdinaryImage.Layer, _ origin: Reference, _ isRebuilt: Bool) async -> Void = { _, _, _ in
     }
@@ -127,13 +129,14 @@ package struct LayerPuller: Sendable {
         let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
         func isRebuilt(isLastResort: Bool) async throws -> Bool {
             guard let copies = routes.copies[layer.archive], let source = origins.first,
-                let isWritten = try await rebuild(from: copies, source, isLastResort: isLastResort, progress)
+                let isWritten = try await rebuild(from: copies, routes, source, isLastResort: isLastResort, progress)
             else { return false }
             if isWritten { await routes.onWritten(layer, source.origin, true) }
             return true
         }
-        // Compressed pieces are fewer bytes, and the indexer needs them.
-        if shared?.isCompleteOnPeer != true, try await isRebuilt(isLastResort: false) { return }
+        // Compressed pieces spread faster and are fewer bytes, except than deltas. The indexer needs them too.
+        let prefersDeltas: Bool = routes.deltas != nil && origins.first?.isBackground == true
+        if prefersDeltas || shared?.isCompleteOnPeer != true, try await isRebuilt(isLastResort: false) { return }
         var first: (any Error)?
         for (number, var source) in origins.enumerated() where !Task.isCancelled {
             source.patience = number == origins.count - 1 ? Self.patience : .zero

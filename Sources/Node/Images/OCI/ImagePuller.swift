@@ -24,6 +24,7 @@ struct ImagePuller {
     /// Nil unless the cluster's indexer receives layers from nodes.
     let offers: IndexOffers?
     let table: ImageTable
+    let earlier: EarlierBuilds
     /// After an upgrade, the keys of all stored layers are derived.
     let backgroundTurns = Turns(each: 2, all: 2)
 
@@ -31,9 +32,33 @@ struct ImagePuller {
     func pull(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         return try await space.keepingLayers(of: manifest) {
-            let indexed: ImageManifest = await indexes.indexed(manifest)
+            let indexed: ImageManifest = try await afterLeader(await indexes.indexed(manifest))
             return indexed.missingLayers.isEmpty ? indexed : try await download(indexed, progress: progress)
         }
+    }
+
+    /// Lets another node download a new build that nobody waits for, so that this one can take deltas. The caller of a
+    /// prefetch ends this node's own lead.
+    private func afterLeader(_ indexed: ImageManifest) async throws -> ImageManifest {
+        guard indexed.isPrefetch || PullPriority.background != nil, let cluster = parts.cluster, !cluster.isAlone,
+            !cluster.hasOlderMembers
+        else { return indexed }
+        var manifest: ImageManifest = indexed
+        var unheld: UInt64 {
+            manifest.missingArchives.filter {
+                manifest.layerKeys[$0.pair] != nil && manifest.peerCopies[$0.archive] == nil
+            }
+            .reduce(0) { $0 + min($1.descriptor.size, 1 << 40) }
+        }
+        guard unheld > LayerPieces.size, await earlier.exist(for: manifest) else { return manifest }
+        // A leader may be slow or lie, so the wait ends when the layers should have arrived at 1 MB/s.
+        let end: ContinuousClock.Instant = .now + .seconds(30 + min(unheld / 1_000_000, 3600))
+        while unheld > LayerPieces.size,
+            try await cluster.leads.follow(manifest.digest, bytes: manifest.bytes, until: end)
+        {
+            manifest = await indexes.indexed(await loader.located(manifest))
+        }
+        return manifest
     }
 
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
@@ -55,13 +80,22 @@ struct ImagePuller {
         }
         let (pulls, pieces, unshared) = await share(manifest, missing)
         defer { for pull in pulls { pull.end() } }
-        let routes = LayerRoutes(pieces: pieces, copies: manifest.peerCopies) { layer, origin, isRebuilt in
+        var routes = LayerRoutes(pieces: pieces, copies: manifest.peerCopies)
+        if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
+            routes.deltas = { [earlier] index, headers in
+                await earlier.plan(index, in: manifest.requested.name, besides: Set(manifest.allLayers.map(\.archive)))
+                {
+                    headers
+                }
+            }
+        }
+        routes.onWritten = { layer, origin, isRebuilt in
             let reason: UnsharedReason? = unshared ?? (pieces[layer.descriptor.digest] == nil ? .noSpace : nil)
             report(layer, of: manifest, isRebuilt: isRebuilt, unshared: isRebuilt ? nil : reason)
             // A copy was found under the key of the requested repository.
             await peers.copies?.keys.noteObtained(layer, from: isRebuilt ? manifest.requested : origin, in: manifest)
         }
-        try await space.inGate { [missing] in
+        try await space.inGate { [missing, routes] in
             done.store(0, ordering: .relaxed)
             try await puller.pull(missing, of: origins, with: routes) { [downloads = space.downloads] in
                 let sum: UInt64 = min(total, done.add($0, ordering: .relaxed).newValue)

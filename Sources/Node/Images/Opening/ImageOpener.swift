@@ -1,3 +1,4 @@
+import AgentTelemetry
 import Catalogue
 import ChunkModel
 import Cluster
@@ -6,6 +7,8 @@ import Fetching
 import Glibc
 import LazyIndex
 import LinuxSystem
+import OCISpec
+import Telemetry
 
 /// Has the gate open an image of any kind, and tells the pipeline, the catalogue and peers about it.
 @ImageActor
@@ -94,7 +97,7 @@ package struct ImageOpener {
         evictor.forgetBlobs(of: manifest.digest, but: manifest.keys)
         await peers.join(manifest, isMounting: false)
         let blobs: [BlobParts] = try await prepare(manifest, mount: true, isNew: false)
-        try await adopt(opened, manifest.keys, isDescribed: true)
+        try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
         describe(blobs, isMounted: true)
         noteOrigin(of: manifest)
         parts.pipeline.post(.shared(manifest.keys))
@@ -159,7 +162,7 @@ package struct ImageOpener {
                 // Only now, since containers may be reading layers that the request does not name.
                 if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
                 do throws(AgentError) {
-                    try await adopt(opened, manifest.keys, isDescribed: true)
+                    try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
                     break
                 } catch {
                     tries += 1
@@ -276,8 +279,9 @@ package struct ImageOpener {
 
     /// Takes over the gate's data on an image: handles and residency go to the pipeline. Throws `gateAway` when the
     /// gate has been replaced since it sent them.
+    /// - Parameter pulled: those that are new to the node count as bytes of a plain pull.
     func adopt(
-        _ opened: GateClient.Opened, _ keys: [BlobKey], isDescribed: Bool
+        _ opened: GateClient.Opened, _ keys: [BlobKey], isDescribed: Bool, pulled: [BlobParts] = []
     ) async throws(AgentError) {
         let info = opened.info
         try Self.require(keys, in: info)
@@ -299,6 +303,10 @@ package struct ImageOpener {
         }
         // There is no `await` from here on.
         guard parts.gate.current === opened.connection else { throw GateConnection.away }
+        var counted: Set<BlobKey> = []
+        for blob in pulled where !table.states.has(.name(blob.key.blob)) && counted.insert(blob.key).inserted {
+            parts.metrics.plainPullBytes.increment(by: min(blob.description.stored.size, 1 << 50))
+        }
         table.states[info.manifest] = ImageTable.State(info: info, keys: keys, isDescribed: isDescribed)
         parts.pipeline.post(.attach(connection: opened.connection.number, attachments))
     }

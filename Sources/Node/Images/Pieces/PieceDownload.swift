@@ -21,6 +21,9 @@ struct PieceSource: Sendable {
     let work: WorkQueue
     /// Limit of the pauses between the attempts for one piece. A blob that fails starts over, and may be very large.
     var patience: Duration = .seconds(1800)
+
+    /// Whether no pod or mount waits for the pull.
+    var isBackground: Bool { isPrefetch || PullPriority.background != nil }
 }
 
 /// Holds the pieces of downloads on disk, for peers. `SharedPull` does that for layers, and `FilePieces` for models.

@@ -31,11 +31,28 @@ enum ClusterText {
             Table.pairs([("health", health)] + StatText.savings(reply.totals.traffic)),
             Table.render(header: header, rows: rows, right: Set(3...9)),
         ]
+        if let table = zones(reply.zones ?? []) { parts.append(table) }
         if let table = engines(reply.nodes) { parts.append(table) }
         if !unhealthy.isEmpty {
             parts.append("For details, run chunkctl stat and chunkctl doctor on the affected node.")
         }
         return (parts + footer(reply)).joined(separator: "\n\n")
+    }
+
+    /// The bytes that each zone has received, beside those of plain pulls.
+    private static func zones(_ zones: [ZoneBytes]) -> String? {
+        guard zones.contains(where: { $0.plainPullBytes > 0 || $0.wireBytes > 0 }) else { return nil }
+        let rows: [[String]] = zones.map { zone in
+            let ratio: Double = (100 * Double(zone.wireBytes) / Double(max(1, zone.plainPullBytes))).rounded()
+            return [
+                zone.zone.isEmpty ? "-" : zone.zone, Table.bytes(zone.plainPullBytes), Table.bytes(zone.wireBytes),
+                zone.plainPullBytes == 0 ? "-" : "\(Int(min(ratio, 1e9)))%", Table.bytes(zone.originBytes),
+                Table.bytes(zone.sameZoneBytes), Table.bytes(zone.otherZoneBytes),
+            ]
+        }
+        return Table.render(
+            header: ["ZONE", "PLAIN PULLS", "ON THE WIRE", "%", "REGISTRY", "SAME ZONE", "OTHER ZONES"], rows: rows,
+            right: Set(1...6))
     }
 
     /// A row for each combination of engine and kernel defect.

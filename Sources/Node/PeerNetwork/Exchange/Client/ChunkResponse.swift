@@ -9,9 +9,12 @@ package struct FrameSink: Sendable {
     let sizes: [Int]
     /// Gets the next bytes of one frame, which is shorter than its chunk. It is **not** decoded.
     let take: Take
+    /// The same for a delta; nil if none was offered.
+    let takeDelta: Take?
 
-    package init(sizes: [Int], take: @escaping Take) {
+    package init(sizes: [Int], takeDelta: Take? = nil, take: @escaping Take) {
         self.sizes = sizes
+        self.takeDelta = takeDelta
         self.take = take
     }
 }
@@ -61,7 +64,8 @@ final class ChunkResponse: Sendable {
         guard head.status == 200 else { return .stop }
         if let encoding: String = head.first(PeerProtocol.encodingField) {
             guard encoding == PeerProtocol.recordsEncoding, let frames else { return .stop }
-            state.withLock { ($0.reader, $0.isAccepted) = (RecordReader(sizes: frames.sizes), true) }
+            let reader = RecordReader(sizes: frames.sizes, takesDeltas: frames.takeDelta != nil)
+            state.withLock { ($0.reader, $0.isAccepted) = (reader, true) }
             return .deliver(limit: limit + UInt64(frames.sizes.count * ChunkRecord.headerBytes))
         }
         // Without a length, a body that was cut off would look complete.
@@ -90,6 +94,7 @@ final class ChunkResponse: Sendable {
         switch record.encoding {
         case .raw: sink(payload)
         case .zstd: frames?.take(payload, record.length) ?? .stop
+        case .delta: frames?.takeDelta?(payload, record.length) ?? .stop
         }
     }
 

@@ -56,7 +56,7 @@ package final class PeerClient: Sendable {
     private let links: Mutex<[NodeName: PeerLink]> = Mutex([:])
     /// Limit of peers whose links are remembered. Beyond it, all are measured anew.
     private static let maxLinks: Int = 4096
-    private let onReceived: @Sendable (_ wireBytes: UInt64) -> Void
+    private let onReceived: @Sendable (_ wireBytes: UInt64, _ from: NodeName) -> Void
 
     /// Bytes of chunks and parts that each peer has delivered.
     package var receivedBytes: [NodeName: PeerBytes] { received.withLock { $0 } }
@@ -65,7 +65,7 @@ package final class PeerClient: Sendable {
     /// `onTimeout` is as for `PeerHTTP`.
     package init(
         store: IdentityStore, limits: Limits = Limits(), observer: @escaping PeerTransportObserver = { _ in },
-        onReceived: @escaping @Sendable (_ wireBytes: UInt64) -> Void = { _ in },
+        onReceived: @escaping @Sendable (_ wireBytes: UInt64, _ from: NodeName) -> Void = { _, _ in },
         onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in }
     ) {
         self.limits = limits
@@ -136,10 +136,10 @@ package final class PeerClient: Sendable {
             result = try await bulk.perform(
                 http, to: peer, handle, sink: TransferSink(head: { response.begin($0) }, body: { response.take($0) }))
         } catch {
-            onReceived(error.bytesDelivered)
+            onReceived(error.bytesDelivered, peer.name)
             throw error
         }
-        onReceived(result.bytesReceived)
+        onReceived(result.bytesReceived, peer.name)
         let head = result.head
         switch head.status {
         case 200:

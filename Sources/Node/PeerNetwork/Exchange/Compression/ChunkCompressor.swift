@@ -11,6 +11,7 @@ package final class ChunkCompressor: Sendable {
     struct Outcome: Sendable {
         /// Nil if the chunk is to be sent raw.
         var frame: ByteBuffer?
+        var isDelta: Bool = false
         /// The time that it waited for a thread.
         var waited: Duration = .zero
     }
@@ -41,27 +42,28 @@ package final class ChunkCompressor: Sendable {
         self.policy = Mutex(policy)
     }
 
-    func pays(for request: ChunkRequest) -> Bool { policy.withLock { $0.effort(for: request) } != nil }
+    func pays(for request: ChunkRequest) -> Bool {
+        policy.withLock { $0.effort(for: request, hasBase: request.deltas != nil) } != nil
+    }
 
     /// Compresses a chunk if that pays, and calls `done` once, on any thread. Only a sample is examined on the caller's
     /// thread. The frame has `headroom` unused bytes before its reader index.
     func compress(
-        _ chunk: ByteBuffer, of request: ChunkRequest, waited: Duration, headroom: Int,
+        _ chunk: ByteBuffer, base: DeltaBase?, of request: ChunkRequest, waited: Duration, headroom: Int,
         isWanted: @escaping @Sendable () -> Bool, done: @escaping @Sendable (Outcome) -> Void
     ) {
-        let hasRepeats: Bool? = withContexts { contexts in
-            chunk.withUnsafeReadableBytes { contexts.probe.findsRepeats(in: $0) }
-        }
-        guard hasRepeats == true,
-            let job = policy.withLock({ $0.admit(chunk.readableBytes, of: request, waited: waited) })
+        // Data without repeats, such as an archive, may still repeat its base.
+        let isDelta: Bool = policy.withLock { $0.effort(for: request, hasBase: base != nil) } == .delta
+        guard isDelta || hasRepeats(chunk),
+            let job = policy.withLock({ $0.admit(chunk.readableBytes, of: request, hasBase: isDelta, waited: waited) })
         else { return done(Outcome()) }
         let queued: ContinuousClock.Instant = .now
         work.post { [self] in
-            var outcome = Outcome(waited: .now - queued)
+            var outcome = Outcome(isDelta: isDelta, waited: .now - queued)
             var cpuTime: Duration?
             if isWanted() {
                 let begun: Duration = Self.threadTime
-                outcome.frame = frame(of: chunk, job.effort, headroom: headroom)
+                outcome.frame = frame(of: chunk, base, job.effort, headroom: headroom)
                 cpuTime = Self.threadTime - begun
             }
             policy.withLock { $0.finish(job, cpuTime: cpuTime) }
@@ -69,20 +71,25 @@ package final class ChunkCompressor: Sendable {
         }
     }
 
+    private func hasRepeats(_ chunk: ByteBuffer) -> Bool {
+        withContexts { contexts in chunk.withUnsafeReadableBytes { contexts.probe.findsRepeats(in: $0) } } == true
+    }
+
     /// Nil unless the frame is shorter than the chunk.
-    private func frame(of chunk: ByteBuffer, _ effort: CompressionPolicy.Effort, headroom: Int) -> ByteBuffer? {
+    private func frame(
+        of chunk: ByteBuffer, _ base: DeltaBase?, _ effort: CompressionPolicy.Effort, headroom: Int
+    ) -> ByteBuffer? {
         let bound: Int = FrameCompressor.bound(rawSize: chunk.readableBytes)
         var frame: ByteBuffer = ByteBufferAllocator().buffer(capacity: headroom + bound)
         frame.moveWriterIndex(to: headroom)
         frame.moveReaderIndex(to: headroom)
         let size: Int = frame.writeWithUnsafeMutableBytes(minimumWritableBytes: bound) { output in
             chunk.withUnsafeReadableBytes { input in
-                withContexts { contexts in
-                    switch effort {
-                    case .fast: try contexts.fast.compress(input, into: output)
-                    case .thorough: try contexts.thorough.compress(input, into: output)
-                    }
-                } ?? 0
+                switch effort {
+                case .fast: withContexts { try $0.fast.compress(input, into: output) } ?? 0
+                case .thorough: withContexts { try $0.thorough.compress(input, into: output) } ?? 0
+                case .delta: base?.withBytes { try? FrameCompressor.delta(input, from: $0, into: output) } ?? 0
+                }
             }
         }
         return size > 0 && size < chunk.readableBytes ? frame : nil

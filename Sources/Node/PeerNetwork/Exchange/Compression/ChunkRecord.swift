@@ -6,6 +6,8 @@ package struct ChunkRecord: Sendable, Equatable {
         case raw = 0
         /// One frame, which is shorter than the chunk.
         case zstd = 1
+        /// The same, with the chunk's bases in the `DeltaOffer` as its prefix.
+        case delta = 2
     }
 
     package static let headerBytes: Int = 4
@@ -32,10 +34,11 @@ package struct ChunkRecord: Sendable, Equatable {
 
 /// Splits an encoded response into its records, piece by piece. It buffers no payload. A value.
 package struct RecordReader: Sendable {
-    /// A header does not fit its chunk, or follows the last chunk.
+    /// A header does not fit its chunk or the request, or follows the last chunk.
     package struct Malformed: Error {}
 
     private let sizes: [Int]
+    private let takesDeltas: Bool
     private var records: Int = 0
     private var header: (bits: UInt32, count: Int) = (0, 0)
     private var current: (record: ChunkRecord, left: Int)?
@@ -45,7 +48,7 @@ package struct RecordReader: Sendable {
     package private(set) var rawBytes: UInt64 = 0
 
     /// `sizes` are those of the requested chunks.
-    package init(sizes: [Int]) { self.sizes = sizes }
+    package init(sizes: [Int], takesDeltas: Bool = false) { (self.sizes, self.takesDeltas) = (sizes, takesDeltas) }
 
     /// Whether a record has begun and not ended.
     package var isWithinRecord: Bool { current != nil || header.count > 0 }
@@ -80,7 +83,10 @@ package struct RecordReader: Sendable {
         guard records < sizes.count else { throw Malformed() }
         let bits: UInt32 = header.bits | UInt32(byte) << UInt32(8 * header.count)
         guard header.count + 1 == ChunkRecord.headerBytes else { return header = (bits, header.count + 1) }
-        guard let record = ChunkRecord(header: bits, size: sizes[records]) else { throw Malformed() }
+        guard let record = ChunkRecord(header: bits, size: sizes[records]), takesDeltas || record.encoding != .delta
+        else {
+            throw Malformed()
+        }
         header = (0, 0)
         current = (record, record.length)
     }

@@ -4,6 +4,8 @@ package struct CompressionOffer: Sendable, Equatable {
     private static let maxLinkRate: Int = 9_999_999_999
     /// Limit of the encodings in `Chunkd-Accept` that are looked at.
     private static let maxEncodings: Int = 8
+    /// Below this, the bytes that a delta saves take longer than making it does, at about 80 MB/s.
+    private static let deltaLinkRate: Int = 30_000_000
     private static let encoding: String = "zstd"
 
     /// Bytes per second that the client has measured from this server; nil before it has.
@@ -23,6 +25,11 @@ package struct CompressionOffer: Sendable, Equatable {
         guard accepted.prefix(Self.maxEncodings).contains(where: { $0 == Self.encoding }) else { return nil }
         linkRate = header(PeerProtocol.linkRateField.lowercased()).flatMap { decimal($0) }.map { max($0, 1) }
         isMetered = header(PeerProtocol.meteredField.lowercased()) == "1"
+    }
+
+    /// Whether a server may find a delta worth its time. Otherwise the client need not look for bases.
+    package func invitesDeltas(for rank: PeerRank) -> Bool {
+        rank == .background || isMetered || linkRate ?? .max < Self.deltaLinkRate
     }
 
     var headers: [(name: String, value: String)] {

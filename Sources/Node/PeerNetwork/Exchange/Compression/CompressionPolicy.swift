@@ -6,6 +6,11 @@ package struct CompressionPolicy: Sendable {
         case fast
         /// zstd level 3: about the size of gzip, at 0.6 times the speed of `fast`.
         case thorough
+        /// Against the chunk's bases, at a quarter of the speed of `fast`.
+        case delta
+
+        /// Raw bytes per CPU second, until they are measured.
+        fileprivate var assumedSpeed: Double { self == .fast ? 300e6 : self == .thorough ? 180e6 : 80e6 }
     }
 
     /// A chunk that was admitted. It counts as waiting work until `finish`.
@@ -18,6 +23,8 @@ package struct CompressionPolicy: Sendable {
     /// The longest that one chunk is expected to wait for a thread, and that all chunks of a response may have waited.
     /// Both are well within the client's timeouts.
     package static let patience: (chunk: Duration, response: Duration) = (.milliseconds(250), .seconds(3))
+    /// A delta waits so many times longer, since the raw chunk has tens of times its size.
+    private static let deltaPatience: Int = 2
     /// The part of a chunk's time on the link that compression is expected to save.
     private static let saving: Double = 2.0 / 3
     /// Read-ahead keeps several requests open, so the link stays busy while one waits for as long as this many chunks
@@ -35,11 +42,12 @@ package struct CompressionPolicy: Sendable {
     package init(processors: Int) { threads = min(max(processors / 4, 1), 8) }
 
     /// Raw bytes per CPU second.
-    private func speed(_ effort: Effort) -> Double { speeds[effort]?.rate ?? (effort == .fast ? 300e6 : 180e6) }
+    private func speed(_ effort: Effort) -> Double { speeds[effort]?.rate ?? effort.assumedSpeed }
 
     /// How hard to compress for a request; nil if it does not pay. A link counts as fast until it is measured.
-    package func effort(for request: ChunkRequest) -> Effort? {
+    package func effort(for request: ChunkRequest, hasBase: Bool = false) -> Effort? {
         guard let offer: CompressionOffer = request.compression else { return nil }
+        if hasBase, offer.invitesDeltas(for: request.rank) { return .delta }
         let link: Double = offer.linkRate.map(Double.init) ?? .infinity
         if offer.isMetered || link * Self.thoroughLead < speed(.thorough) { return .thorough }
         return request.rank == .background || link < speed(.fast) * Self.saving ? .fast : nil
@@ -47,11 +55,13 @@ package struct CompressionPolicy: Sendable {
 
     /// Admits a chunk of `size` bytes; nil if it should be sent raw. `waited` is the time that the earlier chunks of the
     /// response have waited for a thread.
-    package mutating func admit(_ size: Int, of request: ChunkRequest, waited: Duration) -> Job? {
-        guard let effort: Effort = effort(for: request) else { return nil }
+    package mutating func admit(_ size: Int, of request: ChunkRequest, hasBase: Bool = false, waited: Duration) -> Job?
+    {
+        guard let effort: Effort = effort(for: request, hasBase: hasBase) else { return nil }
         let cost: Duration = .seconds(Double(size) / speed(effort))
         if jobs >= threads {
-            let limit: Duration = min(Self.patience.chunk, Self.patience.response - waited)
+            let factor: Int = effort == .delta ? Self.deltaPatience : 1
+            let limit: Duration = min(Self.patience.chunk * factor, Self.patience.response * factor - waited)
             guard backlog / threads <= min(limit, worthwhileWait(size, request, cost: cost) ?? limit) else {
                 return nil
             }

@@ -90,6 +90,7 @@ extension PeerCall {
         // The field is optional, so a malformed one counts as none.
         request.trace = header(TraceContext.field).flatMap { TraceContext(traceparent: $0) }
         request.compression = CompressionOffer(header: header)
+        request.deltas = header(PeerProtocol.basesField.lowercased()).flatMap(DeltaOffer.init(headerValue:))
         return request
     }
 
@@ -133,7 +134,7 @@ extension PeerCall {
         switch self {
         case .chunks(let request):
             [(PeerProtocol.rankField, request.rank.rawValue)] + Self.waitHeader(request.wait)
-                + Self.fetchHeader(request.fetch) + Self.compressionHeaders(request.compression)
+                + Self.fetchHeader(request.fetch) + Self.compressionHeaders(request)
                 + (request.trace.map { [(TraceContext.field, $0.traceparent)] } ?? [])
         case .part(let request):
             // In every version, a part without a rank is wanted on demand.
@@ -143,8 +144,10 @@ extension PeerCall {
         }
     }
 
-    private static func compressionHeaders(_ offer: CompressionOffer?) -> [(name: String, value: String)] {
-        offer?.headers ?? []
+    private static func compressionHeaders(_ request: ChunkRequest) -> [(name: String, value: String)] {
+        let bases: [(name: String, value: String)] =
+            request.deltas.map { [(PeerProtocol.basesField, $0.headerValue)] } ?? []
+        return (request.compression?.headers ?? []) + bases
     }
 
     private static func fetchHeader(_ fetch: Bool) -> [(name: String, value: String)] {

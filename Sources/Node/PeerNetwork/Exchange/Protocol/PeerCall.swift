@@ -34,10 +34,13 @@ package struct ChunkRequest: Sendable, Equatable {
     package var trace: TraceContext?
     /// Nil when the asker takes only raw chunks, as older releases do.
     package var compression: CompressionOffer?
+    /// It counts only beside `compression`.
+    package var deltas: DeltaOffer?
 
     package init(
         chunk: WireID, blob: WireID, at: Int, count: Int = 1, rank: PeerRank = .demand, wait: Duration = .zero,
-        fetch: Bool = false, trace: TraceContext? = nil, compression: CompressionOffer? = nil
+        fetch: Bool = false, trace: TraceContext? = nil, compression: CompressionOffer? = nil,
+        deltas: DeltaOffer? = nil
     ) {
         self.chunk = chunk
         self.blob = blob
@@ -48,6 +51,7 @@ package struct ChunkRequest: Sendable, Equatable {
         self.fetch = fetch
         self.trace = trace
         self.compression = compression
+        self.deltas = deltas
     }
 }
 
@@ -158,6 +162,7 @@ package enum PeerProtocol {
     package static let acceptField = "Chunkd-Accept"
     package static let linkRateField = "Chunkd-Link-Rate"
     package static let meteredField = "Chunkd-Metered"
+    package static let basesField = "Chunkd-Bases"
     package static let encodingField = "Chunkd-Encoding"
     /// The value of `encodingField` for a body of `ChunkRecord`s.
     package static let recordsEncoding = "records"

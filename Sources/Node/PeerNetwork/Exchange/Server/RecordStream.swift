@@ -106,13 +106,13 @@ final class RecordStream: PeerBodySource {
         buffer.moveWriterIndex(to: Self.headroom)
         buffer.moveReaderIndex(to: Self.headroom)
         // The buffers are passed on as their only references, so that writing to them copies nothing.
-        if Self.fill(&buffer, with: chunk, clinux_pread_nowait) { return encode(consume buffer, ready) }
+        if Self.fill(&buffer, with: chunk, clinux_pread_nowait) { return encode(consume buffer, chunk, ready) }
         let begun = Mutex<ByteBuffer?>(consume buffer)
         parts.disk.post {
             guard var buffer = begun.withLock({ $0.take() }), Self.fill(&buffer, with: chunk, pread) else {
                 return self.resume(ready) { $0.phase = .failed }
             }
-            self.encode(consume buffer, ready)
+            self.encode(consume buffer, chunk, ready)
         }
     }
 
@@ -135,16 +135,16 @@ final class RecordStream: PeerBodySource {
         return true
     }
 
-    private func encode(_ chunk: consuming ByteBuffer, _ ready: @escaping @Sendable () -> Void) {
-        let raw: ByteBuffer = Self.record(.raw, consume chunk)
+    private func encode(_ bytes: consuming ByteBuffer, _ chunk: ChunkBytes, _ ready: @escaping @Sendable () -> Void) {
+        let raw: ByteBuffer = Self.record(.raw, consume bytes)
         guard let payload = raw.getSlice(at: Self.headroom, length: raw.readableBytes - Self.overhead) else {
             return resume(ready) { $0.phase = .failed }
         }
         parts.compressor.compress(
-            payload, of: request, waited: state.withLock { $0.waited }, headroom: Self.headroom,
+            payload, base: chunk.bases[0], of: request, waited: state.withLock { $0.waited }, headroom: Self.headroom,
             isWanted: { self.state.withLock { $0.phase == .waiting } },
             done: { outcome in
-                let record: ByteBuffer = outcome.frame.map { Self.record(.zstd, $0) } ?? raw
+                let record: ByteBuffer = outcome.frame.map { Self.record(outcome.isDelta ? .delta : .zstd, $0) } ?? raw
                 self.resume(ready) { state in
                     state.phase = .idle
                     state.rest = record

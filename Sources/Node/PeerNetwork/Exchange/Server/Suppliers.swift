@@ -9,20 +9,23 @@ package struct ChunkBytes: Sendable {
     package let range: Range<UInt64>
     /// The sizes of the chunks that make up the range. Without them the bytes are never compressed.
     package let sizes: [Int]
+    /// The bases that the client has named and proven, by the position in `sizes`.
+    package let bases: [Int: DeltaBase]
 
-    package init(file: File, range: Range<UInt64>, sizes: [Int] = []) {
+    package init(file: File, range: Range<UInt64>, sizes: [Int] = [], bases: [Int: DeltaBase] = [:]) {
         self.file = file
         self.range = range
         self.sizes = sizes
+        self.bases = bases
     }
 
     /// Each chunk by itself; nil when the sizes are not known.
     var chunks: [ChunkBytes]? {
         guard sizes.reduce(0, +) == range.count else { return nil }
         var end: UInt64 = range.lowerBound
-        return sizes.map { size in
+        return sizes.enumerated().map { number, size in
             end += UInt64(size)
-            return ChunkBytes(file: file, range: end - UInt64(size)..<end)
+            return ChunkBytes(file: file, range: end - UInt64(size)..<end, bases: bases[number].map { [0: $0] } ?? [:])
         }
     }
 }

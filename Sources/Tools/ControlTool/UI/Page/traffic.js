@@ -1,5 +1,5 @@
 // The two charts: downloads over time, and the flows from sources to zones.
-import { compare, details, empty, find, html, note, render, svg } from "./dom.js";
+import { compare, details, empty, find, html, note, render, svg, table } from "./dom.js";
 import { bytes, count, percent, sum, time } from "./format.js";
 
 const SOURCES = [
@@ -184,6 +184,18 @@ function flowChart(flows, nodeCounts) {
     targets.ends.map((end) => marker(end, right, `${bytes(end.bytes)}, ${count(nodeCounts(end.name), "node")}`)));
 }
 
+const onTheWire = (zone) => zone.originBytes + zone.sameZoneBytes + zone.otherZoneBytes;
+
+function wireTable(zones) {
+  const amount = (title, value) => ({ title, style: "number", cell: (zone) => bytes(value(zone)) });
+  return zones.length > 0 && table([
+    { title: "Zone", cell: (zone) => zone.zone || "–" },
+    amount("Plain pulls", (zone) => zone.plainPullBytes),
+    amount("On the wire", onTheWire),
+    amount("From other zones", (zone) => zone.otherZoneBytes),
+  ], zones.slice(0, 100));
+}
+
 export function showZones(cluster) {
   const all = flowsOf(cluster, zoneName).sort((a, b) => b.bytes - a.bytes);
   if (all.length === 0) return render(find("#zones"), empty("No traffic yet."));
@@ -194,7 +206,8 @@ export function showZones(cluster) {
   const listed = all.slice(0, 100);
   render(find("#zones"),
     flowChart(flowsOf(cluster, name), (zone) => cluster.nodes.filter((node) => name(node.zone) === zone).length),
-    details(`${bytes(crossing)} of peer traffic crossed zones`,
+    wireTable(cluster.zones ?? []),
+    details(`${bytes(crossing)} of peer traffic crossed zones, before compression`,
       listed.map((flow) => [`${flow.from} → ${flow.to}`, bytes(flow.bytes)]),
       all.length > listed.length && note(`and ${count(all.length - listed.length, "smaller flow")}`)));
 }

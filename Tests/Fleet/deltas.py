@@ -1,0 +1,99 @@
+"""A node that has the previous build of a layer receives little more than what changed."""
+
+import concurrent.futures
+import contextlib
+import os
+
+import rig
+from rig.memory_registry import Layer, busybox
+from scene import MEBIBYTE
+from versions import equal, without_indexer
+
+SIZE = 12 * MEBIBYTE
+WIRE, APPLIED, FAILED = "chunkd_peer_received_wire_bytes_total", *(f'chunkd_peer_deltas_total{{result="{result}"}}'
+                                                                   for result in ("applied", "failed"))
+
+
+def builds(scene, old_repository, new_repository=None):
+    """Two images of incompressible files. Each file but busybox has one more byte in the second."""
+    old = {f"lib/{number}": scene.random.randbytes(size) for number, size in enumerate([SIZE // 2] + [SIZE // 200] * 100)}
+    new = {name: b"!" + content for name, content in old.items()}
+    images = []
+    for repository, files in ((old_repository, old), (new_repository or old_repository, new)):
+        layer = Layer.of_files(files | {"busybox": busybox()})
+        scene.files[layer.diff_id] = files
+        images.append(scene.image(repository, layer))
+    return images
+
+
+def prefetch(node, image):
+    """Returns by how much the node's counters grew."""
+    before = {name: node.metric(name) for name in (WIRE, APPLIED, FAILED, "chunkd_plain_pull_bytes_total")}
+    node.control("prefetch", image.reference)
+    return {name: node.metric(name) - value for name, value in before.items()}
+
+
+def check_deltas(scene):
+    """With an index, for a private image, and from what the nodes had before a restart."""
+    first, second, third = scene.nodes
+    old, new = builds(scene, "private/deltas")
+    for image in (old, new):
+        scene.run(first, image)
+        first.await_attestations(image)
+    prefetch(second, old)
+    scene.fleet.restart(first, second)
+    equal(second.metric("chunkd_plain_pull_bytes_total"), 0)
+    grown = prefetch(second, new)
+    assert grown[WIRE] < SIZE / 20 and grown[APPLIED] > 10 and not grown[FAILED], grown
+    equal(grown["chunkd_plain_pull_bytes_total"], len(new.layers[0].blob))
+    equal(scene.run(second, new), ["lazy"])
+    assert prefetch(third, new)[WIRE] > SIZE
+    zone, = second.control("stat", "--cluster")["zones"]
+    equal(zone["plainPullBytes"], sum(node.metric("chunkd_plain_pull_bytes_total") for node in scene.nodes))
+    equal(zone["sameZoneBytes"], sum(node.metric(WIRE) for node in scene.nodes))
+    assert "ON THE WIRE" in second.text("stat", "--cluster")
+
+
+def check_no_deltas_across_repositories(scene):
+    first, second, _ = scene.nodes
+    old, new = builds(scene, "private/theirs", "private/mine")
+    for node, image in ((first, old), (first, new), (second, old)):
+        prefetch(node, image)
+    equal(prefetch(second, new)[APPLIED], 0)
+
+
+def check_deltas_in_a_rollout(scene):
+    """Without an index, one node downloads the layer, and the others wait for it."""
+    old, new = builds(scene, "rollout")
+    with without_indexer(scene):
+        for node in scene.nodes:
+            prefetch(node, old)
+        with concurrent.futures.ThreadPoolExecutor(3) as pool:
+            grown = list(pool.map(prefetch, scene.nodes, [new] * 3))
+        assert sum(counters[WIRE] for counters in grown) < SIZE / 10, grown
+        assert scene.registry.sent[new.layers[0].digest] < 1.01 * len(new.layers[0].blob)
+        equal(sorted(scene.run(node, new) for node in scene.nodes), [["download"], ["peers"], ["peers"]])
+
+
+def check_damaged_base(scene):
+    """Neither the pull nor the innocent peer suffers, with an index or without."""
+    first, second, _ = scene.nodes
+    for is_indexed in (True, False):
+        old, new = builds(scene, f"damaged-base-{int(is_indexed)}")
+        with contextlib.nullcontext() if is_indexed else without_indexer(scene):
+            for node, image in ((first, old), (first, new), (second, old)):
+                prefetch(node, image)
+            if is_indexed:
+                first.await_attestations(new)
+            rig.until(30, "the layer is announced", lambda new=new: first.is_complete(new))
+            data = max(second.state.glob("gate/blobs/*/data"), key=lambda path: path.stat().st_mtime_ns)
+            with data.open("r+b") as file:
+                os.pwrite(file.fileno(), b"damage", 3 * MEBIBYTE + 100)
+            quarantines = second.metric("chunkd_peer_quarantines_total")
+            grown = prefetch(second, new)
+            assert grown[FAILED] > 0 and grown[WIRE] < SIZE / 3, grown
+            equal(second.metric("chunkd_peer_quarantines_total"), quarantines)
+            equal(scene.run(second, new), ["lazy" if is_indexed else "peers"])
+
+
+CHECKS = [check_deltas, check_no_deltas_across_repositories, check_deltas_in_a_rollout, check_damaged_base]
