@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import inputs
+import rebuilds
 import rig
 from rig import images
 from report import Run, show
@@ -64,6 +65,14 @@ class Bench:
             self.push(inputs.rebuilt(images.layout(name, self.cache)), *key)
             self.index(self.pushed[key], "--reuse", base.reference(self.storage.host))
         return self.pushed[key]
+
+    def build(self, name: str, repository: str, is_indexed: bool) -> Image:
+        """One of `rebuilds.BUILDS`."""
+        if (repository, name) not in self.pushed:
+            self.push(rebuilds.layout(name, self.cache), repository, name)
+            if is_indexed:
+                self.index(self.pushed[repository, name])
+        return self.pushed[repository, name]
 
     def large_file(self, compression: str) -> Image:
         """A native image of the single file `data`: random bytes for `raw`, and bytes that compress to half for `zstd`."""

@@ -103,9 +103,12 @@ class Builder:
         shutil.copy(PROGRAMS / recipe.program, self.root / "app")
         self.add_layer(Layer(script=recipe.compile))
         shutil.rmtree(self.root)
+        self.write(recipe.command)
+
+    def write(self, command: list[str]) -> None:
         config = self.add_document(
             "config.v1+json", architecture=rig.run("dpkg", "--print-architecture").strip(), os="linux",
-            config={"Env": ["PATH=/usr/sbin:/usr/bin"], "Cmd": recipe.command}, rootfs={"type": "layers", "diff_ids": self.diff_ids})
+            config={"Env": ["PATH=/usr/sbin:/usr/bin"], "Cmd": command}, rootfs={"type": "layers", "diff_ids": self.diff_ids})
         manifest = self.add_document(
             "manifest.v1+json", schemaVersion=2, mediaType=MEDIA_TYPE + "manifest.v1+json", config=config, layers=self.layers)
         (self.destination / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": [manifest]}))
@@ -133,6 +136,9 @@ class Builder:
         tar = self.destination / "layer"
         rig.run("tar", "--create", "--format=gnu", "--numeric-owner", "--no-recursion", "--null", "--file", tar, "-C", self.root,
                 "--files-from", "-", input=b"\0".join(map(os.fsencode, listed)))
+        self.add_archive(tar)
+
+    def add_archive(self, tar: Path) -> None:
         self.diff_ids.append(digest(tar))
         rig.run("gzip", "--no-name", tar, timeout=3600)
         self.layers.append(self.add_blob(tar.with_suffix(".gz"), "layer.v1.tar+gzip"))
