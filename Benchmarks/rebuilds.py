@@ -10,7 +10,8 @@ from rig import images
 WHEELS = {"numpy": ("2.2.5", "2.2.6"), "pandas": ("2.2.2", "2.2.3"), "SQLAlchemy": ("2.0.40", "2.0.41"), "Django": ("5.2.1", "5.2.2"),
           "boto3": ("1.38.20", "1.38.21"), "botocore": ("1.38.20", "1.38.21"), "cryptography": ("45.0.2", "45.0.3"),
           "requests": ("2.32.3", "2.32.4")}
-PACKAGES = "libc6 libssl3 openssl perl-base libperl5.36 perl-modules-5.36 python3.11-minimal libpython3.11-stdlib git systemd".split()
+PACKAGES = ["libc6", "libssl3", "openssl", "perl-base", "libperl5.36", "perl-modules-5.36", "python3.11-minimal", "libpython3.11-stdlib",
+            "git", "systemd"]
 
 
 def wheels(release: int) -> Callable[[Path], None]:

@@ -54,7 +54,7 @@ import Zstandard
     @Test func aBaseNeedsTheProofThatAChunkNeeds() throws {
         let withoutKey = Swarm(id: id, key: nil, layout: swarm.layout)
         let otherKey = Swarm(id: id, key: ManifestKey(manifest: [2]), layout: swarm.layout)
-        #expect(used(try offer([[0]], with: withoutKey)).isEmpty && used(try offer([[0]], with: otherKey)).isEmpty)
+        for asker in [withoutKey, otherKey] { #expect(used(try offer([[0]], with: asker)).isEmpty) }
         #expect(used(try offer([[0]]), by: NodeName("eavesdropper")).isEmpty)
         #expect(used(try offer([[0], [1]], proving: [[0]])).isEmpty)
         #expect(used(try offer([[0], [9]], proving: [[0]])).isEmpty)

@@ -61,6 +61,7 @@ struct Transcript {
         case .rangeEnded(let id, let delivered, let failure):
             "range \(id) ended after \(delivered)" + (failure.map { ": \($0)" } ?? "")
         case .undecodable(let key, _, _): "undecodable \(key)"
+        case .deltaFailed(let key, let range): "delta of \(key) failed in range \(range)"
         case .filled(let key, let status, let errno, let from):
             "filled \(key): \(status)" + (errno == 0 ? "" : " errno \(errno)") + (from.map { " from \($0)" } ?? "")
         case .gateLost: "gate lost"

@@ -29,7 +29,10 @@ def builds(scene, old_repository, new_repository=None):
 def prefetch(node, image):
     """Returns by how much the node's counters grew."""
     before = {name: node.metric(name) for name in (WIRE, APPLIED, FAILED, "chunkd_plain_pull_bytes_total")}
-    node.control("prefetch", image.reference)
+    if is_private := "/private/" in image.reference:
+        # Only a pull has the credentials.
+        node.containerd.pull(image)
+    node.control("prefetch", image.manifest if is_private else image.reference)
     return {name: node.metric(name) - value for name, value in before.items()}
 
 
@@ -45,7 +48,8 @@ def check_deltas(scene):
     equal(second.metric("chunkd_plain_pull_bytes_total"), 0)
     grown = prefetch(second, new)
     assert grown[WIRE] < SIZE / 20 and grown[APPLIED] > 10 and not grown[FAILED], grown
-    equal(grown["chunkd_plain_pull_bytes_total"], len(new.layers[0].blob))
+    # The config counts too, since it went through the mirror.
+    assert 0 <= grown["chunkd_plain_pull_bytes_total"] - len(new.layers[0].blob) < 1000, grown
     equal(scene.run(second, new), ["lazy"])
     assert prefetch(third, new)[WIRE] > SIZE
     zone, = second.control("stat", "--cluster")["zones"]
@@ -56,7 +60,7 @@ def check_deltas(scene):
 
 def check_no_deltas_across_repositories(scene):
     first, second, _ = scene.nodes
-    old, new = builds(scene, "private/theirs", "private/mine")
+    old, new = builds(scene, "theirs", "mine")
     for node, image in ((first, old), (first, new), (second, old)):
         prefetch(node, image)
     equal(prefetch(second, new)[APPLIED], 0)
