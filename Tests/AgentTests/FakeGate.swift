@@ -310,7 +310,7 @@ final class FakeGate: Sendable {
             case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .removeLayers,
                 .openOrdinary, .openPull:
                 return [Self.refusal(ENOENT, "no ordinary images here")]
-            case .openNamed, .beginFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
+            case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
                 .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull:
                 return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]

@@ -70,6 +70,8 @@ final class LayerGate: Sendable {
     private func take(_ request: GateProtocol.Request, _ files: [File]) -> Int32 {
         switch request {
         case .appendLayer(let layer, count: 0): drafts.withLock { $0[layer] = nil }
+        // As an earlier chunkgate does.
+        case .resumeFile: return ENOSYS
         case .beginLayer(let layer): drafts.withLock { $0[layer] = [] }
         case .beginFile(let file, let again):
             if !again, layers.contains(file.layerID) { return EEXIST }

@@ -11,7 +11,7 @@ extension GateProtocol {
         // 31 and 32 were `openLayers` and `openChain`, which mounted whole OCI images for containers.
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
-            mapLayers, awaitDeletion, endPull
+            mapLayers, awaitDeletion, endPull, resumeFile
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -112,6 +112,9 @@ extension GateProtocol {
             out = header(.beginFile, number, file.digest)
             out.integer(file.size)
             out.integer(UInt32(again ? 1 : 0))
+        case .resumeFile(let layer, let right):
+            out = header(.resumeFile, number, layer)
+            out.digest(right)
         case .appendLayer(let layer, let count):
             out = header(.appendLayer, number, layer)
             out.integer(count)
@@ -197,6 +200,7 @@ extension GateProtocol {
         case .beginFile:
             let file: FileContent = FileContent(digest: try reader.sha256(), size: try reader.u64())
             request = .beginFile(file, again: try reader.flag("again"))
+        case .resumeFile: request = .resumeFile(try reader.sha256(), right: try reader.sha256())
         case .appendLayer: request = .appendLayer(try reader.sha256(), count: try reader.u32())
         case .endLayer: request = .endLayer(try reader.sha256())
         case .openOrdinary: request = .openOrdinary(manifest: try reader.sha256(), mount: try reader.flag("mount"))

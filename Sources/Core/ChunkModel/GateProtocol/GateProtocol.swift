@@ -281,6 +281,10 @@ package enum GateProtocol {
         /// Begin to write a model's file. The other requests about layers take its layer ID. → `reply` with a read-only
         /// descriptor of the bytes written so far; EEXIST when the gate has the file, unless `again`
         case beginFile(FileContent, again: Bool)
+        /// Makes a file that was just begun outlive its draft, and continues what an earlier draft with the same `right`
+        /// has left. Each call hashes some of that. → `reply` with the bytes that are still to be hashed, and a descriptor
+        /// that replaces that of `beginFile`. Without a draft → `reply` with the bytes that were left
+        case resumeFile(Digest, right: Digest)
         /// The next `count` bytes of the archive. They are at the start of the frame's descriptor. → `reply` when they
         /// are written, and the descriptor may be used again
         case appendLayer(Digest, count: UInt32)

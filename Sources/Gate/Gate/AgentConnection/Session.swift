@@ -187,7 +187,7 @@ struct AgentServer: Sendable {
                 }
             }
             if !isQueued { refuseForNow(number) }
-        case .beginLayer, .beginFile, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
+        case .beginLayer, .beginFile, .resumeFile, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }

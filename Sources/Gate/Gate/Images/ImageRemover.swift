@@ -30,12 +30,16 @@ struct ImageRemover {
     func removeLayers(but list: File?) throws(StoreError) -> UInt64 {
         let kept: Set<Digest> = try StoreFiles.digests(in: list)
         newLayers.forget { !kept.contains($0) }
-        return removeUnneeded()
+        return store.directory.unfinished.remove(but: kept) + removeUnneeded()
     }
 
     /// Removes the layers that an earlier chunkgate or chunkd left without an image. It searches once after each restart.
     func removeAbandonedLayers() -> UInt64 {
-        guard newLayers.areAbandoned.exchange(false, ordering: .relaxed) else { return 0 }
+        // A model's finished files wait with its unfinished ones for the download to be resumed.
+        store.directory.unfinished.remove(but: nil)
+        guard store.directory.unfinished.isEmpty, newLayers.areAbandoned.exchange(false, ordering: .relaxed) else {
+            return 0
+        }
         let layers: [Digest] = ((try? store.directory.names(of: "layers")) ?? []).compactMap { Digest(hex: $0) }
         return removeUnneeded(among: .init(layers: layers))
     }

@@ -45,6 +45,7 @@ final class LayerAdmin: Sendable {
         syncer.onVouched.withLock { $0 = { [proofs] in proofs.add($0) } }
         authoritiesFound.store(countAuthorities(), ordering: .relaxed)
         try lanes.start()
+        _ = lanes.add(nil) { [images] _ in images.store.directory.unfinished.remove(but: nil) }
         try proofs.queues.start()
         // An earlier process may have ended before a complete layer was proven.
         for open in images.blobs.all where open.blob.isVouched && open.blob.isComplete { proofs.add(open) }
@@ -54,6 +55,10 @@ final class LayerAdmin: Sendable {
     func take(_ request: GateProtocol.Request, _ caller: Caller, _ files: [File]) -> Bool {
         lanes.add(Self.layer(of: request)) { [self] buffer in
             do throws(StoreError) {
+                if case .resumeFile(let layer, let right) = request {
+                    let (bytes, file): (UInt64, File?) = try resume(layer, right: right, buffer)
+                    return outbox.send(.done(bytes), number: caller, file: file)
+                }
                 let file = try carryOut(request, files, buffer)
                 outbox.send(.done(), number: caller, file: file)
             } catch {
@@ -83,7 +88,7 @@ final class LayerAdmin: Sendable {
     private static func layer(of request: GateProtocol.Request) -> Digest? {
         switch request {
         case .beginLayer(let layer), .appendLayer(let layer, _), .endLayer(let layer), .offerLayer(let layer),
-            .layerHeaders(let layer), .layerIndex(let layer):
+            .layerHeaders(let layer), .layerIndex(let layer), .resumeFile(let layer, _):
             layer
         case .beginFile(let file, _): file.layerID
         default: nil
@@ -108,6 +113,19 @@ final class LayerAdmin: Sendable {
             drafts[layer] = draft
         }
         return draft
+    }
+
+    private func resume(
+        _ layer: Digest, right: Digest, _ buffer: UnsafeMutableRawBufferPointer
+    ) throws(StoreError) -> (UInt64, File?) {
+        let unfinished: UnfinishedFiles = images.store.directory.unfinished
+        guard let draft = drafts.withLock({ $0[layer] }) as? FileDraft else {
+            return (unfinished.size(layer, right: right), nil)
+        }
+        return (
+            try draft.resume(unfinished.path(layer, right: right), in: unfinished.directory, buffer: buffer),
+            draft.reader
+        )
     }
 
     private func end(_ layer: Digest) throws(StoreError) {

@@ -13,12 +13,19 @@ final class FileDraft: Draft, @unchecked Sendable {
     /// Bytes that stay cached for peers which follow the download. The mount will not use the cache (law 28).
     private static let cachedSize: UInt64 = 128 << 20
 
+    /// What an earlier draft has left is continued from a multiple of this, which is a whole number of pieces.
+    private static let resumeUnit: UInt64 = 4 << 20
+    /// Bytes that one call of `resume` hashes, so that other layers get their turn.
+    private static let resumeStep: UInt64 = 64 << 20
+
     let layer: Digest
     /// The bytes so far, read-only. chunkd serves peers from it. It is opened before any mark (law 6).
-    let reader: File
+    private(set) var reader: File
     private let content: FileContent
     private let path: String
-    private let data: File
+    private var data: File
+    /// Its name in `UnfinishedFiles`, and the bytes that it had.
+    private var unfinished: (path: String, size: UInt64)?
     private let jobs: JobGroup = JobGroup(in: LayerDraft.helpers)
     private var hasher: ChainedHasher = ChainedHasher()
     private var writtenBack: UInt64 = 0
@@ -41,7 +48,58 @@ final class FileDraft: Draft, @unchecked Sendable {
 
     deinit { try? Directory.removeFlat(path) }
 
+    /// Continues the file at `kept`, or else leaves its own data there. Returns the bytes that further calls have to hash.
+    func resume(_ kept: String, in directory: String, buffer: UnsafeMutableRawBufferPointer) throws(StoreError)
+        -> UInt64
+    {
+        do throws(SystemError) {
+            if unfinished == nil, hasher.size == 0 {
+                try Directory.create(directory, mode: 0o700)
+                unfinished = (kept, try adopt(kept))
+            }
+            let size: UInt64 = max(hasher.size, unfinished?.size ?? 0)
+            let step: Range<UInt64> = hasher.size..<min(size, hasher.size + Self.resumeStep)
+            while hasher.size < step.upperBound {
+                let room = UnsafeMutableRawBufferPointer(rebasing: buffer.prefix(Int(step.upperBound - hasher.size)))
+                guard try data.readAll(into: room, at: hasher.size) == room.count else {
+                    throw SystemError(EIO, "pread", "the file is too short")
+                }
+                hasher.update(UnsafeRawBufferPointer(room))
+            }
+            if !step.isEmpty { data.dropCache(step) }
+            writtenBack = hasher.size
+            return size - hasher.size
+        } catch {
+            unlink(kept)
+            throw explain(error)
+        }
+    }
+
+    /// Returns the bytes that can be continued.
+    private func adopt(_ kept: String) throws(SystemError) -> UInt64 {
+        guard let old = try? File(path: kept, flags: O_RDWR | O_NOFOLLOW), try old.status().st_nlink == 1 else {
+            unlink(kept)
+            guard link(path + "/data", kept) == 0 else { throw SystemError(errno, "link", kept) }
+            return 0
+        }
+        // What is hashed must be what the disk has, and not a page whose write has failed (law 19).
+        try? old.dataSync()
+        old.dropCache()
+        // A power cut may have left holes.
+        let whole: UInt64 = min(content.size, try old.size())
+        let end: UInt64 = whole == 0 ? 0 : min(whole, try old.nextHole(from: 0)?.lowerBound ?? whole)
+        let size: UInt64 = end / Self.resumeUnit * Self.resumeUnit
+        try old.truncate(to: size)
+        unlink(path + "/data")
+        guard link(kept, path + "/data") == 0 else { throw SystemError(errno, "link", kept) }
+        (data, reader) = (old, try File(path: kept, flags: O_RDONLY))
+        return size
+    }
+
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {
+        guard hasher.size >= unfinished?.size ?? 0 else {
+            throw StoreError(.busy, "file \(content.digest) is being resumed", errno: EINVAL)
+        }
         let (offset, end): (UInt64, UInt64) = (hasher.size, hasher.size + UInt64(bytes.count))
         guard end <= content.size else {
             throw StoreError(
@@ -66,6 +124,8 @@ final class FileDraft: Draft, @unchecked Sendable {
     }
 
     func finish() throws(StoreError) -> ChunkIndex {
+        // Right or wrong, it is not continued. A blob must not have a name by which it can be truncated.
+        defer { if let unfinished { unlink(unfinished.path) } }
         let index: ChunkIndex
         do throws(FileMismatch) { index = try hasher.index(of: content) } catch {
             throw StoreError(.digestMismatch, error.description, errno: EBADMSG)

@@ -10,6 +10,7 @@ import LinuxSystem
 ///     images/DIGEST/{manifest,bootstrap.erofs,mnt/}
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
 ///     pulls/MANIFEST
+///     unfinished/LAYER-RIGHT
 ///     views/{images,empty,SNAPSHOT/fs}
 ///
 /// Immutable files (manifest, bootstrap, index) are checked against their digests whenever they are loaded. So they
@@ -79,6 +80,7 @@ struct StoreDirectory {
     func blob(_ key: ResidencyMap.Key) -> String { "\(root)/blobs/\(Self.name(key))" }
     func image(_ digest: Digest) -> String { "\(root)/images/\(digest.hex)" }
     func mountPoint(_ digest: Digest) -> String { image(digest) + "/mnt" }
+    var unfinished: UnfinishedFiles { UnfinishedFiles(directory: root + "/unfinished") }
     var views: String { root + "/views" }
     /// The files of an image that has a mount for each layer.
     func view(_ manifest: Digest) -> String { "\(views)/images/\(manifest.hex)/fs" }

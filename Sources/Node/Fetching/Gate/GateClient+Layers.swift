@@ -29,6 +29,29 @@ extension GateClient {
         }
     }
 
+    /// Continues a file that was just begun from what earlier downloads with this right have left, and keeps it for later
+    /// ones. Returns the descriptor that replaces the draft's; nil if the gate is too old for that.
+    package func resumeFile(_ layer: Digest, right: Digest) async throws(AgentError) -> File? {
+        while true {
+            do throws(AgentError) {
+                // The first call waits for a sync.
+                let reply = try await call(.resumeFile(layer, right: right), timeout: .seconds(600))
+                guard case .reply(_, let left, _) = reply.events.last, let file = reply.files.first else {
+                    throw Self.unexpected(reply.events)
+                }
+                if left == 0 { return file }
+            } catch  where error.errno == ENOSYS { return nil }
+        }
+    }
+
+    /// The bytes that `resumeFile` would continue. No draft of the file may exist.
+    package func unfinishedBytes(_ layer: Digest, right: Digest) async -> UInt64 {
+        guard case .reply(_, let bytes, _)? = try? await call(.resumeFile(layer, right: right)).events.last else {
+            return 0
+        }
+        return bytes
+    }
+
     /// Writes a small file from memory. The gate verifies the bytes even if it has the file.
     package func writeFile(_ content: FileContent, bytes: [UInt8]) async throws(AgentError) {
         let memory: File
