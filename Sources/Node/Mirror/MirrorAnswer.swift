@@ -4,6 +4,9 @@ import NIOCore
 package struct MirrorCall: Sendable {
     package let method: String
     package let target: String
+    package var body: [UInt8] = []
+    /// The two ends of the connection.
+    package var addresses: (client: String?, server: String?)
     /// Names in lower case.
     private let fields: [String: String]
 

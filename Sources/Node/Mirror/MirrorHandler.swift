@@ -10,12 +10,17 @@ final class MirrorHandler: ChannelInboundHandler {
     typealias OutboundOut = HTTPServerResponsePart
 
     private let responder: any MirrorResponder
+    private let commonHeaders: [(name: String, value: String)]
+    private let maxBody: Int
+    private var body: [UInt8] = []
     private var context: ChannelHandlerContext?
     private var head: HTTPRequestHead?
     private var work: Task<Void, Never>?
     private var number: UInt64 = 0
 
-    init(responder: any MirrorResponder) { self.responder = responder }
+    init(responder: any MirrorResponder, headers: [(name: String, value: String)], maxBody: Int) {
+        (self.responder, commonHeaders, self.maxBody) = (responder, headers, maxBody)
+    }
 
     func handlerAdded(context: ChannelHandlerContext) { self.context = context }
 
@@ -38,7 +43,12 @@ final class MirrorHandler: ChannelInboundHandler {
     func channelRead(context: ChannelHandlerContext, data: NIOAny) {
         switch unwrapInboundIn(data) {
         case .head(let head): self.head = head
-        case .body: break
+        case .body(let part):
+            guard body.count + part.readableBytes <= maxBody else {
+                head = nil
+                return context.close(promise: nil)
+            }
+            body += part.readableBytesView
         case .end:
             guard let head else { return }
             self.head = nil
@@ -51,16 +61,20 @@ final class MirrorHandler: ChannelInboundHandler {
         number += 1
         let (loop, responder, number) = (context.eventLoop, responder, number)
         let this = NIOLoopBound(self, eventLoop: loop)
-        let call = MirrorCall(
+        var call = MirrorCall(
             method: head.method.rawValue, target: head.uri,
             fields: head.headers.map { (name: $0.name, value: $0.value) })
+        call.addresses = (context.remoteAddress?.ipAddress, context.localAddress?.ipAddress)
+        swap(&call.body, &body)
         let (isHead, isLast) = (head.method == .HEAD, !head.isKeepAlive)
-        work = Task {
+        work = Task { [call] in
             let answer: MirrorAnswer = await responder.respond(to: call)
             loop.execute { this.value.write(answer, isHead: isHead, isLast: isLast, number) }
             var isWhole: Bool = true
             if !isHead {
-                isWhole = await answer.body.stream { buffer in
+                isWhole = await answer.body.stream { buffer, isLast in
+                    // It leaves with the end. Before that, the client's next request would count as sent ahead.
+                    if isLast { return loop.execute { this.value.queue(buffer, number) } }
                     let promise = loop.makePromise(of: Void.self)
                     loop.execute { this.value.send(buffer, number, promise) }
                     try await promise.futureResult.get()
@@ -74,8 +88,7 @@ final class MirrorHandler: ChannelInboundHandler {
 
     private func write(_ answer: MirrorAnswer, isHead: Bool, isLast: Bool, _ request: UInt64) {
         guard request == number, let context else { return }
-        var headers = HTTPHeaders(answer.headers.map { ($0.name, $0.value) })
-        headers.add(name: "Docker-Distribution-Api-Version", value: "registry/2.0")
+        var headers = HTTPHeaders((answer.headers + commonHeaders).map { ($0.name, $0.value) })
         // The answer to HEAD has the length that the body would have.
         if !headers.contains(name: "Content-Length") {
             headers.add(name: "Content-Length", value: String(answer.body.length))
@@ -88,6 +101,10 @@ final class MirrorHandler: ChannelInboundHandler {
             let buffer = context.channel.allocator.buffer(bytes: bytes)
             context.write(wrapOutboundOut(.body(.byteBuffer(buffer))), promise: nil)
         }
+    }
+
+    private func queue(_ buffer: ByteBuffer, _ request: UInt64) {
+        if request == number { context?.write(wrapOutboundOut(.body(.byteBuffer(buffer))), promise: nil) }
     }
 
     private func send(_ buffer: ByteBuffer, _ request: UInt64, _ promise: EventLoopPromise<Void>) {
@@ -111,7 +128,7 @@ final class MirrorHandler: ChannelInboundHandler {
 extension MirrorAnswer.Body {
     /// Sends the body. Each piece is sent once the client has taken the one before. Returns false when the body did not
     /// come to its end.
-    fileprivate func stream(to send: (ByteBuffer) async throws -> Void) async -> Bool {
+    fileprivate func stream(to send: (ByteBuffer, _ isLast: Bool) async throws -> Void) async -> Bool {
         // The bytes were sent with the head.
         guard case .stream(let body, let length) = self else { return true }
         var left = length
@@ -120,7 +137,7 @@ extension MirrorAnswer.Body {
                 return false
             }
             left -= UInt64(piece.readableBytes)
-            do { try await send(piece) } catch { return false }
+            do { try await send(piece, left == 0) } catch { return false }
         }
         return true
     }

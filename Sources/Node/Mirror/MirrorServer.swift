@@ -11,6 +11,8 @@ package struct MirrorServerLimits: Sendable {
     /// Time after which a client that takes nothing of a slice is given up. It is long, since containerd may pause
     /// while its disk is slow.
     package var stallTimeout = TimeAmount.seconds(300)
+    /// Limit of a request's body in bytes.
+    package var body: Int = 0
 
     package init() {}
 }
@@ -21,15 +23,17 @@ package enum MirrorServer {
     package static func start(
         host: String, port: Int, group: any EventLoopGroup, responder: any MirrorResponder,
         limits: MirrorServerLimits = MirrorServerLimits(),
+        headers: [(name: String, value: String)] = [("Docker-Distribution-Api-Version", "registry/2.0")],
         onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void = { _ in },
         onShortage: @escaping @Sendable () -> Void = {}
     ) async throws -> HTTPServer {
         var flow = RequestFlowLimits(idle: limits.idleTimeout, stall: limits.stallTimeout)
         // A pull is not interrupted for another one.
         flow.displacesSlowClients = false
+        flow.takesBodies = limits.body > 0
         return try await HTTPServer.start(
             host: host, port: port, group: group, maxConnections: limits.connections, limits: flow, onLoss: onLoss,
             onShortage: onShortage
-        ) { MirrorHandler(responder: responder) }
+        ) { MirrorHandler(responder: responder, headers: headers, maxBody: limits.body) }
     }
 }
