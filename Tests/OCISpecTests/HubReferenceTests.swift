@@ -22,9 +22,13 @@ import Testing
         #expect(try Reference(reference.name).name == reference.name)
     }
 
+    @Test func kserveWritesARevisionAfterAColon() throws {
+        #expect(try Reference("hf://o/m:v1") == Reference("hf://o/m@v1"))
+    }
+
     @Test(arguments: [
         ("hf://", "expected names"), ("hf://o/..", "expected names"), ("hf://o/a--b", "expected names"),
-        ("hf://o/m:v1", "follows '@'"), ("hf://u:secret@o/m", "follows '@'"), ("hf://datasets/o/m", "only model"),
+        ("hf://o/m:v1@v2", "branch"), ("hf://u:secret@o/m", "follows '@'"), ("hf://spaces/o/m", "only models"),
         ("hf://o/m/config.json", "--include"), ("hf://o/m@", "branch"), ("hf://o/m@%2E%2E/x", "branch"),
         ("hf://o/m@a@b", "branch"), ("hf://o/m@sha256:12", "64"), ("hf://o/m?token=secret", "include=GLOB"),
         ("hf://o/m?include=%", "percent"), ("hf://o/m?include=", "empty"), ("hf://o/m?layout=x", "hub-cache"),
@@ -65,7 +69,7 @@ import Testing
     @Test(arguments: [
         ("o/m/", "o/m"), ("o/m?token=secret", "o/m"), ("o/m#usage", "o/m"), ("o/m/tree/v2/onnx", "o/m@v2"),
         ("gpt2/blob/main/config.json", "gpt2@main"), ("o/m/tree/refs%2Fpr%2F7", "o/m@refs/pr/7"),
-        ("o/m/tree/refs/pr/7", "o/m@refs/pr/7"), ("datasets/o/m", "ORG/MODEL[@REVISION]"), ("", "ORG/MODEL[@REVISION]"),
+        ("o/m/tree/refs/pr/7", "o/m@refs/pr/7"), ("datasets/o/m", "datasets/o/m"), ("", "ORG/MODEL[@REVISION]"),
     ])
     func aPastedURLIsAnsweredWithItsReference(path: String, meant: String) throws {
         let error = try #require(throws: OCISpecError.self) { try Reference("https://huggingface.co/" + path) }

@@ -86,11 +86,13 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
             rest = rest[..<at]
         }
         guard let slash = rest.firstIndex(of: UInt8(ascii: "/")), Self.looksLikeHost(rest[..<slash]) else {
+            let model: Reference? = string.contains("/") ? try? Reference(HubName.scheme + string) : nil
             let onHub: Reference? = try? Reference(DockerHub.name + "/" + string)
             throw OCISpecError(
                 .missingRegistry,
                 "reference \(quoted) names no registry: write HOST[:PORT]/REPOSITORY[:TAG][@DIGEST]"
-                    + (onHub.map { " (for Docker Hub: \($0))" } ?? ""))
+                    + (onHub.map { " (for Docker Hub: \($0))" } ?? "")
+                    + (model.map { " (for a model on Hugging Face: \($0))" } ?? ""))
         }
         let host = rest[..<slash]
         var path = rest[(slash + 1)...]
@@ -106,11 +108,13 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
             tag: tag, digest: digest)
     }
 
-    /// Removes `docker://`. Other schemes are refused: whether a registry uses TLS is not part of an image's name.
+    /// Removes `docker://` or KServe's `oci://`. Other schemes are refused: whether a registry uses TLS is not part of an image's name.
     private static func withoutScheme(_ bytes: [UInt8]) throws(OCISpecError) -> ArraySlice<UInt8> {
         guard let mark = bytes.firstRange(of: Array("://".utf8)) else { return bytes[...] }
         let rest: ArraySlice<UInt8> = bytes[mark.upperBound...]
-        guard bytes[..<mark.lowerBound].elementsEqual("docker".utf8) else {
+        let scheme = String(decoding: bytes[..<mark.lowerBound], as: UTF8.self)
+        guard scheme == "docker" || scheme == "oci" else {
+            if let advice: String = Self.advice[scheme] { throw OCISpecError(.invalidReference, advice) }
             if let meant: String = HubName.suggestion(forPage: rest) {
                 throw OCISpecError(.invalidReference, "for a model on the Hub, write \(meant)")
             }
@@ -123,6 +127,17 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         if let slash = rest.firstIndex(of: UInt8(ascii: "/")), looksLikeHost(rest[..<slash]) { return rest }
         return (Array((DockerHub.name + "/").utf8) + rest)[...]
     }
+
+    /// For the schemes that other tools have for models.
+    private static let advice: [String: String] = {
+        let bucket: String =
+            "chunkd cannot mount files from a bucket, since no digests verify them: push the directory to a registry "
+            + "with 'chunkctl image build' or 'oras push'"
+        return [
+            "s3": bucket, "gs": bucket,
+            "ollama": "an Ollama model is an OCI artifact: write registry.ollama.ai/library/MODEL:TAG",
+        ]
+    }()
 
     /// Makes a reference of its parts, each checked against the grammar.
     package init(registry: String, repository: String, tag: String? = nil, digest: Digest? = nil) throws(OCISpecError) {
@@ -173,8 +188,18 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     /// The reference that gives this image on any node at any time. A generated manifest cannot be requested by its
     /// digest, so the reference names what it was generated from.
     package func pinned(to digest: Digest, manifest: Manifest) -> Reference {
-        if isHub { return Reference(unchecked: self, tag: manifest.hubCommit ?? tag, digest: digest) }
-        return pinned(to: selection == .all ? digest : manifest.selectedFrom ?? digest)
+        guard isHub else { return pinned(to: selection == .all ? digest : manifest.selectedFrom ?? digest) }
+        var pinned = Reference(unchecked: self, tag: manifest.hubCommit ?? tag, digest: digest)
+        pinned.selection = selection.with(ref: cacheRef)
+        return pinned
+    }
+
+    /// The branch or tag that the `hub-cache` layout resolves besides `main`.
+    package var cacheRef: String? {
+        guard selection.layout == .hubCache, let name: String = selection.ref ?? tag, !HubRevision.isGitID(name),
+            name.split(separator: "/").first != Self.defaultRevision[...]
+        else { return nil }
+        return name
     }
 
     /// Adds patterns to the selection, and replaces its layout unless that is nil.
@@ -184,7 +209,8 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         try with(
             try FileSelection(
                 include: selection.include + include, exclude: selection.exclude + exclude,
-                layout: layout ?? selection.layout))
+                layout: layout ?? selection.layout
+            ).with(ref: selection.ref))
     }
 
     private func with(_ selection: FileSelection) throws(OCISpecError) -> Reference {

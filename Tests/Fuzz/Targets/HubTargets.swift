@@ -7,6 +7,11 @@ import OCISpec
     if let revision = try? JSONDecoder().decode(HubRevision.self, from: Data(bytes)) {
         require(Hex.bytes(revision.commit)?.count == 20, "a commit that is not a git id")
     }
+    let passed: [UInt8] = XetMetadata.removed(from: bytes)
+    if let page = try? JSONDecoder().decode([HubListing.Entry].self, from: Data(bytes)) {
+        let shorter = try? JSONDecoder().decode([HubListing.Entry].self, from: Data(passed))
+        require(shorter?.count == page.count, "a listing is damaged on its way to a client")
+    }
     var listing: HubListing = HubListing()
     guard let page = try? JSONDecoder().decode([HubListing.Entry].self, from: Data(bytes)),
         (try? listing.add(page: page)) != nil, let selected = try? listing.selected(by: .all),
@@ -29,7 +34,7 @@ import OCISpec
     }
 }
 
-/// The Hub's headers, an endpoint, and a pattern with a path on the next line.
+/// The Hub's headers, a client's request, an endpoint, and a pattern with a path on the next line.
 @Sendable func fuzzHubText(_ bytes: [UInt8]) {
     let text: String = String(decoding: bytes.prefix(4096), as: UTF8.self)
     if let delay = RateLimit.delay(text, limit: .seconds(300)) {
@@ -41,10 +46,20 @@ import OCISpec
     {
         require(next.origin == endpoint.origin, "the next page is on another host")
     }
+    if case .file(let reference, let path)? = HubRequest(method: "GET", target: text), let tag = reference.tag {
+        let target: String = HubRequest.target(of: path, at: HTTPURL.encodeQueryValue(tag), in: reference)
+        let again: HubRequest? = HubRequest(method: "GET", target: target)
+        require(again == nil || again == .file(reference, path: path), "a redirect leads to another file")
+    }
+    if case .part(let range) = HubRange(text, size: 1000) {
+        require(!range.isEmpty && range.upperBound <= 1000, "a range outside the file")
+    }
+    _ = HubFile(path: "a") { $0 == "ETag" ? text : $0 == "Content-Length" ? "1" : nil }
     let lines: [String] = text.split(separator: "\n").map(String.init)
     guard let path = lines.last,
         let reference = try? Reference("hf://o/m").selecting(include: [lines[0]], exclude: [], layout: nil)
     else { return }
+    require(PatternList.split(lines[0]).count <= lines[0].utf8.count, "more patterns than bytes")
     require((try? Reference("\(reference)")) == reference, "a pattern does not survive the reference's text")
     let opposite: FileSelection? = try? FileSelection(exclude: [lines[0]])
     require(opposite?.matches(path) == !reference.selection.matches(path), "include and exclude disagree")

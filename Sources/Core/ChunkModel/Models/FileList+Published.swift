@@ -1,8 +1,9 @@
-/// Reads the manifests that ModelPack, ORAS, Docker Model Runner and Ollama publish.
+/// Reads the manifests that ModelPack, KitOps, ORAS, Docker Model Runner and Ollama publish.
 extension FileList {
     private typealias Layer = ArtifactManifest.Descriptor
 
     static let pathKey: String = "org.cncf.model.filepath"
+    private static let earlyPathKey: String = "org.cnai.model.filepath"
     static let diffIDKey: String = "io.deis.oras.content.digest"
     private static let titleKey: String = "org.opencontainers.image.title"
     private static let unpackKey: String = "io.deis.oras.content.unpack"
@@ -11,6 +12,8 @@ extension FileList {
         ("application/vnd.cncf.model.", .modelPack), ("application/vnd.docker.ai.", .dockerModel),
         ("application/vnd.ollama.image.", .ollama),
     ]
+    /// KitOps, and ModelPack before it was renamed. A layer with one of today's names is an ORAS file, as in every release.
+    private static let relatives: [String] = ["application/vnd.kitops.modelkit.", "application/vnd.cnai.model."]
     private static let imageConfigs: [String] = [
         "application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json",
     ]
@@ -67,7 +70,11 @@ extension FileList {
     }
 
     private static func family(of layer: Layer) -> (prefix: String, format: Format)? {
-        families.first { layer.mediaType.hasPrefix($0.prefix) }
+        if let known = families.first(where: { layer.mediaType.hasPrefix($0.prefix) }) { return known }
+        guard layer.annotations[pathKey] ?? layer.annotations[titleKey] ?? layer.members["name"] == nil,
+            !layer.mediaType.hasSuffix("+json")
+        else { return nil }
+        return relatives.first(where: layer.mediaType.hasPrefix).map { ($0, .modelPack) }
     }
 
     private static func format(of manifest: ArtifactManifest) -> Format? {
@@ -112,7 +119,8 @@ extension FileList {
     }
 
     private static func name(of layer: Layer) -> String? {
-        let name: String? = layer.annotations[pathKey] ?? layer.annotations[titleKey] ?? layer.members["name"]
+        let early: String? = layer.mediaType.hasPrefix(relatives[1]) ? layer.annotations[earlyPathKey] : nil
+        let name: String? = layer.annotations[pathKey] ?? layer.annotations[titleKey] ?? layer.members["name"] ?? early
         return name.map { $0.hasPrefix("./") ? String($0.dropFirst(2)) : $0 }
     }
 

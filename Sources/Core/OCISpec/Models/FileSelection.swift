@@ -22,6 +22,8 @@ package struct FileSelection: Hashable, Sendable {
     /// Sorted, each once. It takes precedence over `include`.
     package let exclude: [String]
     package let layout: Layout
+    /// The branch or tag that a `hub-cache` layout resolves, in a reference whose revision is the commit.
+    private(set) var ref: String?
     private let included: [Glob]
     private let excluded: [Glob]
 
@@ -53,6 +55,7 @@ package struct FileSelection: Hashable, Sendable {
                 + "and percent-encoded")
         var (include, exclude): ([String], [String]) = ([], [])
         var layout: Layout?
+        var ref: String?
         for pair in query.split(separator: UInt8(ascii: "&"), omittingEmptySubsequences: false) {
             guard let equals = pair.firstIndex(of: UInt8(ascii: "=")),
                 let value = PercentEncoding.decode(pair[(equals + 1)...])
@@ -65,10 +68,27 @@ package struct FileSelection: Hashable, Sendable {
             case "include": include.append(value)
             case "exclude": exclude.append(value)
             case "layout" where layout == nil && Layout(rawValue: value) != nil: layout = Layout(rawValue: value)
+            case "ref" where ref == nil && HubName.isRevision(value): ref = value
             default: throw malformed
             }
         }
+        guard ref == nil || layout == .hubCache else { throw malformed }
         try self.init(include: include, exclude: exclude, layout: layout ?? .plain)
+        self.ref = ref
+    }
+
+    /// Selects exactly one file.
+    package init(file path: String) throws(OCISpecError) {
+        try self.init(include: [
+            path.unicodeScalars.map { "*?[".unicodeScalars.contains($0) ? "[\($0)]" : "\($0)" }.joined()
+        ])
+    }
+
+    /// Only the layout `hub-cache` has refs.
+    package func with(ref: String?) -> FileSelection {
+        var copy: FileSelection = self
+        copy.ref = layout == .hubCache ? ref : nil
+        return copy
     }
 
     /// The text form with its `?`; empty for `all`. It has no character that separates fields in fstab or in a list.
@@ -76,6 +96,7 @@ package struct FileSelection: Hashable, Sendable {
         var pairs: [String] = include.map { "include=" + PercentEncoding.encode($0, keeping: "*/") }
         pairs += exclude.map { "exclude=" + PercentEncoding.encode($0, keeping: "*/") }
         if layout != .plain { pairs.append("layout=" + layout.rawValue) }
+        if let ref { pairs.append("ref=" + PercentEncoding.encode(ref, keeping: "/")) }
         return pairs.isEmpty ? "" : "?" + pairs.joined(separator: "&")
     }
 

@@ -19,11 +19,11 @@ package struct HubEndpoint: Hashable, Sendable, CustomStringConvertible {
     package var description: String { origin.description + prefix }
 
     package func revision(_ revision: String, of repository: String) throws(OCISpecError) -> HTTPURL {
-        try HTTPURL("\(self)/api/models/\(repository)/revision/\(PercentEncoding.encode(revision))")
+        try HTTPURL("\(self)/api/\(HubName.withType(repository))/revision/\(PercentEncoding.encode(revision))")
     }
 
     package func tree(_ commit: String, of repository: String) throws(OCISpecError) -> HTTPURL {
-        try HTTPURL("\(self)/api/models/\(repository)/tree/\(commit)?recursive=true&expand=false")
+        try HTTPURL("\(self)/api/\(HubName.withType(repository))/tree/\(commit)?recursive=true&expand=false")
     }
 
     package func file(_ path: String, at commit: String, of repository: String) throws(OCISpecError) -> HTTPURL {

@@ -9,7 +9,11 @@ package struct HubRevision: Decodable, Sendable {
     /// Whether the repository is private or gated; nil if the response does not say.
     package let isRestricted: Bool?
 
-    private enum CodingKeys: String, CodingKey { case sha, gated, `private` }
+    /// Files that the commit has. For a large repository these are not all.
+    package let paths: [String]
+
+    private struct Sibling: Decodable { let rfilename: String? }
+    private enum CodingKeys: String, CodingKey { case sha, gated, `private`, siblings }
 
     package init(from decoder: any Decoder) throws {
         let container: KeyedDecodingContainer<CodingKeys> = try decoder.container(keyedBy: CodingKeys.self)
@@ -17,6 +21,7 @@ package struct HubRevision: Decodable, Sendable {
         guard Self.isGitID(commit) else {
             throw OCISpecError(.invalidDocument, "commit \(OCISpecError.quote(commit)) is not 40 hex digits")
         }
+        paths = (try? container.decode([Sibling].self, forKey: .siblings))?.compactMap(\.rfilename) ?? []
         // `gated` is false, or the way in which requests for access are approved.
         let flags: [Bool?] = [CodingKeys.gated, .private].map { key in
             (try? container.decode(String.self, forKey: key)) != nil
@@ -43,6 +48,10 @@ package struct HubFile: Hashable, Sendable {
     package let path: String
     package let size: UInt64
     package let content: Content
+
+    package init(path: String, size: UInt64, content: Content) {
+        (self.path, self.size, self.content) = (path, size, content)
+    }
 
     package var gitID: String? { if case .git(let id) = content { id } else { nil } }
     package var digest: Digest? { if case .lfs(let digest) = content { digest } else { nil } }
@@ -96,10 +105,20 @@ package struct HubListing: Sendable {
             guard files.count < Self.maxFiles else { throw Self.exceeded("\(Self.maxFiles) files") }
             guard pathBytes <= Self.maxPathBytes else { throw Self.exceeded("\(Self.maxPathBytes) bytes of paths") }
             guard paths.insert(Array(entry.path.utf8)).inserted else {
-                throw Self.invalid(entry.path, "is listed twice")
+                throw Self.invalid(entry.path, "is listed twice: a mirror may be ignoring the listing's cursor")
             }
             files.append(try Self.file(entry))
         }
+    }
+
+    /// Throws if the listing lacks one of these files, since a model would then be mounted without it.
+    package func require(_ named: [String]) throws(OCISpecError) {
+        let missing: [String] = named.filter { !paths.contains(Array($0.utf8)) }
+        guard let first: String = missing.first else { return }
+        throw OCISpecError(
+            .invalidDocument,
+            "the listing is cut short: it lacks \(missing.count) of the commit's files, such as "
+                + "\(OCISpecError.quote(path: first)). A mirror may have dropped the Link header")
     }
 
     private static func file(_ entry: Entry) throws(OCISpecError) -> HubFile {

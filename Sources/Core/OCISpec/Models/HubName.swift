@@ -1,6 +1,6 @@
 import ChunkModel
 
-/// What follows `hf://` in a reference: `[ORG/]MODEL[@REVISION][@sha256:…]`.
+/// What follows `hf://` in a reference: `[datasets/][ORG/]NAME[@REVISION][@sha256:…]`.
 struct HubName {
     static let scheme: String = "hf://"
     private static let maxComponentLength: Int = 96
@@ -15,6 +15,10 @@ struct HubName {
         var parts: [ArraySlice<UInt8>] = bytes.split(separator: UInt8(ascii: "@"), omittingEmptySubsequences: false)
         guard !parts.contains(where: { $0.last == UInt8(ascii: "/") }) else {
             throw Self.invalid("remove the trailing '/'")
+        }
+        // KServe writes ORG/MODEL:REVISION.
+        if let colon: Int = parts[0].firstIndex(of: UInt8(ascii: ":")), parts[0][..<colon].contains(UInt8(ascii: "/")) {
+            parts.replaceSubrange(0...0, with: [parts[0][..<colon], parts[0][(colon + 1)...]])
         }
         repository = try Self.repository(parts.removeFirst())
         if let last = parts.last, last.starts(with: "sha256:".utf8) {
@@ -36,7 +40,7 @@ struct HubName {
         guard let host: String = parts.first, hosts.contains(host) else { return nil }
         let views: [String] = ["tree", "blob", "resolve", "commit"]
         let view: Int = parts.dropFirst(2).firstIndex(where: { views.contains($0) }) ?? parts.count
-        var name: String = parts[1..<min(view, 3)].joined(separator: "/")
+        var name: String = parts[1..<min(view, parts.dropFirst().first == "datasets" ? 4 : 3)].joined(separator: "/")
         if view + 1 < parts.count {
             let length: Int = parts[view + 1] == "refs" ? 3 : 1
             let revision: String = parts.dropFirst(view + 1).prefix(length).joined(separator: "/")
@@ -44,6 +48,11 @@ struct HubName {
         }
         let meant: Reference? = try? Reference(scheme + name)
         return meant?.description ?? "hf://ORG/MODEL[@REVISION]"
+    }
+
+    /// The repository as the API and the client's cache name it: `models/ORG/NAME` or `datasets/ORG/NAME`.
+    static func withType(_ repository: String) -> String {
+        repository.hasPrefix("datasets/") ? repository : "models/" + repository
     }
 
     /// The reference is not quoted, since it may have the form `USER:TOKEN@…`.
@@ -55,11 +64,13 @@ struct HubName {
         var names: [String] = bytes.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false)
             .map { String(decoding: $0, as: UTF8.self) }
         if names.count == 3, names[0] == "models" { names.removeFirst() }
-        guard names.count == 1 || !["datasets", "spaces", "buckets"].contains(names[0]) else {
-            throw invalid("only model repositories are supported, not \(names[0])")
+        guard names.count == 1 || !["spaces", "buckets"].contains(names[0]) else {
+            throw invalid("only models and datasets are supported, not \(names[0])")
         }
         guard !bytes.contains(UInt8(ascii: ":")) else { throw invalid("a revision follows '@', not ':'") }
-        guard names.count <= 2 else { throw invalid("it cannot name a host or a path; select files with --include") }
+        guard names.count <= (names.first == "datasets" ? 3 : 2) else {
+            throw invalid("it cannot name a host or a path; select files with --include")
+        }
         guard names.allSatisfy(isComponent), names.last?.hasSuffix(".git") == false else {
             throw invalid("expected names of 1 to \(maxComponentLength) letters, digits, '_' and inner '.' or '-'")
         }
@@ -75,7 +86,7 @@ struct HubName {
     }
 
     /// The main rules of git-check-ref-format(1).
-    private static func isRevision(_ text: String) -> Bool {
+    static func isRevision(_ text: String) -> Bool {
         PercentEncoding.encode(text).utf8.count <= maxRevisionLength && !text.contains("..")
             && text.utf8.allSatisfy { $0 > 32 && $0 != 127 && !"~^:?*[\\".utf8.contains($0) }
             && text.utf8.split(separator: UInt8(ascii: "/"), omittingEmptySubsequences: false)

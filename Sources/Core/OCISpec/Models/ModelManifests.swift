@@ -13,6 +13,15 @@ package enum ModelAnnotations {
 extension Manifest {
     /// The commit of a model from the Hub.
     package var hubCommit: String? { HubSnapshot(annotations: annotations)?.commit }
+    /// Whether it was generated for this reference, from a repository that needed no credentials.
+    package func isPublicModel(_ reference: Reference) -> Bool {
+        guard let snapshot = HubSnapshot(annotations: annotations), annotations[ModelAnnotations.access] == nil else {
+            return false
+        }
+        let commit: String? = reference.tag.flatMap { HubRevision.isGitID($0) ? $0 : nil }
+        return snapshot.repository == reference.repository && snapshot.layout == reference.selection.layout
+            && snapshot.commit == commit ?? snapshot.commit
+    }
     /// The digest of the published artifact of which this manifest is a selection.
     package var selectedFrom: Digest? { annotations[ModelAnnotations.selectedFrom].flatMap { Digest($0) } }
 
@@ -45,26 +54,39 @@ package struct HubSnapshot: Equatable, Sendable {
         self.init(repository: repository, commit: commit, layout: layout)
     }
 
-    private var cacheDirectory: String { "models--" + repository.replacing("/", with: "--") }
+    private var cacheDirectory: String { HubName.withType(repository).replacing("/", with: "--") }
     private var prefix: String { layout == .plain ? "" : "\(cacheDirectory)/snapshots/\(commit)/" }
 
-    /// The path in the repository of a file of `list`; nil for `refs/main`, whose content is the commit.
+    /// The path in the repository of a file of `list`; nil for those that chunkd adds.
     package func publishedPath(of file: FileList.File) -> String? {
         file.data == nil ? String(decoding: file.path.utf8.dropFirst(prefix.utf8.count), as: UTF8.self) : nil
     }
 
+    /// The content of an added file: a ref holds the commit, and the client's cached listing is empty. With that, it
+    /// takes the snapshot as complete, whatever was selected.
+    package static func addedFile(ofSize size: UInt64, at commit: String) -> [UInt8] {
+        size == commit.utf8.count ? Array(commit.utf8) : emptyTree
+    }
+
+    private static let emptyTree: [UInt8] = Array(#"{"format_version": 1, "files": {}}"#.utf8)
+
     /// Lays out files that have their published paths. `hash` is SHA-256.
+    /// - Parameter refs: those besides `main`. Nil gives the first form of `hub-cache`, which has no listing.
     package func list(
-        _ files: [FileList.File], access: Digest?, hash: ([UInt8]) -> Digest
+        _ files: [FileList.File], access: Digest?, refs: [String]? = [], hash: ([UInt8]) -> Digest
     ) throws(OCISpecError) -> FileList {
         let prefix: String = prefix
         var placed: [FileList.File] = files.map {
             FileList.File(path: prefix + $0.path, size: $0.size, digest: $0.digest)
         }
         if layout == .hubCache {
-            let data: [UInt8] = Array(commit.utf8)
-            let path: String = "\(cacheDirectory)/refs/\(Reference.defaultRevision)"
-            placed.append(FileList.File(path: path, size: UInt64(data.count), digest: hash(data), data: data))
+            var added: [(String, [UInt8])] = ([Reference.defaultRevision] + (refs ?? [])).map {
+                ("refs/\($0)", Array(commit.utf8))
+            }
+            if refs != nil { added.append(("trees/\(commit).json", Self.emptyTree)) }
+            placed += added.map {
+                FileList.File(path: "\(cacheDirectory)/\($0)", size: UInt64($1.count), digest: hash($1), data: $1)
+            }
         }
         var annotations: [String: String] = [
             ModelAnnotations.repository: repository, ModelAnnotations.commit: commit,

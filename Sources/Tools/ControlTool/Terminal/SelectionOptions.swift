@@ -4,10 +4,13 @@ import OCISpec
 
 /// The options that choose the files of a model and their layout. They become part of its reference.
 struct SelectionOptions: ParsableArguments {
-    @Option(help: ArgumentHelp("Use only the model's files that match. Can be repeated.", valueName: "glob"))
+    @Option(
+        help: ArgumentHelp(
+            "Use only the model's files that match. Takes a list, and can be repeated.", valueName: "glob"))
     var include: [String] = []
 
-    @Option(help: ArgumentHelp("Omit the model's files that match. Can be repeated.", valueName: "glob"))
+    @Option(
+        help: ArgumentHelp("Omit the model's files that match. Takes a list, and can be repeated.", valueName: "glob"))
     var exclude: [String] = []
 
     @Option(help: "Layout of an hf:// model: as published, or as a valid HF_HUB_CACHE.")
@@ -21,7 +24,10 @@ struct SelectionOptions: ParsableArguments {
                 "invalid_argument", "--include, --exclude and --layout need a reference, not a digest",
                 hint: "a digest already identifies the files and their layout", exit: .usage)
         }
-        return try Reference(text).selecting(include: include, exclude: exclude, layout: layout).description
+        // An empty pattern stays, and is rejected.
+        func patterns(_ lists: [String]) -> [String] { lists.flatMap(PatternList.split(flag:)) }
+        return try Reference(text).selecting(include: patterns(include), exclude: patterns(exclude), layout: layout)
+            .description
     }
 }
 
