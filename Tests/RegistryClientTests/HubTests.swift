@@ -16,6 +16,7 @@ import Testing
         let manifest = try OCIJSON.decode(Manifest.self, from: model.bytes)
         let commit = try #require(manifest.hubCommit)
         var expected = ["models--o--m/refs/main": commit]
+        expected["models--o--m/trees/\(commit).json"] = #"{"format_version": 1, "files": {}}"#
         for (path, text) in StandInHub.files { expected["models--o--m/snapshots/\(commit)/\(path)"] = text }
         #expect(try await client.texts(model) == expected)
         let pinned = try Reference("hf://o/m?layout=hub-cache").pinned(to: model.descriptor.digest, manifest: manifest)

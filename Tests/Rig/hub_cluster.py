@@ -2,6 +2,7 @@
 
 import contextlib
 import ctypes
+import http.client
 import itertools
 import json
 import os
@@ -19,6 +20,7 @@ from rig.stand_ins.hub import Hub
 HOST = "10.77.0.2"
 HUB_PORT = 8080
 ENDPOINT = f"http://{HOST}:{HUB_PORT}"
+SERVICE_PORT = 4715
 REGISTRY = f"{HOST}:5000"
 CLONE_NEWNET = 0x40000000
 TIMEOUT = 120
@@ -65,6 +67,19 @@ class Node:
             output = (result.stdout + result.stderr).decode(errors="replace")[-2000:]
             raise rig.Failed(f"node {self.number}: chunkctl {' '.join(map(str, arguments))}: status {result.returncode}: {output}")
         return json.loads(result.stdout)
+
+    def client(self, *command: object, **variables: str) -> list[str]:
+        """The command line of an unchanged client of the Hub on this node, with an empty cache."""
+        own = {"HF_ENDPOINT": f"http://127.0.0.1:{SERVICE_PORT}", "HF_HOME": str(self.directory / f"hf/{next(self.cluster.counter)}")}
+        settings = [f"{name}={value}" for name, value in (self.cluster.environment | own | variables).items()]
+        return ["nsenter", f"--net=/run/netns/chunkd-n{self.number}", "env", "-i", *settings, *map(str, command)]
+
+    def request(self, method: str, target: str, **headers: str) -> http.client.HTTPResponse:
+        """Asks the node's Hub service, with the patience of the Hub's client."""
+        connection = http.client.HTTPConnection("127.0.0.1", SERVICE_PORT, timeout=10)
+        with network_namespace(f"chunkd-n{self.number}"):
+            connection.request(method, target, headers=headers | {"Connection": "close"})
+        return connection.getresponse()
 
     def mount_point(self) -> Path:
         target = self.directory / f"mnt/{next(self.cluster.counter)}"

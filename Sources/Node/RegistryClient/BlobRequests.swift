@@ -169,8 +169,11 @@ extension RegistryClient {
     /// Waits a while for a cache of the registry that is fetching a blob. False when there is none: an endpoint that
     /// does not answer a ping either is not cold but unavailable. `warmed` is that count from before the failed read.
     func waitForCache(of registry: String, warmed: Int) async -> Bool {
-        for endpoint in (try? await pullEndpoints(of: registry)) ?? []
-        where blobs.withLock({ $0.isWarming(at: endpoint) }) {
+        await waitForCache(at: (try? await pullEndpoints(of: registry)) ?? [], warmed: warmed)
+    }
+
+    func waitForCache(at endpoints: [Endpoint], warmed: Int) async -> Bool {
+        for endpoint in endpoints where blobs.withLock({ $0.isWarming(at: endpoint) }) {
             do throws(RegistryError) { try await ping(endpoint) } catch {
                 guard let status = error.status, status < 500 else { continue }
             }

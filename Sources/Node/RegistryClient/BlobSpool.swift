@@ -3,8 +3,8 @@ import HTTPTransfer
 import LinuxSystem
 import Synchronization
 
-/// A temporary copy of a blob that a registry sent whole in answer to a range request. Ranges are read from it while
-/// it is still being downloaded. Its bytes are **not** verified. Thread-safe.
+/// A temporary copy of a blob that a registry sent whole in answer to a range request, or of the bytes from `start` on.
+/// Ranges are read from it while it is still being downloaded. Its bytes are **not** verified. Thread-safe.
 final class BlobSpool: Sendable {
     private struct State {
         var written: UInt64 = 0
@@ -29,10 +29,11 @@ final class BlobSpool: Sendable {
     private let state: Mutex<State> = Mutex(State())
     private let changed: Signal = Signal()
 
-    init(_ file: File, size: UInt64, bypassedCaches: Bool) {
+    init(_ file: File, from start: UInt64 = 0, size: UInt64, bypassedCaches: Bool) {
         self.file = file
         self.size = size
         self.bypassedCaches = bypassedCaches
+        state.withLock { $0.written = start }
     }
 
     /// Bytes that the file has yet to grow by.

@@ -82,3 +82,13 @@ final class BlobSpools: Sendable {
         return !removed.isEmpty
     }
 }
+
+extension File {
+    /// A file without a name, so that nothing is left of it after chunkd's end.
+    package static func scratch(in directory: String) throws(SystemError) -> File {
+        let path: String = "\(directory)/pieces.\(UInt64.random(in: 0...UInt64.max))"
+        let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL)
+        unlink(path)
+        return file
+    }
+}

@@ -30,6 +30,10 @@ struct RegistryCall: Sendable {
     var isAuthenticated = true
     /// Set for a request to the Hub, which takes a ready token and has no challenges.
     var hub: HubAccess?
+    /// Whether only the target of a redirect gets the range. The Hub may sign a URL for the range that it was asked for.
+    var resolvesWhole: Bool = false
+    /// Whether a redirect that describes a file of the Hub is the result.
+    var endsAtLink: Bool = false
 
     var url: HTTPURL { chain.current }
 
@@ -130,8 +134,15 @@ extension RegistryClient {
         for exchange in 1...Self.maxExchanges {
             let result: TransferResult
             do throws(CallFailure) {
-                result = try await send(
-                    call, chain, authorization, isRemembered ? sink : remembering(chain, call, sink))
+                if call.resolvesWhole, call.range != nil, chain.current.origin == call.endpoint.origin,
+                    !hub.servesFiles(call.endpoint.origin)
+                {
+                    guard let answer = try await resolveWhole(call, chain, authorization, sink) else { continue }
+                    result = answer
+                } else {
+                    result = try await send(
+                        call, chain, authorization, isRemembered ? sink : remembering(chain, call, sink))
+                }
             } catch {
                 guard error.error.code != .cancelled, let key = call.redirectKey else { throw error }
                 redirects.withLock { [isRemembered] in $0.noteFailure(key, wasRemembered: isRemembered) }
@@ -186,6 +197,7 @@ extension RegistryClient {
                     throw failure(call, error)
                 }
                 (authorization, hasAnswered) = (renewed, true)
+            case 300..<400 where call.endsAtLink && result.head.first("X-Linked-Size") != nil: return done
             case 301, 302, 303, 307, 308:
                 // Only 307 and 308 keep the method and the body (RFC 9110 section 15.4).
                 guard call.isAuthenticated, call.method == .get || call.method == .head || done.status >= 307 else {
@@ -197,6 +209,7 @@ extension RegistryClient {
                 }
                 try await asFailure(call) { () throws(RegistryError) in try chain.follow(location) }
                 if !chain.keepsCredentials {
+                    if call.resolvesWhole { hub.note(call.endpoint.origin, servesFiles: false) }
                     // The endpoint redirects only a request that it accepts.
                     if hasAnswered, done.url.origin == call.endpoint.origin {
                         await authenticator.accepted(authorization, tokenKey)
@@ -212,6 +225,19 @@ extension RegistryClient {
         }
         throw failure(
             call, RegistryError(.redirectRefused, "\(call.endpoint.origin): too many exchanges for one request"))
+    }
+
+    /// Asks for a file without its range. Nil if the endpoint serves the file itself, and so needs the range after all.
+    private func resolveWhole(
+        _ call: RegistryCall, _ chain: RedirectPolicy, _ authorization: String?, _ sink: TransferSink
+    ) async throws(CallFailure) -> TransferResult? {
+        var whole: RegistryCall = call
+        whole.range = nil
+        let headOnly = TransferSink(head: { $0.status < 300 ? .stop : sink.head($0) }, body: sink.body)
+        let result: TransferResult = try await send(whole, chain, authorization, headOnly)
+        guard result.head.status < 300 else { return result }
+        hub.note(call.endpoint.origin, servesFiles: true)
+        return nil
     }
 
     /// A sink that remembers where a blob was found as soon as the response begins, so that parallel ranges can go
@@ -325,7 +351,7 @@ extension RegistryClient {
             }
             throw CallFailure(error: failure, origin: origin, isRetriable: error.isTransient)
         }
-        return try judge(call, origin, result, ContinuousClock.now - started)
+        return try judge(call, chain.current, result, ContinuousClock.now - started)
     }
 
     /// The addresses that a request may reach. One for another process never reaches the mirror itself, where it could
@@ -375,9 +401,9 @@ extension RegistryClient {
 
     /// Turns statuses that ask for a later retry into failures.
     private func judge(
-        _ call: RegistryCall, _ origin: HTTPURL.Origin, _ result: TransferResult, _ elapsed: Duration
+        _ call: RegistryCall, _ url: HTTPURL, _ result: TransferResult, _ elapsed: Duration
     ) throws(CallFailure) -> TransferResult {
-        let status = result.head.status
+        let (origin, status): (HTTPURL.Origin, Int) = (url.origin, result.head.status)
         let label =
             switch status {
             case ..<400: "ok"
@@ -399,7 +425,7 @@ extension RegistryClient {
         guard status == 429 || status >= 500 else { return result }
         // A mirror that is down says nothing about the registry behind it.
         if status == 429 || status == 503 && !call.endpoint.isMirror { Self.throttled?.increment() }
-        var error = statusError(call, CallResult(result: result, url: call.url, exchanges: 1))
+        var error = statusError(call, CallResult(result: result, url: url, exchanges: 1))
         if !isGood { fail(call, origin, call.repository, error.message) }
         error.retryAfter = result.head.first("Retry-After").flatMap {
             RetryAfter.delay($0, now: Int64(WallClock.seconds), limit: configuration.retry.maxRetryAfter)

@@ -107,7 +107,12 @@ extension RegistryClient {
         func error(_ message: String) -> RegistryError {
             configuration.namingUnusableFiles(RegistryError(code, message, status: status), of: call)
         }
-        if let hub = call.hub { return error(hub.explain(result)) }
+        if let hub = call.hub {
+            var explained: RegistryError = error(hub.explain(result))
+            // A CDN sometimes rejects URLs that the Hub has just signed.
+            explained.mayPass = status == 403 && result.url.origin != hub.endpoint.origin
+            return explained
+        }
         var words = ""
         if let body = try? JSONDecoder().decode(ErrorBody.self, from: Data(result.result.body)),
             let first = body.errors.first

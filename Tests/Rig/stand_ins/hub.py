@@ -2,7 +2,8 @@
 """A local stand-in for the Hugging Face Hub and its CDN. Tests/Models/run checks it with the standard client.
 
 It serves directories as commits, with branches, paged listings, gated and private repositories, signed redirects and rate
-limits. It does not implement Xet, uploads or data sets. When it is ready, it prints its two URLs as one line of JSON.
+limits. It announces Xet without implementing it, and takes no uploads. A dataset's name begins with `datasets/`.
+When it is ready, it prints its two URLs as one line of JSON.
 
 A test imports `Hub`, or uses these routes, which take and return JSON:
 
@@ -39,7 +40,8 @@ Headers = dict[str, Any]
 LFS_SUFFIXES = (".safetensors", ".bin", ".gguf", ".onnx", ".pt")
 LFS_SIZE = 10_000_000
 STARS = "*" * 64
-NAME = r"(?P<name>[^/]+(?:/[^/]+)??)"
+NAME = r"(?P<name>(?:datasets/)?[^/]+(?:/[^/]+)??)"
+API_NAME = rf"(?:models/|(?=datasets/)){NAME}"
 
 
 @dataclasses.dataclass(slots=True)
@@ -60,6 +62,12 @@ class Options:
     corrupt: Sequence[str] = ()  # paths of files whose middle byte is served inverted
     stall_after: int | None = None  # the CDN sends about this many further bytes, then waits until this is None again
     mask_sha256: bool = False  # hides a gated model's LFS digests from callers without access
+    bound: bool = False  # a URL that was requested with a Range is valid for that Range only
+    cdn_status: int | None = None  # the CDN answers everything with this status
+    hub_status: int | None = None  # the same for the Hub
+    cold: float = 0  # as a caching proxy, it answers for a revision or a large file so many seconds after the first request
+    drops_link: bool = False  # listings lose their Link header
+    expired: bool = False  # every token is refused, with the reason
     renamed: dict[str, str] = dataclasses.field(default_factory=dict)
 
 
@@ -130,6 +138,7 @@ class Hub:
         self.objects: dict[str, File] = {}
         self.windows: dict[tuple[str, str], tuple[float, int]] = {}
         self.log: list[Json] = []
+        self.first_asked: dict[str, float] = {}
         self.log_file = log_file
         self.lock = threading.Lock()
         self.tls = tls
@@ -162,6 +171,10 @@ class Hub:
         target = self.repositories.setdefault(repository, Repository())
         target.access, target.tokens = access, tokens
         self.accounts.update(tokens)
+
+    def await_cache(self, key: str) -> None:
+        if self.options.cold:
+            time.sleep(max(0, self.first_asked.setdefault(key, time.monotonic()) + self.options.cold - time.monotonic()))
 
     def signature(self, sha256: str, expires: str) -> str:
         return hmac.new(self.options.key.encode(), f"{sha256} {expires}".encode(), "sha256").hexdigest()
@@ -207,7 +220,8 @@ class Handler(BaseHTTPRequestHandler):
         self.common_headers: Headers = {}
         self.record: Json = {
             "kind": None, "method": self.command, "path": self.path, "client": self.client_address[0], "time": time.time(),
-            "authorization": self.headers["Authorization"], "range": self.headers["Range"], "status": None, "bytes": 0, "file": None}
+            "authorization": self.headers["Authorization"], "range": self.headers["Range"], "status": None, "bytes": 0, "file": None,
+            "agent": self.headers["User-Agent"]}
         try:
             self.route()
         except Refusal as refusal:
@@ -224,7 +238,7 @@ class Handler(BaseHTTPRequestHandler):
         self.record["kind"] = kind
         self.hub.log.append(self.record)
         time.sleep(self.hub.options.latency)
-        if self.command not in ("GET", "HEAD"):
+        if self.command not in ("GET", "HEAD") and "/paths-info/" not in self.url.path:
             raise Refusal(405, "Method not allowed")
 
     def send_head(self, status: int, length: int, headers: Headers) -> None:
@@ -293,6 +307,10 @@ class CDNHandler(Handler):
             self.reply(400, "A signed URL takes no Authorization header")
         elif self.query.get("Signature") != self.hub.signature(sha256, expires) or int(expires) < time.time():
             self.reply(403, "Access denied")
+        elif self.query.get("Range", self.headers["Range"]) != self.headers["Range"]:
+            self.reply(403, "Signed for another range")
+        elif self.hub.options.cdn_status:
+            self.reply(self.hub.options.cdn_status, "Not now")
         elif start and outage is not None and int(start[1]) >= outage:
             self.reply(503, "Service unavailable")
         else:
@@ -317,16 +335,21 @@ class HubHandler(Handler):
         kind = "resolve" if re.search("/resolve(-cache)?/", self.url.path) else "api"
         self.begin(kind)
         self.count_request(kind)
+        if self.hub.options.hub_status:
+            raise Refusal(self.hub.options.hub_status, "Not now")
+        if self.hub.options.expired and token:
+            raise Refusal(401, 'User Access Token "nodes" is expired')
         if self.url.path == "/api/whoami-v2":
             if not self.token:
                 raise Refusal(401, "Invalid username or password.")
             return self.reply(200, {"type": "user", "name": "tester", "orgs": []})
         for pattern, action in [
-            (rf"/api/models/{NAME}/tree/([^/]+)/?(.*)", self.tree),
-            (rf"/api/models/{NAME}/auth-check", self.auth_check),
-            (rf"/api/models/{NAME}/revision/([^/]+)", self.info),
-            (rf"/api/models/{NAME}", self.info),
-            (rf"/api/resolve-cache/models/{NAME}/([0-9a-f]{{40}})/(.+)", self.resolve),
+            (rf"/api/{API_NAME}/tree/([^/]+)/?(.*)", self.tree),
+            (rf"/api/{API_NAME}/paths-info/([^/]+)", self.paths_info),
+            (rf"/api/{API_NAME}/auth-check", self.auth_check),
+            (rf"/api/{API_NAME}/revision/([^/]+)", self.info),
+            (rf"/api/{API_NAME}", self.info),
+            (rf"/api/resolve-cache/{API_NAME}/([0-9a-f]{{40}})/(.+)", self.resolve),
             (rf"/{NAME}/resolve/([^/]+)/(.+)", self.resolve),
         ]:
             if match := re.fullmatch(pattern, self.url.path):
@@ -409,6 +432,7 @@ class HubHandler(Handler):
 
     def info(self, revision: str = "main") -> None:
         commit = self.repository.find(revision)
+        self.hub.await_cache(commit.id)
         siblings = []
         for entry in self.entries(commit):
             sibling = {"rfilename": entry.get("path")}
@@ -418,23 +442,30 @@ class HubHandler(Handler):
                     sibling["lfs"] = {"sha256" if key == "oid" else key: value for key, value in lfs.items()}
             siblings.append(sibling)
         access = self.repository.access
-        self.reply(200, {"id": self.name, "modelId": self.name, "sha": commit.id, "private": access == "private",
+        self.reply(200, {"id": self.name.removeprefix("datasets/"), "modelId": self.name, "sha": commit.id, "private": access == "private",
                          "gated": access == "gated" and "manual", "disabled": False, "tags": [], "siblings": siblings})
 
-    def tree(self, revision: str, directory: str) -> None:
+    def listing(self, revision: str) -> list[Json]:
         commit = self.repository.find(revision)
         directories = sorted({str(parent) for path in commit.files for parent in PurePosixPath(path).parents[:-1]})
         entries: list[Json] = [{"type": "directory", "oid": git_id(path.encode()), "size": 0, "path": path} for path in directories]
-        entries += self.entries(commit)
+        return entries + self.entries(commit)
+
+    def paths_info(self, revision: str) -> None:
+        paths = [value for name, value in parse_qsl(self.body.decode()) if name == "paths"]
+        self.reply(200, [entry for entry in self.listing(revision) if entry["path"] in paths])
+
+    def tree(self, revision: str, directory: str) -> None:
+        entries = self.listing(revision)
         if directory:
-            if directory not in directories:
+            if not any(entry["path"] == directory and entry["type"] == "directory" for entry in entries):
                 raise Refusal(404, "Entry not found", "EntryNotFound")
             entries = [entry for entry in entries if entry["path"].startswith(directory + "/")]
         if not self.flag("recursive"):
             entries = [entry for entry in entries if entry["path"].rpartition("/")[0] == directory]
         start = int(self.query.get("cursor", "0").rstrip("="))
         end = start + min(self.hub.options.page_size, int(self.query.get("limit", 50 if self.flag("expand") else 1000)))
-        if end < len(entries):
+        if end < len(entries) and not self.hub.options.drops_link:
             # The padding is percent-encoded, which catches clients that encode the URL a second time.
             url = f"{self.server.scheme}://{self.headers['Host']}{self.url.path}?{urlencode(self.query | {'cursor': f'{end}=='})}"
             self.common_headers["Link"] = f'<{self.hub.options.next_page or url}>; rel="next"'
@@ -449,14 +480,19 @@ class HubHandler(Handler):
         if not (file := commit.files.get(path)):
             raise Refusal(404, "Entry not found", "EntryNotFound")
         options = self.hub.options
+        if file.pointer_size:
+            self.hub.await_cache(file.sha256)
         if options.redirect and file.pointer_size:
             expires = str(math.ceil(time.time() + options.expiry))
-            query = urlencode({"file": path, "Expires": expires, "Signature": self.hub.signature(file.sha256, expires)})
+            bound = {"Range": self.headers["Range"]} if options.bound and self.headers["Range"] else {}
+            query = urlencode({"file": path, "Expires": expires, "Signature": self.hub.signature(file.sha256, expires)} | bound)
             self.common_headers |= {"X-Linked-ETag": f'"{file.sha256}"', "X-Linked-Size": file.size, "Accept-Ranges": "bytes"}
+            self.common_headers |= {"X-Xet-Hash": file.sha256[::-1], "X-Xet-Refresh-Route": f"{self.hub.endpoint}/xet-read-token"}
             self.redirect(302, f"{self.hub.cdn}/objects/{file.sha256}?{query}")
         elif options.redirect and self.repository.access == "public" and not self.url.path.startswith("/api/"):
             self.common_headers["X-Linked-ETag"] = f'"{file.oid}"'
-            self.redirect(307, f"/api/resolve-cache/models/{self.name}/{commit.id}/{quote(path, safe='')}?etag=%22{file.oid}%22")
+            name = self.name if self.name.startswith("datasets/") else f"models/{self.name}"
+            self.redirect(307, f"/api/resolve-cache/{name}/{commit.id}/{quote(path, safe='')}?etag=%22{file.oid}%22")
         else:
             self.send_file(path, file, file.sha256 if file.pointer_size else file.oid)
 

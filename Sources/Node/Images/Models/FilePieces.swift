@@ -4,6 +4,7 @@ import Concurrency
 import Glibc
 import LinuxSystem
 import OCISpec
+import RegistryClient
 import Synchronization
 
 /// Keeps the pieces of a model's file for peers while it is downloaded. Thread-safe.

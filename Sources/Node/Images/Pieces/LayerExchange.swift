@@ -7,6 +7,7 @@ import Integrity
 import LinuxSystem
 import Logging
 import OCISpec
+import RegistryClient
 import Synchronization
 
 /// The compressed layers that this node pulls whole, and those that it pulled a while ago, for its peers:
@@ -173,15 +174,5 @@ package final class LayerExchange: PieceSupplier {
     package func withdraw(_ number: Int, of image: WireID) {
         kept?.withdraw(image)
         pulls.withLock { $0.all[image] }?.withdraw(number)
-    }
-}
-
-extension File {
-    /// A file for pieces. It has no name, so that nothing is left of it after chunkd's end.
-    static func scratch(in directory: String) throws(SystemError) -> File {
-        let path: String = "\(directory)/pieces.\(UInt64.random(in: 0...UInt64.max))"
-        let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL)
-        unlink(path)
-        return file
     }
 }

@@ -11,10 +11,27 @@ final class HubState: Sendable {
     /// Verified contents by repository and git id, for the mount that follows and for peers.
     let smallFiles: ExpiringCache<[UInt8]> = ExpiringCache(
         maxBytes: Int(HubListing.maxGitBytes), lifetime: .seconds(600))
+    /// By file, for at most 64 of them.
+    let spans: ExpiringCache<HubSpans> = ExpiringCache(maxBytes: 64, lifetime: .seconds(30))
+    /// What the Hub has said of files at a commit, by URL.
+    let grants: ExpiringCache<HubGrant> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(30))
+    /// Bounds the requests of the Hub service's clients, which share transfers with readers.
+    let relays: Turns = Turns(each: 8, all: 16)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let turns: Turns = Turns(each: 1, all: 4)
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)
+    /// The endpoints that have answered for a large file with its bytes, and not with a redirect.
+    private let servers: Mutex<Set<HTTPURL.Origin>> = Mutex([])
+
+    func servesFiles(_ endpoint: HTTPURL.Origin) -> Bool { servers.withLock { $0.contains(endpoint) } }
+
+    func note(_ endpoint: HTTPURL.Origin, servesFiles: Bool) {
+        servers.withLock { servers in
+            if servers.count >= 64 { servers = [] }
+            if servesFiles { servers.insert(endpoint) } else { servers.remove(endpoint) }
+        }
+    }
 }
 
 /// One repository at one Hub, and the credentials with which it is accessed.
@@ -63,8 +80,14 @@ struct HubAccess: Sendable {
         switch (head.first("X-Error-Code"), head.status) {
         case ("GatedRepo", _):
             return "\(name) is gated, and \(cause). Request access at \(endpoint)/\(reference.repository)"
+                + (said.isEmpty ? "" : ". The Hub says\(words)")
         case ("RevisionNotFound", _) where reference.tag != nil:
             return "\(name): revision \(OCISpecError.quote(reference.tag ?? "")) was not found at \(endpoint)"
+        // The generic reason is that for any repository which the caller cannot see.
+        case (nil, 401) where token != nil && !said.isEmpty && !said.hasPrefix("Invalid username or password"):
+            return "\(name): \(endpoint) rejected \(token?.description ?? "")\(words)"
+        case (nil, 404) where result.url.path.contains("/tree/"):
+            return "\(name): \(response). If \(endpoint) is a mirror, it must support the Hub's tree API"
         case ("RepoNotFound", _), (_, 401):
             return "\(name) was not found at \(endpoint). Either it does not exist, or it is private and \(cause)"
         case (_, 429):

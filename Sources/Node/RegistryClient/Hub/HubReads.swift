@@ -1,13 +1,14 @@
 import ChunkModel
 import HTTPTransfer
+import LinuxSystem
 import OCISpec
 import Synchronization
 
 /// The request for one file of a commit.
 struct HubRead: Sendable {
     var call: RegistryCall
-    private let key: RedirectCache.Key
-    private let size: UInt64
+    let key: RedirectCache.Key
+    let size: UInt64
 
     /// `id` is the file's digest or git id. Redirects are remembered under it, so that they outlive a commit.
     init(_ path: String, id: String, size: UInt64, at commit: String, _ access: HubAccess) throws(RegistryError) {
@@ -18,6 +19,8 @@ struct HubRead: Sendable {
         var call: RegistryCall = access.call(url, .range)
         key = RedirectCache.Key(endpoint: call.endpoint, target: "\(access.endpoint)/\(repository)@\(id)")
         (call.bufferSize, call.total, call.redirectKey) = (.blob, nil, key)
+        // A git id has 40 digits. Those files are small, and the Hub serves them itself.
+        call.resolvesWhole = !HubRevision.isGitID(id)
         (self.call, self.size) = (call, size)
     }
 
@@ -26,7 +29,7 @@ struct HubRead: Sendable {
         try self.init(file.path, id: id, size: file.size, at: commit, access)
     }
 
-    fileprivate func stream(
+    func stream(
         _ progress: RangeProgress, bypassingCaches: Bool, _ client: RegistryClient
     ) async throws(RegistryError) -> RangeResult {
         var call: RegistryCall = call
@@ -70,7 +73,7 @@ extension RegistryClient {
         let location: HubRecords.Location = try await hubLocation(of: digest, in: reference)
         let cached: [UInt8]? = location.gitID.flatMap { hub.smallFiles[SmallFileBundle.key($0, in: reference.name)] }
         guard cached == nil, let path = location.path else {
-            let bytes: [UInt8] = cached ?? Array(location.commit.utf8)
+            let bytes: [UInt8] = cached ?? HubSnapshot.addedFile(ofSize: location.size, at: location.commit)
             guard progress.rest.upperBound <= bytes.count else {
                 throw RegistryError(.sizeMismatch, "bytes \(progress.rest) of a file of \(bytes.count) bytes")
             }
@@ -84,7 +87,23 @@ extension RegistryClient {
         var read: HubRead = try HubRead(
             path, id: location.gitID ?? digest.hex, size: location.size, at: location.commit, access)
         (read.call.priority, read.call.control) = (priority, control)
-        return try await read.stream(progress, bypassingCaches: bypassingCaches, self)
+        if priority == .bulk, !bypassingCaches, let span: BlobSpool = span(with: progress.rest, of: read) {
+            // After a failure, the rest is requested by itself.
+            if (try? await span.read(progress, control: control)) != nil {
+                return RangeResult(host: access.endpoint.origin.authority, exchanges: 0, isRangeIgnored: false)
+            }
+        }
+        let end: ContinuousClock.Instant = .now + longWait
+        while true {
+            let warmed: Int = blobs.withLock { $0.warmed }
+            do throws(RegistryError) {
+                return try await read.stream(progress, bypassingCaches: bypassingCaches, self)
+            } catch {
+                guard waits, [.unreachable, .circuitOpen].contains(error.code), Self.retriesEnd == nil,
+                    ContinuousClock.now < end, await waitForCache(at: [read.call.endpoint], warmed: warmed)
+                else { throw Task.isCancelled ? .cancellation : error }
+            }
+        }
     }
 
     /// Records where the files of a Hub model are. `gitIDs` is nil if the list does not come from the Hub just now.

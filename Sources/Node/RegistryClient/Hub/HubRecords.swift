@@ -11,7 +11,7 @@ package final class HubRecords: Sendable {
         /// Nil for the node's Hub, whatever its current address.
         var endpoint: String?
         var commit: String
-        /// Nil for `refs/main`, whose content is the commit.
+        /// Nil for the files that the `hub-cache` layout adds.
         var path: String?
         var size: UInt64
         var gitID: String?
@@ -59,6 +59,14 @@ package final class HubRecords: Sendable {
 
     func location(of digest: Digest, in repository: String) async -> Location? {
         await table(repository).read()[digest.hex]
+    }
+
+    /// The largest LFS file at the node's Hub, and its SHA-256.
+    func largeFile(of repository: String) async -> (String, Location)? {
+        let files = await table(repository).read().filter {
+            $1.gitID == nil && $1.path != nil && $1.endpoint == nil && $1.size > 0
+        }
+        return files.max { $0.value.size < $1.value.size }.map { ($0.key, $0.value) }
     }
 
     /// The small files that have been verified before, by git id.

@@ -18,7 +18,7 @@ struct HubResolver: Sendable {
     func manifest() async throws(RegistryError) -> FetchedManifest {
         let revision: HubRevision = try await self.revision()
         let commit: String = revision.commit
-        let listing: HubListing = try await self.listing(of: commit)
+        let listing: HubListing = try await self.listing(of: revision)
         let selected: [HubFile] = try RegistryError.wrapping(reference) { () throws(OCISpecError) in
             try listing.selected(by: reference.selection)
         }
@@ -28,25 +28,44 @@ struct HubResolver: Sendable {
         let small: [String: FileContent] = try await client.smallFiles(
             among: selected, at: commit, access, secret: secret)
         let files: [FileList.File] = try selected.map { file throws(RegistryError) in try entry(for: file, small) }
-        let list: FileList = try self.list(files, at: commit, secret)
+        let refs: [String] = reference.cacheRef.map { [$0] } ?? []
+        let list: FileList = try self.list(files, at: commit, secret, refs: refs)
         var fetched: FetchedManifest = try FetchedManifest(list)
         if let pinned = reference.digest, pinned != fetched.descriptor.digest {
+            func matching(_ secret: Digest?) throws(RegistryError) -> FetchedManifest? {
+                for form in [refs, nil] {
+                    let manifest = try FetchedManifest(try self.list(files, at: commit, secret, refs: form))
+                    if manifest.descriptor.digest == pinned { return manifest }
+                }
+                return nil
+            }
+            var found: FetchedManifest? = try matching(secret)
             // The repository may have been gated or opened since the digest was pinned.
-            let found: Digest = fetched.descriptor.digest
-            let other: Digest? = isPublic ? try await self.secret(witnesses, at: commit) : nil
-            fetched = try FetchedManifest(try self.list(files, at: commit, other))
-            guard fetched.descriptor.digest == pinned else {
+            if found == nil { found = try matching(isPublic ? try await self.secret(witnesses, at: commit) : nil) }
+            guard let found else {
                 throw RegistryError(
                     .digestMismatch,
-                    "\(reference.name) at commit \(commit) has the digest \(found), expected \(pinned). Use the commit, "
-                        + "patterns and layout with which the digest was printed")
+                    "\(reference.name) at commit \(commit) has the digest \(fetched.descriptor.digest), expected "
+                        + "\(pinned). Use the commit, patterns and layout with which the digest was printed")
             }
+            fetched = found
         }
         let gitIDs: [Digest: String] = Dictionary(small.map { ($0.value.digest, $0.key) }) { first, _ in first }
         await client.record(list, of: reference, gitIDs: gitIDs)
         await client.keepRequestToken(of: access)
         await client.visibility?.note(
             isPublic ? .anonymous : .restricted, on: reference.byDigest(fetched.descriptor.digest))
+        return fetched
+    }
+
+    /// The manifest of one large file, as `manifest` would give it for a reference that selects only this file.
+    func manifest(of grant: HubGrant) async throws(RegistryError) -> FetchedManifest {
+        let secret: Digest? = grant.isPublic ? nil : try await self.secret([grant.file], at: grant.commit)
+        let list: FileList = try self.list([try entry(for: grant.file, [:])], at: grant.commit, secret)
+        let fetched: FetchedManifest = try FetchedManifest(list)
+        await client.record(list, of: reference, gitIDs: [:])
+        await client.visibility?.note(
+            grant.isPublic ? .anonymous : .restricted, on: reference.byDigest(fetched.descriptor.digest))
         return fetched
     }
 
@@ -63,11 +82,12 @@ struct HubResolver: Sendable {
         }
     }
 
-    private func list(_ files: [FileList.File], at commit: String, _ secret: Digest?) throws(RegistryError) -> FileList
-    {
+    private func list(
+        _ files: [FileList.File], at commit: String, _ secret: Digest?, refs: [String]? = []
+    ) throws(RegistryError) -> FileList {
         try RegistryError.wrapping(reference) { () throws(OCISpecError) in
             try HubSnapshot(repository: reference.repository, commit: commit, layout: reference.selection.layout)
-                .list(files, access: secret) { SHA256.hash($0) }
+                .list(files, access: secret, refs: refs) { SHA256.hash($0) }
         }
     }
 
@@ -75,12 +95,26 @@ struct HubResolver: Sendable {
 
     private func get<Value: Decodable>(_ url: HTTPURL, limit: Int) async throws(RegistryError) -> (Value, ResponseHead)
     {
-        let result: TransferResult = try await client.document(
-            access.call(url, .manifest), attempts: client.configuration.retry.maxAttempts, limit: limit
-        ).result
+        let result: TransferResult = try await document(access.call(url, .manifest), limit: limit)
         do throws(RegistryError) { return (try OCIJSON.decode(Value.self, from: result.body), result.head) } catch {
             throw RegistryError(
                 error.code, "\(reference.name): invalid response from \(url.redacted): \(error.message)")
+        }
+    }
+
+    /// A proxy that answers a ping, and yet lets this time out, is filling its cache. It gets the time of a cold registry.
+    private func document(_ call: RegistryCall, limit: Int) async throws(RegistryError) -> TransferResult {
+        do throws(RegistryError) {
+            return try await client.document(call, attempts: client.configuration.retry.maxAttempts, limit: limit)
+                .result
+        } catch {
+            guard error.transfer == .firstByteTimeout, RegistryClient.retriesEnd == nil else { throw error }
+            do throws(RegistryError) { try await client.ping(call.endpoint) } catch let silence {
+                guard let status: Int = silence.status, status < 500 else { throw error }
+            }
+            var patient: RegistryCall = call
+            (patient.firstByte, patient.total, patient.priority) = (client.longWait, nil, .warming)
+            return try await client.document(patient, attempts: 1, limit: limit).result
         }
     }
 
@@ -96,7 +130,8 @@ struct HubResolver: Sendable {
         return found
     }
 
-    private func listing(of commit: String) async throws(RegistryError) -> HubListing {
+    private func listing(of revision: HubRevision) async throws(RegistryError) -> HubListing {
+        let commit: String = revision.commit
         let first: HTTPURL = try RegistryError.wrapping(reference) { () throws(OCISpecError) in
             try access.endpoint.tree(commit, of: reference.repository)
         }
@@ -110,6 +145,7 @@ struct HubResolver: Sendable {
                 return try access.endpoint.page(after: url, links: head.values("Link"))
             }
         }
+        try RegistryError.wrapping(reference) { () throws(OCISpecError) in try listing.require(revision.paths) }
         // A masked listing would be useless to a later requester that has access.
         if !listing.files.contains(where: { $0.content == .hidden }) {
             let bytes: Int = 2 * listing.pathBytes + 256 * listing.files.count

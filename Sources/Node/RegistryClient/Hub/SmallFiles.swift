@@ -116,6 +116,19 @@ extension RegistryClient {
         return known
     }
 
+    /// One verified small file. Peers exchange only public ones, since no secret has been derived for the others.
+    func smallFile(_ grant: HubGrant, _ access: HubAccess) async throws(RegistryError) -> [UInt8] {
+        let (file, name): (HubFile, String) = (grant.file, access.reference.name)
+        guard file.size > 0, let id: String = file.gitID else { return [] }
+        let bundle = SmallFileBundle([(id, file.size)], of: name, access: nil, self)
+        do {
+            return try await hub.turns.run(SmallFileBundle.key(id, in: name)) {
+                guard grant.isPublic else { return try await download(file, at: grant.commit, access) }
+                return try await fetch([file], bundle, at: grant.commit, access)[0]
+            }
+        } catch { throw error as? RegistryError ?? .cancellation }
+    }
+
     private func fetch(
         _ files: [HubFile], _ bundle: SmallFileBundle, at commit: String, _ access: HubAccess
     ) async throws(RegistryError) -> [[UInt8]] {

@@ -17,6 +17,8 @@ package final class Requester: Sendable {
     }
 
     package var isExclusive: Bool { credentials.isExclusive }
+    /// Whether it names a Hub, which may not be the node's.
+    package var hasOwnHub: Bool { credentials.hubEndpoint != nil }
 
     private static func credential(
         in given: RequestCredentials, for reference: Reference

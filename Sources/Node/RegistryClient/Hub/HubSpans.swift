@@ -1,0 +1,70 @@
+import HTTPTransfer
+import LinuxSystem
+import OCISpec
+import Synchronization
+
+/// The pieces of one file that this node has asked a mirror for, and the large ranges that hold the next ones.
+/// Thread-safe.
+///
+/// A node reads ahead only if it has needed every piece for a while. Otherwise it shares the download with peers, and
+/// most of a large range would be theirs.
+final class HubSpans: Sendable {
+    private struct State {
+        var asked: RangeSet<UInt64> = RangeSet()
+        var spans: [(range: Range<UInt64>, spool: BlobSpool)] = []
+    }
+
+    /// The bytes in a row after which reading ahead begins. A file's fetch trees repeat after 64 MiB.
+    private static let leastRun: (atStart: UInt64, later: UInt64) = (16 << 20, 68 << 20)
+    private static let maxSpan: UInt64 = 128 << 20
+
+    private let state: Mutex<State> = Mutex(State())
+
+    deinit { state.withLock { for span in $0.spans { span.spool.retire() } } }
+
+    /// The span that has this piece, if any. `begin` starts the download of a new one.
+    func span(with piece: Range<UInt64>, size: UInt64, begin: (Range<UInt64>) -> BlobSpool?) -> BlobSpool? {
+        state.withLock { state in
+            state.spans.removeAll { $0.spool.failure != nil || $0.spool.hasServed($0.range) }
+            let isNew: Bool = state.asked.ranges.last.map { $0.upperBound <= piece.lowerBound } ?? true
+            state.asked.insert(contentsOf: piece)
+            if let span = state.spans.first(where: { piece.clamped(to: $0.range) == piece }) { return span.spool }
+            guard isNew, let run: Range<UInt64> = state.asked.ranges.last,
+                run.count >= (run.lowerBound == 0 ? Self.leastRun.atStart : Self.leastRun.later)
+            else { return nil }
+            let range: Range<UInt64> =
+                piece.lowerBound..<min(size, piece.upperBound + min(Self.maxSpan, UInt64(run.count)))
+            guard range != piece, state.spans.count < 3, let spool: BlobSpool = begin(range) else { return nil }
+            state.spans.append((range, spool))
+            return spool
+        }
+    }
+}
+
+extension RegistryClient {
+    /// A mirror that serves files itself may ask the Hub about every request, and so use up its rate limit.
+    func span(with piece: Range<UInt64>, of read: HubRead) -> BlobSpool? {
+        let origin: HTTPURL.Origin = read.call.endpoint.origin
+        guard let directory: String = spools?.directory else { return nil }
+        // The first pieces count too, although it is not known yet who serves them.
+        let isWanted: Bool = hub.servesFiles(origin) && !withHealth(origin, nil, { $0.ignoresRange })
+        let spans: HubSpans = hub.spans[read.key.target] ?? HubSpans()
+        hub.spans.store(spans, bytes: 1, for: read.key.target)
+        return spans.span(with: piece, size: read.size) { range in
+            guard isWanted, let file = try? File.scratch(in: directory) else { return nil }
+            let spool = BlobSpool(file, from: range.lowerBound, size: range.upperBound, bypassedCaches: false)
+            let progress = RangeProgress(RangeReader(wanted: range, totalSize: read.size)) {
+                spool.append($0) ? .continue : .stop
+            }
+            var own: HubRead = read
+            own.call.control = nil
+            Task { [own] in
+                do throws(RegistryError) {
+                    _ = try await own.stream(progress, bypassingCaches: false, self)
+                    spool.end(nil)
+                } catch { spool.end(error) }
+            }
+            return spool
+        }
+    }
+}
