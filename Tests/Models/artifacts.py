@@ -106,3 +106,13 @@ def hostile_manifests(bed: Testbed) -> None:
     ]:
         expect_refusal(bed.node, pattern, bed.push_modelpack(layers))
     expect_equal(bed.node.images(), [])
+
+
+@scenario
+def kitops_and_early_modelpack(bed: Testbed) -> None:
+    """the tar layers of a ModelKit, and of ModelPack under its earlier name, are unpacked"""
+    for family, kind in (("kitops.modelkit", "model"), ("cnai.model", "weight")):
+        files = bed.model()
+        layers = [bed.push_blob(tar({path: content}), f"application/vnd.{family}.{kind}.v1.tar") for path, content in files.items()]
+        config = bed.push_blob(b"{}", f"application/vnd.{family}.config.v1+json")
+        expect_files(bed.node.mount(bed.push_manifest(config=config, layers=layers)), files)

@@ -227,6 +227,8 @@ package struct ImageResidency: Codable, Equatable, Sendable {
 /// Answer to `GET /v1/residency`: the 256 most recently used images, sorted by manifest digest.
 package struct ResidencyReply: Codable, Equatable, Sendable {
     package var images: [ImageResidency]
+    /// Nil if none is running.
+    package var downloads: [DownloadStatus]?
 
     package init(images: [ImageResidency]) { self.images = images }
 }

@@ -187,6 +187,8 @@ package struct ImagesReply: Codable, Equatable, Sendable {
     package var images: [ImageSummary]
     /// Nil if the preheat list is empty.
     package var preheat: PreheatReport?
+    /// Nil if none is running.
+    package var downloads: [DownloadStatus]?
 
     package init(images: [ImageSummary], preheat: PreheatReport? = nil) {
         (self.images, self.preheat) = (images, preheat)

@@ -10,6 +10,9 @@ package struct ProgressReport: Codable, Equatable, Sendable {
     package var totalBytes: UInt64
     /// The error after which a model's download is being retried; absent otherwise.
     package var retryReason: String?
+    /// As in `DownloadStatus`.
+    package var source: String?
+    package var secondsLeft: Double?
 
     package init(phase: String, doneChunks: UInt64, totalChunks: UInt64, doneBytes: UInt64, totalBytes: UInt64) {
         self.phase = phase

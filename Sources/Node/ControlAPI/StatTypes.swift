@@ -159,6 +159,8 @@ package struct StatReply: Codable, Equatable, Sendable {
     /// Empty if the node is healthy. This and `traffic` are nil in the reply of an older chunkd.
     package var problems: [HealthProblem]?
     package var traffic: TrafficStat?
+    /// Nil if none is running.
+    package var downloads: [DownloadStatus]?
 
     package init() {}
 }

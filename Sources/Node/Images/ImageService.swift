@@ -88,6 +88,8 @@ package struct ImageService: Sendable {
     package let stranded: StrandedImages
     package let auditor: IndexAuditor
     package let stalls: StalledDownloads
+    package let downloads: DownloadBoard
+    package let deliveries: FileDeliveries
 
     package init(
         _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
@@ -118,7 +120,7 @@ package struct ImageService: Sendable {
         let images: ImagePuller = ImagePuller(
             parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             exchange: exchange, offers: offers, table: table, earlier: earlier)
-        stalls = puller.stalls
+        (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls))
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: parts.content, disk: parts.disk),
             scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
@@ -130,6 +132,7 @@ package struct ImageService: Sendable {
             parts: parts, table: table, locks: locks, kinds: kinds,
             resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,
             replayer: replayer)
+        deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
         challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
         containers = ContainerImages(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)

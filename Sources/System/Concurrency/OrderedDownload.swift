@@ -16,18 +16,18 @@ package struct OrderedDownload<Value: Sendable> {
     private let extra: SharedAllowance
     private let run: @Sendable (Int) async throws -> Fetched
     private var tasks: [Task<Fetched, any Error>] = []
-    private var returned: Int = 0
+    private var returned: Int
     private var borrowed: Int = 0
 
     /// - Parameters:
     ///   - guaranteed: the pieces that may always be in flight, at least 1. Each further one takes a unit of `extra`.
     ///   - admit: waits until a piece may be fetched.
     package init(
-        count: Int, guaranteed: Int, extra: SharedAllowance = SharedAllowance(0),
+        count: Int, first: Int = 0, guaranteed: Int, extra: SharedAllowance = SharedAllowance(0),
         admit: (@Sendable (Int) async throws -> Void)? = nil,
         fetch: @escaping @Sendable (Int) async throws -> Value
     ) {
-        (self.count, self.guaranteed, self.extra) = (count, guaranteed, extra)
+        (self.count, returned, self.guaranteed, self.extra) = (count, first, guaranteed, extra)
         run = { number in
             try await admit?(number)
             let begun: ContinuousClock.Instant = .now

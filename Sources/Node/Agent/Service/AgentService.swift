@@ -136,10 +136,15 @@ package final class AgentService: ControlService {
     package func survey(_ request: ClusterRequest) async throws -> ClusterReply {
         try await answering { try await clusterStatus.survey(request) }
     }
-    package func residency() async throws -> ResidencyReply { try await answering(maps.all) }
+    package func residency() async throws -> ResidencyReply {
+        var reply: ResidencyReply = try await answering(maps.all)
+        reply.downloads = status.images.downloads.all
+        return reply
+    }
     package func doctor() async throws -> DoctorReply {
         async let remote = services.checks()
-        return DoctorReply(checks: await examiner.examine().checks + remote)
+        async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
+        return DoctorReply(checks: await examiner.examine().checks + remote + hub)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

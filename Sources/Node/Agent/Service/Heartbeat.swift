@@ -37,6 +37,11 @@ struct Heartbeat: Sendable {
 }
 
 extension ProgressReport {
+    init(_ download: DownloadStatus) {
+        self.init("pull", done: download.doneBytes, of: download.totalBytes)
+        (source, secondsLeft) = (download.source, download.secondsLeft)
+    }
+
     /// A report of a phase that does not count chunks.
     init(_ phase: String, done: UInt64 = 0, of total: UInt64 = 0) {
         self.init(phase: phase, doneChunks: 0, totalChunks: 0, doneBytes: done, totalBytes: total)

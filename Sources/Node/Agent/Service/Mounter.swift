@@ -7,7 +7,6 @@ import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
-import Synchronization
 import Telemetry
 
 /// Mounts images by name for chunkctl and the CSI driver, and reports the results in metrics, events and the log.
@@ -21,19 +20,12 @@ final class Mounter: Sendable {
 
     private typealias Resolved = (manifest: ImageManifest, name: String?)
 
-    private struct Download {
-        var calls: Int = 0
-        var report: ProgressReport?
-    }
-
     private let images: ImageService
     private let metrics: AgentMetrics
     private let logger: Logger
     /// The kubelet abandons a call after two minutes, and can wait as long again before it retries.
     private let volumeLookups: SingleFlight<VolumeRequest, Resolved> = SingleFlight(idleTimeout: .seconds(300))
     private let volumePulls: SingleFlight<PullKey, ImageManifest> = SingleFlight(idleTimeout: .seconds(300))
-    /// By image, so that a call that waits for another one shows that call's progress.
-    private let downloads: Mutex<[Digest: Download]> = Mutex([:])
 
     init(images: ImageService, metrics: AgentMetrics, logger: Logger) {
         (self.images, self.metrics, self.logger) = (images, metrics, logger)
@@ -65,7 +57,7 @@ final class Mounter: Sendable {
                 }
             } prepare: { manifest in
                 try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
-                    let pulled: ImageManifest = try await tracking(manifest.digest) {
+                    let pulled: ImageManifest = try await images.downloads.tracking(manifest, as: request.reference) {
                         try await images.opener.pull(manifest, progress: $0)
                     }
                     try await images.challenge.check(pulled)
@@ -94,11 +86,11 @@ final class Mounter: Sendable {
         let digest: Digest = resolved.digest
         let wasMounted: Bool = await images.table.isMounted(digest)
         let current: @Sendable () -> ProgressReport = { [self] in
-            downloads.withLock { $0[digest]?.report } ?? ProgressReport("open")
+            images.downloads.status(of: digest).map(ProgressReport.init) ?? ProgressReport("open")
         }
         let info: GateProtocol.ImageInfo = try await heartbeat.sending(current) {
             let manifest: ImageManifest = try await prepare(resolved)
-            return try await tracking(digest) {
+            return try await images.downloads.tracking(manifest, as: reference) {
                 try await images.opener.open(manifest, name: name, mount: true, progress: $0)
             }
         }
@@ -111,22 +103,6 @@ final class Mounter: Sendable {
         return reply
     }
 
-    /// Keeps the progress that `body` reports in `downloads`.
-    private func tracking<Value>(
-        _ image: Digest, _ body: (@escaping PullProgress) async throws -> Value
-    ) async throws -> Value {
-        downloads.withLock { $0[image, default: Download()].calls += 1 }
-        defer {
-            downloads.withLock { downloads in
-                downloads[image]?.calls -= 1
-                if downloads[image]?.calls == 0 { downloads[image] = nil }
-            }
-        }
-        return try await body { [self] done, total in
-            downloads.withLock { $0[image]?.report = ProgressReport("pull", done: done, of: total) }
-        }
-    }
-
     private func reporting(
         _ text: String, isVolume: Bool, _ body: () async throws -> MountReply
     ) async throws -> MountReply {
@@ -135,6 +111,14 @@ final class Mounter: Sendable {
         do {
             let reply: MountReply = try await body()
             metrics.mountSeconds.observe(reply.seconds)
+            // chunkctl prints this warning itself. The kubelet has no way to show one.
+            if isVolume, let patterns: [String] = reply.unmatchedPatterns {
+                let text: String = "no file matches " + patterns.map { OCISpecError.quote($0) }.joined(separator: ", ")
+                metrics.events.note(.other, reference, text)
+                logger.warning(
+                    "a volume's pattern matches no file",
+                    metadata: ["reference": "\(reference)", "patterns": "\(patterns)"])
+            }
             metrics.events.note(.mounted, reference, "\(reply.manifestDigest)" + (isVolume ? ", for a volume" : ""))
             logger.info(
                 "mounted",

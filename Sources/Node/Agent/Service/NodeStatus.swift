@@ -19,7 +19,7 @@ final class NodeStatus: Sendable {
 
     /// Whether chunkgate lost its group while images were mounted.
     let integrityGap: Mutex<Bool> = Mutex(false)
-    private let images: ImageService
+    let images: ImageService
     private let gate: GateClient
     private let pipeline: FetchPipeline
     private let metrics: AgentMetrics
@@ -39,7 +39,9 @@ final class NodeStatus: Sendable {
     func list() async throws -> ImagesReply {
         try await images.sync.waitUntilSynced()
         let preheat: PreheatReport = images.preheat.report
-        return ImagesReply(images: try await summaries(), preheat: preheat == PreheatReport() ? nil : preheat)
+        var reply = ImagesReply(images: try await summaries(), preheat: preheat == PreheatReport() ? nil : preheat)
+        reply.downloads = images.downloads.all
+        return reply
     }
 
     /// Summaries of the gate's images. Soon after a connection the catalogue may not know all of them yet.
@@ -96,6 +98,7 @@ final class NodeStatus: Sendable {
     private func summarized(_ stat: StatReply, adding more: [HealthProblem] = []) -> StatReply {
         var reply: StatReply = stat
         reply.traffic = traffic(stat)
+        reply.downloads = images.downloads.all
         reply.problems = stat.derivedProblems + more + problems()
         return reply
     }

@@ -51,9 +51,12 @@ struct Prefetcher {
         let pulled = Mutex<UInt64>(0)
         let leads: RolloutLeads? = images.parts.cluster?.leads
         defer { leads?.resign(resolved.digest) }
-        let manifest = try await images.opener.pull(resolved) { done, total in
-            pulled.withLock { $0 = total }
-            progress(ProgressReport("pull", done: done, of: total))
+        let manifest = try await images.downloads.tracking(resolved, as: reference) { note in
+            try await images.opener.pull(resolved) { done, total in
+                note(done, total)
+                pulled.withLock { $0 = total }
+                progress(ProgressReport("pull", done: done, of: total))
+            }
         }
         let info = try await images.opener.open(manifest, name: name, mount: false)
         leads?.resign(resolved.digest)

@@ -165,9 +165,9 @@ package final class PublicManifests: Sendable {
 
     /// Zero for a reference that is never kept or sought.
     private func ageLimit(of reference: Reference) -> Duration {
-        guard !reference.isHub, reference.selection == .all, policy.sharesLayers(of: reference.name) else {
-            return .zero
-        }
+        guard !reference.isHub || reference.digest != nil, reference.selection == .all,
+            policy.sharesLayers(of: reference.name)
+        else { return .zero }
         return reference.digest == nil ? tagAge : Self.maxAge
     }
 

@@ -19,6 +19,9 @@ struct FileAccess: Equatable, Sendable {
 
     var key: ManifestKey? { secret.map { ManifestKey(manifest: $0.rawBytes) } }
 
+    /// Names the right to the gate, which keeps unfinished files apart by it.
+    var right: Digest { SHA256.hash(Array("chunkd file right 1\0".utf8) + (secret?.rawBytes ?? [])) }
+
     /// The middle of each quarter, since headers are easy to guess; or all of a small file.
     static func samples(ofSize size: UInt64) -> [Range<UInt64>] {
         guard size > sampleCount * sampleSize else { return [0..<size] }

@@ -18,10 +18,19 @@ final class FilePuller: Sendable {
         let access: FileAccess
         /// The gate has the file under another right, and keeps no second copy.
         var isDuplicate: Bool = false
+        /// The bytes that an interrupted download has left.
+        var unfinished: UInt64 = 0
 
         init(_ file: FileList.File, _ access: FileAccess) {
             (self.file, self.access, layer) = (file, access, file.content.layerID)
         }
+    }
+
+    /// What a running download has written to the gate. It is **not** verified.
+    struct Draft: Sendable {
+        let file: File
+        let repository: String
+        var size: UInt64
     }
 
     /// Files at once. Four of the gate's 16 drafts are left to the layers of containers.
@@ -44,8 +53,7 @@ final class FilePuller: Sendable {
     private let flights: SingleFlight<Digest, Void> = SingleFlight(idleTimeout: .seconds(60))
     private let turns: Turns = Turns(each: FilePuller.filesAtOnce.repository, all: FilePuller.filesAtOnce.all)
     private let relays: SharedAllowance = SharedAllowance(FilePuller.maxRelays)
-    /// The bytes in the draft of each running download.
-    private let written: Mutex<[Digest: UInt64]> = Mutex([:])
+    private let drafts: Mutex<[Digest: Draft]> = Mutex([:])
 
     /// - Parameter extraPieces: limit of pieces in memory, beyond two for each running file.
     init(
@@ -57,7 +65,27 @@ final class FilePuller: Sendable {
 
     /// The bytes that these files have yet to take on disk.
     func unwritten(_ jobs: [Job]) -> UInt64 {
-        written.withLock { written in jobs.reduce(0) { $0 + $1.file.size - (written[$1.layer] ?? 0) } }
+        drafts.withLock { drafts in jobs.reduce(0) { $0 + $1.file.size - (drafts[$1.layer]?.size ?? $1.unfinished) } }
+    }
+
+    /// Nil unless the file is being downloaded from this repository. Another one's draft may be another tenant's.
+    func draft(of layer: Digest, from repository: String) -> Draft? {
+        drafts.withLock { $0[layer] }.flatMap { $0.repository == repository ? $0 : nil }
+    }
+
+    /// The job with what an interrupted download has left of its file.
+    func resuming(_ job: Job) async -> Job {
+        guard job.file.size > LayerPieces.size else { return job }
+        let found: Monitor<UInt64> = Monitor(0)
+        // A flight keeps a draft from beginning meanwhile.
+        let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(job.layer) { [layers] in
+            let bytes: UInt64 = await layers.gate.unfinishedBytes(job.layer, right: job.access.right)
+            found.withLock { $0 = bytes }
+        }
+        if isNew { try? await flight.wait() }
+        var resumed: Job = job
+        resumed.unfinished = min(job.file.size, found.withLock { $0 })
+        return resumed
     }
 
     /// Returns when the gate has each file, and the ledger admits its job. The gate then spares it in evictions.
@@ -85,6 +113,7 @@ final class FilePuller: Sendable {
         }
         defer { reporter.cancel() }
         let width: Int = PullPriority.background == nil ? Self.filesAtOnce.repository : Self.filesAtOnce.background
+        if jobs.contains(where: { $0.unfinished > 0 }) { source.hasBegun.withLock { $0 = true } }
         try await source.priority.pulling(jobs.map(\.layer), isPrefetch: source.isPrefetch) {
             _ = try await queue.concurrentMap(width: width) { job, download in
                 try await self.pull(job, download)
@@ -119,7 +148,7 @@ final class FilePuller: Sendable {
                 of: SharedFile(file, key: nil), from: layers.source(origin, for: nil, peers: nil))
             defer {
                 download.enter(.abandoned)
-                written.withLock { $0[file.layerID] = nil }
+                drafts.withLock { $0[file.layerID] = nil }
             }
             try await layers.turns.run("\(file.layerID)") {
                 guard let draft = try await layers.gate.beginFile(file, again: true) else { return }
@@ -145,7 +174,7 @@ final class FilePuller: Sendable {
                 defer {
                     ledger.end(claim)
                     download.release()
-                    written.withLock { $0[job.layer] = nil }
+                    drafts.withLock { $0[job.layer] = nil }
                 }
                 try await turns.run(download.source.origin.name) {
                     try await layers.turns.run("\(job.layer)") { try await bring(job, download) }
@@ -163,9 +192,12 @@ final class FilePuller: Sendable {
         if let data = job.file.data { return try await layers.gate.writeFile(job.file.content, bytes: data) }
         let isAdmitted: Bool = await ledger.admits(job.access, to: job.layer)
         defer { if job.isDuplicate || pieces.phase != .verified { pieces.enter(.abandoned) } }
-        while let draft = try await layers.gate.beginFile(job.file.content, again: !isAdmitted) {
+        while let begun = try await layers.gate.beginFile(job.file.content, again: !isAdmitted) {
+            let draft: File = job.file.size > LayerPieces.size ? try await resume(job) ?? begun : begun
+            let isResumed: Bool = try draft.size() > 0
             guard let mismatch = try await attempt(pieces, draft) else { return }
-            guard await pieces.download.doubt() else {
+            // What an earlier download has left may be wrong, which is no fault of this one's sources.
+            guard await isResumed ? true : pieces.download.doubt() else {
                 throw RegistryError(
                     .digestMismatch,
                     "\(pieces.source.origin.name) serves corrupt data for \(job.file.path.debugDescription): "
@@ -176,7 +208,14 @@ final class FilePuller: Sendable {
         }
     }
 
-    /// Writes a whole file. Returns the gate's error if the bytes do not match the digest.
+    private func resume(_ job: Job) async throws -> File? {
+        do { return try await layers.gate.resumeFile(job.layer, right: job.access.right) } catch {
+            await Task { await layers.gate.giveUpLayer(job.layer) }.value
+            throw error
+        }
+    }
+
+    /// Writes the rest of a file. Returns the gate's error if the bytes do not match the digest.
     private func attempt(_ pieces: FilePieces, _ draft: File) async throws -> AgentError? {
         let layer: Digest = pieces.file.layer
         do { try await write(pieces, to: draft) } catch {
@@ -197,8 +236,15 @@ final class FilePuller: Sendable {
     func write(_ store: FilePieces, to draft: File) async throws {
         let (layer, download): (Digest, PieceDownload) = (store.file.layer, store.download)
         store.enter(.running)
+        let first: Int = Int(try draft.size() / LayerPieces.size)
+        let begun = Draft(file: draft, repository: store.source.origin.name, size: UInt64(first) * LayerPieces.size)
+        drafts.withLock { $0[layer] = begun }
+        for number in 0..<first {
+            let place = PieceTable.Place(file: draft, offset: download.table.range(of: number).lowerBound)
+            download.table.move(number, from: nil, to: place)
+        }
         var pieces: OrderedDownload<File> = download.pieces(
-            of: layer, guaranteed: Self.window.least, extra: extraPieces, download.buffer)
+            of: layer, from: first, guaranteed: Self.window.least, extra: extraPieces, download.buffer)
         defer { pieces.close() }
         var window: Int = Self.window.first
         while let piece = try await pieces.next(window: window) {
@@ -211,7 +257,7 @@ final class FilePuller: Sendable {
             try await layers.gate.appendLayer(layer, piece.value, count: range.count)
             download.table.move(piece.number, from: nil, to: PieceTable.Place(file: draft, offset: range.lowerBound))
             download.table.recycle(piece.value, of: piece.number)
-            written.withLock { $0[layer] = range.upperBound }
+            drafts.withLock { $0[layer]?.size = range.upperBound }
         }
     }
 }

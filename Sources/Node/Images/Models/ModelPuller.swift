@@ -69,7 +69,7 @@ struct ModelPuller {
             try await files.pull(
                 all.filter { $0.file.data != nil }, from: images.puller.source(origin, for: requested, peers: nil))
         }
-        manifest = try await indexed(manifest, all)
+        if !manifest.isStreamed { manifest = try await indexed(manifest, all) }
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
         let archiveBytes: UInt64 = manifest.missingArchives.reduce(0) { $0 + $1.descriptor.size }
@@ -159,7 +159,7 @@ struct ModelPuller {
                 }
                 job.isDuplicate = true
             }
-            needed.append(job)
+            needed.append(await files.resuming(job))
         }
         return needed
     }

@@ -51,7 +51,7 @@ struct OCIImageKind: ImageKind {
     /// `blobs` has announced its metadata.
     func offerToPeers() {
         Task { await puller.shareLayers(of: manifest) }
-        guard manifest.isModel else { return }
+        guard manifest.isModel, !manifest.isStreamed else { return }
         Task { await puller.offerToIndexer(manifest) }
         Task { await parts.registry(for: manifest).offerSmallFiles(of: manifest.reference, manifest: manifest.bytes) }
     }

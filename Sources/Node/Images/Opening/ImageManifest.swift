@@ -58,6 +58,8 @@ package struct ImageManifest: Sendable {
     var isRestored: Bool = false
     /// Whether `requested` has shown access to all files of the model.
     var isAdmitted: Bool = false
+    /// Whether a model's files are needed whole and in order, so that an index is of no use.
+    var isStreamed: Bool = false
     /// Whether its full downloads yield to blocked readers.
     package var isPrefetch: Bool = false
 

@@ -63,6 +63,9 @@ struct ManifestLoader: Sendable {
 
     /// During an outage, a public manifest can come from the cluster. A tenant's request always needs the registry.
     private func fetch(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
+        if reference.isHub, let known = parts.publicManifests, requester?.hasOwnHub != true {
+            return try await fetch(model: reference, known)
+        }
         guard let known = parts.publicManifests, requester == nil, !reference.isHub else {
             return try await registry.manifest(reference)
         }
@@ -78,6 +81,36 @@ struct ManifestLoader: Sendable {
         {
             await known.note(found, of: reference)
         }
+        return found
+    }
+
+    /// A public model that is pinned by its digest can come from the cluster, whoever asks.
+    private func fetch(model reference: Reference, _ known: PublicManifests) async throws(RegistryError)
+        -> FetchedManifest
+    {
+        let patience: ContinuousClock.Instant? = RegistryClient.retriesEnd
+        let first: Result<FetchedManifest, RegistryError> = await RegistryClient.$retriesEnd.withValue(
+            patience ?? reference.digest.map { _ in .now + ImageResolver.resolvePatience }
+        ) {
+            do throws(RegistryError) { return .success(try await registry.manifest(reference)) } catch {
+                return .failure(error)
+            }
+        }
+        let found: FetchedManifest
+        do throws(RegistryError) { found = try first.get() } catch {
+            guard reference.digest != nil else { throw error }
+            if let shared = await known.manifest(reference, after: error),
+                case .manifest(let manifest) = shared.document,
+                manifest.isPublicModel(reference)
+            {
+                await registry.visibility?.note(.anonymous, on: reference.byDigest(shared.descriptor.digest))
+                return shared
+            }
+            guard error.code == .rateLimited, patience == nil else { throw error }
+            found = try await registry.manifest(reference)
+        }
+        let pinned: Reference = reference.byDigest(found.descriptor.digest)
+        if await registry.isAnonymous(pinned) { await known.note(found, of: pinned) }
         return found
     }
 

@@ -19,8 +19,10 @@ struct PieceSource: Sendable {
     let stalls: StalledDownloads
     /// Threads that read, write and hash pieces.
     let work: WorkQueue
-    /// Limit of the pauses between the attempts for one piece. A blob that fails starts over, and may be very large.
-    var patience: Duration = .seconds(1800)
+    /// How long one piece is retried. The default is that of reads in an outage.
+    var patience: Duration = .seconds(600)
+    /// Whether a piece of a large blob of this pull has arrived.
+    let hasBegun: Monitor<Bool> = Monitor(false)
 
     /// Whether no pod or mount waits for the pull.
     var isBackground: Bool { isPrefetch || PullPriority.background != nil }
@@ -45,9 +47,8 @@ protocol PieceStore: Sendable {
 struct PieceDownload: Sendable {
     private typealias Flight = SingleFlight<Int, Void>.Flight
 
-    /// Further attempts for a piece, after pauses of 1 to 32 s, or the origin's own.
-    private static let maxRetries: Int = 6
-    private static let maxPause: Duration = .seconds(300)
+    /// Limits of the pause between the attempts for a piece, and of one that the origin asks for.
+    private static let maxPause: (own: Duration, requested: Duration) = (.seconds(8), .seconds(300))
 
     let table: PieceTable
     /// Nil if no piece is kept.
@@ -61,11 +62,11 @@ struct PieceDownload: Sendable {
     /// The pieces in order, each in the form that `load` gives it. The caller closes it.
     /// - Parameter layer: the blob's name in the gate.
     func pieces<Value>(
-        of layer: Digest, guaranteed: Int, extra: SharedAllowance,
+        of layer: Digest, from first: Int = 0, guaranteed: Int, extra: SharedAllowance,
         _ load: @escaping @Sendable (Int) async throws -> Value
     ) -> OrderedDownload<Value> {
         OrderedDownload(
-            count: table.count, guaranteed: guaranteed, extra: extra,
+            count: table.count, first: first, guaranteed: guaranteed, extra: extra,
             admit: {
                 try await source.priority.admit(
                     UInt64(table.range(of: $0).count), of: layer, isPrefetch: source.isPrefetch)
@@ -98,20 +99,25 @@ struct PieceDownload: Sendable {
         return buffer
     }
 
-    /// Repeats the fetch of a piece while the origin is unavailable, since a blob that fails starts over.
+    /// Repeats the fetch of a piece while the origin is unavailable.
     private func resuming<Value>(_ number: Int, _ load: (Int) async throws -> Value) async throws -> Value {
-        var (retries, waited): (Int, Duration) = (0, .zero)
+        var (retries, end): (Int, ContinuousClock.Instant) = (0, .now)
         defer { if retries > 0 { source.stalls.end(source.origin.name) } }
         while true {
-            do { return try await load(number) } catch let error as RegistryError {
-                // Nothing is lost if the first piece fails, so an outage is reported at once.
-                let isOutage: Bool = [.unreachable, .serverError, .circuitOpen].contains(error.code) && number > 0
-                let pause: Duration = min(Self.maxPause, max(error.retryAfter ?? .zero, .seconds(1 << retries)))
-                waited += pause
-                guard error.code == .rateLimited || isOutage, retries < Self.maxRetries, waited <= source.patience
-                else {
-                    throw error
-                }
+            do {
+                let value: Value = try await load(number)
+                if table.count > 1 { source.hasBegun.withLock { $0 = true } }
+                return value
+            } catch let error as RegistryError {
+                if retries == 0 { end = .now + source.patience }
+                let backoff: Duration = min(Self.maxPause.own, .seconds(1 << min(retries, 8)))
+                let pause: Duration = min(Self.maxPause.requested, max(error.retryAfter ?? .zero, backoff))
+                // An outage at the very start of a pull is reported at once.
+                let hasBegun: Bool = number > 0 || source.hasBegun.withLock { $0 }
+                let isRefusedByCDN: Bool = error.mayPass && source.origin.isHub
+                guard error.code == .rateLimited || hasBegun && (error.isOutage || isRefusedByCDN),
+                    .now + pause <= end
+                else { throw error }
                 if retries == 0 { source.stalls.begin(source.origin.name, error: error.message) }
                 retries += 1
                 try await Task.sleep(for: pause)
@@ -210,6 +216,7 @@ struct PieceDownload: Sendable {
             table.blob, piece: table.range(of: number), of: source.origin,
             bypassingCaches: attempt.route == .pastCaches,
             peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
+        source.stalls.note(source.origin.name, isFromPeer: sender != nil)
         let memory = PieceTable.Place(file: buffer, offset: nil)
         let hash: Digest? = attempt.isDisputed ? try await self.hash(number, at: memory) : nil
         let kept: PieceTable.Place? = await store?.keep(

@@ -68,9 +68,9 @@ package struct ImageResolver {
         let names: [String]? = await recorder.attempt { try await $0.references(beginning: reference.name) }
         let confirmed: [Reference] = (names ?? []).compactMap { try? Reference($0) }
         return confirmed.first { pinned in
-            guard pinned.digest != nil, pinned.name == reference.name, pinned.selection == reference.selection else {
-                return false
-            }
+            guard pinned.digest != nil, pinned.name == reference.name,
+                [pinned.selection, pinned.selection.with(ref: nil)].contains(reference.selection)
+            else { return false }
             return pinned.tag == (reference.tag ?? pinned.tag) && pinned.digest == (reference.digest ?? pinned.digest)
         }?.digest
     }
@@ -86,10 +86,24 @@ package struct ImageResolver {
         }
     }
 
-    /// Resolves a tenant's reference. Nothing on the node may stand in for the origin's answer to its credentials.
+    /// Resolves a tenant's reference. Nothing on the node may stand in for the origin's answer to its credentials,
+    /// except a public model while the Hub is unavailable.
     private func resolveAtOrigin(_ reference: Reference, _ loader: ManifestLoader) async throws -> (
         manifest: ImageManifest, name: String?
     ) {
+        if reference.isHub, let known: Digest = await lastKnownImage(reference),
+            await parts.registry.isAnonymous(reference.byDigest(known))
+        {
+            do { return (try await fetchPromptly(reference, loader), Self.canonical(reference)) } catch
+                where Self.isOutage(error)
+            {
+                parts.logger.warning(
+                    "the Hub is unavailable: using the last known version of a public model",
+                    metadata: ["reference": "\(reference)", "manifest": "\(known)", "error": "\(error)"])
+                let origin = ImageOrigin(reference: reference, provenAt: 0)
+                return (try await loader.manifest(known, [origin]), Self.canonical(reference))
+            }
+        }
         let manifest: ImageManifest = try await loader.fetchManifest(reference)
         // A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.
         let inline: Set<Digest> = Set(manifest.files.filter { $0.data != nil }.map(\.digest))

@@ -19,6 +19,20 @@ struct VolumeAgent: Sendable {
         let phase: String?
         let doneBytes: UInt64
         let totalBytes: UInt64
+        let source: String?
+        let secondsLeft: Double?
+        let retryReason: String?
+
+        var details: String {
+            let origins: [String: String] = ["origin": "the origin", "peers": "peers", "both": "peers and the origin"]
+            var text: String = source.flatMap { origins[$0] }.map { " from " + $0 } ?? ""
+            if let secondsLeft, (0..<1e9).contains(secondsLeft) {
+                text += ", about \(Int((secondsLeft / 60).rounded(.up))) min left"
+            }
+            guard let retryReason else { return text }
+            let reason: String = TerminalText.escaped(retryReason).replacing("%", with: "")
+            return text + "; retrying after: " + String(decoding: reason.utf8.prefix(maxMessageBytes), as: UTF8.self)
+        }
     }
 
     private struct Refusal: Decodable {
@@ -89,7 +103,8 @@ struct VolumeAgent: Sendable {
         // No percentage: the kubelet uses the message as a format string.
         return RPCError(
             .unavailable,
-            "still downloading \(source.reference.name): \(done >> 20) of \(download.totalBytes >> 20) MiB")
+            "still downloading \(source.reference.name): \(done >> 20) of \(download.totalBytes >> 20) MiB"
+                + download.details)
     }
 
     /// chunkd's hints are for the node's administrator, so the pod's owner gets different ones.

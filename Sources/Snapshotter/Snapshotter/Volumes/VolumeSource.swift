@@ -49,13 +49,9 @@ package struct VolumeSource: Sendable {
         }
         do throws(OCISpecError) {
             return try Reference(trimmed(text[...])).selecting(
-                include: patterns(attributes["include"]), exclude: patterns(attributes["exclude"]), layout: layout)
+                include: PatternList.split(attributes["include"] ?? ""),
+                exclude: PatternList.split(attributes["exclude"] ?? ""), layout: layout)
         } catch { throw invalid(error.message) }
-    }
-
-    /// Attributes are strings, so a list is separated by commas or newlines.
-    private static func patterns(_ list: String?) -> [String] {
-        (list ?? "").split { $0 == "," || $0.isNewline }.map(trimmed).filter { !$0.isEmpty }
     }
 
     private static func trimmed(_ text: Substring) -> String {
@@ -69,7 +65,7 @@ package struct VolumeSource: Sendable {
         guard !secret.isEmpty else { return nil }
         var found: Credentials = Credentials()
         if isHub {
-            found.token = secret["token"] ?? secret["HF_TOKEN"]
+            found.token = secret["token"] ?? secret["HF_TOKEN"] ?? secret["HUGGING_FACE_HUB_TOKEN"]
         } else if let config: String = secret[".dockerconfigjson"] {
             found.dockerConfig = config
         } else if let username: String = secret["username"], let password: String = secret["password"] {

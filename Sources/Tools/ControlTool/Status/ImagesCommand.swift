@@ -87,7 +87,7 @@ enum ImagesText {
     static func text(_ reply: ImagesReply) -> String {
         let entries: [PreheatStatus] = reply.preheat?.images ?? []
         let preheated: Set<Digest> = Set(entries.filter { $0.state == .ready }.compactMap(\.manifestDigest))
-        var parts: [String] = [table(reply.images, preheated: preheated)]
+        var parts: [String] = [table(reply.images, preheated: preheated)] + DownloadsText.parts(reply.downloads)
         let rows: [[String]] = entries.map { entry in
             [
                 entry.reference, entry.state == .notSelected ? "not selected" : entry.state.rawValue,

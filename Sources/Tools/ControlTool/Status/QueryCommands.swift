@@ -66,6 +66,7 @@ enum StatText {
         }
         if let mirror = stat.mirror { parts.append(Table.pairs(self.mirror(mirror))) }
         if !stat.images.isEmpty { parts.append(ImagesText.table(stat.images)) }
+        parts += DownloadsText.parts(stat.downloads)
         if !stat.errors.isEmpty {
             parts.append(
                 Table.render(

@@ -65,6 +65,7 @@ struct RatesOutput: Encodable, Equatable {
     var sources: [Source]
     /// Number of other members of the cluster, by state.
     var peers: [String: Int]
+    var downloads: [DownloadStatus]?
 
     init(from first: Look, to second: Look) {
         let (before, after) = (first.stat, second.stat)
@@ -73,7 +74,7 @@ struct RatesOutput: Encodable, Equatable {
         let base = isNew ? StatReply() : before
         let span = max(0.001, after.uptimeSeconds - (isNew ? 0 : before.uptimeSeconds))
         func rate(_ now: UInt64, _ then: UInt64) -> Double { now > then ? Double(now - then) / span : 0 }
-        seconds = span
+        (seconds, downloads) = (span, after.downloads)
         gateConnected = after.gateConnected
         readBytesPerSecond = rate(after.reads.bytesRead, base.reads.bytesRead)
         hitsPerSecond = rate(after.reads.hits, base.reads.hits)
@@ -110,9 +111,10 @@ enum TopText {
             ("peers", peers.isEmpty ? "none" : peers),
             ("sent to peers", bytes(rates.sentBytesPerSecond)),
         ]
-        guard !rates.sources.isEmpty else { return Table.pairs(pairs) }
+        let head: String = ([Table.pairs(pairs)] + DownloadsText.parts(rates.downloads)).joined(separator: "\n\n")
+        guard !rates.sources.isEmpty else { return head }
         let rows = rates.sources.map { [$0.source, bytes($0.bytesPerSecond), "\($0.errors)"] }
-        return Table.pairs(pairs) + "\n\n"
+        return head + "\n\n"
             + Table.render(header: ["SOURCE", "BYTES", "ERRORS"], rows: rows, right: [1, 2])
     }
 

@@ -1,6 +1,6 @@
 // The cluster's images with a map of their chunks on this node, and the progress of preheating.
-import { PagedTable, badge, bar, compare, details, find, html, note, svg } from "./dom.js";
-import { bytes, count, isPinnedModel, number, percent, shortDigest, shortReference, words } from "./format.js";
+import { PagedTable, badge, bar, compare, details, find, html, note, render, svg, table } from "./dom.js";
+import { bytes, count, isPinnedModel, number, percent, seconds, shortDigest, shortReference, words } from "./format.js";
 
 const MAP_COLUMNS = 64;
 const MAX_LISTED_NODES = 50;
@@ -116,4 +116,17 @@ export function showImages(cluster) {
 export function showResidency(residency) {
   localImages = residency.images;
   drawImages();
+}
+
+export function showDownloads({ downloads = [] }) {
+  find("#downloads").hidden = downloads.length === 0;
+  const left = (row) => (row.isRetrying ? badge("warning", "Retrying") : row.secondsLeft ? seconds(row.secondsLeft) : "–");
+  render(find("#downloads .content"), table([
+    { title: "Name", style: "name", cell: (row) => shortReference(row.reference) },
+    { title: "Progress", cell: (row) => bar("peer", row.doneBytes / row.totalBytes) },
+    { title: "Done", style: "number", cell: (row) => `${bytes(row.doneBytes)} of ${bytes(row.totalBytes)}` },
+    { title: "From", cell: (row) => (row.source === "both" ? "peers and origin" : row.source ?? "–") },
+    { title: "Time left", cell: left },
+    { title: "Last error", cell: (row) => row.lastError ?? "–" },
+  ], downloads));
 }
