@@ -76,19 +76,43 @@ final class VolumeDriverTests {
         } catch { return error as? RPCError ?? RPCError(.unknown, "\(error)") }
     }
 
-    private func publish(_ script: [String], _ reference: String = "hf://org/m", at path: String? = nil) async
-        -> RPCError?
-    {
+    private func publish(
+        _ script: [String], _ reference: String = "hf://org/m", at path: String? = nil,
+        change: (inout CSINodePublishVolumeRequest) -> Void = { _ in }
+    ) async -> RPCError? {
         responses.update { $0 = script }
         var request = CSINodePublishVolumeRequest()
         request.targetPath = path ?? target
         request.volumeContext = ["reference": reference]
         request.secrets = ["token": "hf_hidden"]
+        request.volumeID = "csi-1"
+        request.volumeCapability.mount = .init()
+        request.volumeCapability.accessMode.mode = 1
+        change(&request)
         return await call("/csi.v1.Node/NodePublishVolume", request)
     }
 
     private func unpublish(at path: String) async -> RPCError? {
-        await call("/csi.v1.Node/NodeUnpublishVolume", CSINodeUnpublishVolumeRequest.with { $0.targetPath = path })
+        let request = CSINodeUnpublishVolumeRequest.with { ($0.volumeID, $0.targetPath) = ("csi-1", path) }
+        return await call("/csi.v1.Node/NodeUnpublishVolume", request)
+    }
+
+    @Test("a PersistentVolume must be a file system for readers, and errors have the specification's codes")
+    func capabilities() async throws {
+        try start()
+        let persistent = ["reference": "hf://org/m", "csi.storage.k8s.io/ephemeral": "false"]
+        let changes: [((inout CSINodePublishVolumeRequest) -> Void, RPCError.Code)] = [
+            ({ $0.volumeID = "" }, .invalidArgument), ({ $0.clearVolumeCapability() }, .invalidArgument),
+            ({ $0.volumeCapability.block = .init() }, .failedPrecondition),
+            ({ $0.volumeCapability.mount.mountFlags = ["noexec"] }, .failedPrecondition),
+            ({ $0.volumeContext = persistent }, .failedPrecondition),
+        ]
+        for (change, code) in changes { #expect(await publish([Self.mounted], change: change)?.code == code) }
+        let error = await publish([Self.mounted]) {
+            ($0.volumeContext, $0.volumeCapability.accessMode.mode) = (persistent, 3)
+        }
+        #expect(error == nil)
+        #expect(await unpublish(at: target) == nil)
     }
 
     @Test("a volume is confined, outlives the driver, and is removed while the agent hangs")

@@ -83,12 +83,101 @@ package nonisolated struct CSINodeGetInfoResponse: Sendable {
   package init() {}
 }
 
+package nonisolated struct CSIVolumeCapability: Sendable {
+  // SwiftProtobuf.Message conformance is added in an extension below. See the
+  // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+  // methods supported on all messages.
+
+  package var block: CSIVolumeCapability.Block {
+    get {_block ?? CSIVolumeCapability.Block()}
+    set {_block = newValue}
+  }
+  /// Returns true if `block` has been explicitly set.
+  package var hasBlock: Bool {self._block != nil}
+  /// Clears the value of `block`. Subsequent reads from it will return its default value.
+  package mutating func clearBlock() {self._block = nil}
+
+  package var mount: CSIVolumeCapability.Mount {
+    get {_mount ?? CSIVolumeCapability.Mount()}
+    set {_mount = newValue}
+  }
+  /// Returns true if `mount` has been explicitly set.
+  package var hasMount: Bool {self._mount != nil}
+  /// Clears the value of `mount`. Subsequent reads from it will return its default value.
+  package mutating func clearMount() {self._mount = nil}
+
+  package var accessMode: CSIVolumeCapability.AccessMode {
+    get {_accessMode ?? CSIVolumeCapability.AccessMode()}
+    set {_accessMode = newValue}
+  }
+  /// Returns true if `accessMode` has been explicitly set.
+  package var hasAccessMode: Bool {self._accessMode != nil}
+  /// Clears the value of `accessMode`. Subsequent reads from it will return its default value.
+  package mutating func clearAccessMode() {self._accessMode = nil}
+
+  package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+  package nonisolated struct Block: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct Mount: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    package var mountFlags: [String] = []
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package nonisolated struct AccessMode: Sendable {
+    // SwiftProtobuf.Message conformance is added in an extension below. See the
+    // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
+    // methods supported on all messages.
+
+    /// 2 and 3 allow only readers.
+    package var mode: Int32 = 0
+
+    package var unknownFields = SwiftProtobuf.UnknownStorage()
+
+    package init() {}
+  }
+
+  package init() {}
+
+  fileprivate var _block: CSIVolumeCapability.Block? = nil
+  fileprivate var _mount: CSIVolumeCapability.Mount? = nil
+  fileprivate var _accessMode: CSIVolumeCapability.AccessMode? = nil
+}
+
 package nonisolated struct CSINodePublishVolumeRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
 
+  package var volumeID: String = String()
+
   package var targetPath: String = String()
+
+  package var volumeCapability: CSIVolumeCapability {
+    get {_volumeCapability ?? CSIVolumeCapability()}
+    set {_volumeCapability = newValue}
+  }
+  /// Returns true if `volumeCapability` has been explicitly set.
+  package var hasVolumeCapability: Bool {self._volumeCapability != nil}
+  /// Clears the value of `volumeCapability`. Subsequent reads from it will return its default value.
+  package mutating func clearVolumeCapability() {self._volumeCapability = nil}
+
+  package var readonly: Bool = false
 
   package var secrets: Dictionary<String,String> = [:]
 
@@ -97,12 +186,16 @@ package nonisolated struct CSINodePublishVolumeRequest: Sendable {
   package var unknownFields = SwiftProtobuf.UnknownStorage()
 
   package init() {}
+
+  fileprivate var _volumeCapability: CSIVolumeCapability? = nil
 }
 
 package nonisolated struct CSINodeUnpublishVolumeRequest: Sendable {
   // SwiftProtobuf.Message conformance is added in an extension below. See the
   // `Message` and `Message+*Additions` files in the SwiftProtobuf library for
   // methods supported on all messages.
+
+  package var volumeID: String = String()
 
   package var targetPath: String = String()
 
@@ -255,9 +348,9 @@ nonisolated extension CSINodeGetInfoResponse: SwiftProtobuf.Message, SwiftProtob
   }
 }
 
-nonisolated extension CSINodePublishVolumeRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
-  package static let protoMessageName: String = _protobuf_package + ".NodePublishVolumeRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{4}\u{4}target_path\0\u{2}\u{3}secrets\0\u{3}volume_context\0")
+nonisolated extension CSIVolumeCapability: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".VolumeCapability"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}block\0\u{1}mount\0\u{3}access_mode\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -265,7 +358,133 @@ nonisolated extension CSINodePublishVolumeRequest: SwiftProtobuf.Message, SwiftP
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
+      case 1: try { try decoder.decodeSingularMessageField(value: &self._block) }()
+      case 2: try { try decoder.decodeSingularMessageField(value: &self._mount) }()
+      case 3: try { try decoder.decodeSingularMessageField(value: &self._accessMode) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    try { if let v = self._block {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 1)
+    } }()
+    try { if let v = self._mount {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 2)
+    } }()
+    try { if let v = self._accessMode {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 3)
+    } }()
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: CSIVolumeCapability, rhs: CSIVolumeCapability) -> Bool {
+    if lhs._block != rhs._block {return false}
+    if lhs._mount != rhs._mount {return false}
+    if lhs._accessMode != rhs._accessMode {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension CSIVolumeCapability.Block: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = CSIVolumeCapability.protoMessageName + ".Block"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap()
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    // Load everything into unknown fields
+    while try decoder.nextFieldNumber() != nil {}
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: CSIVolumeCapability.Block, rhs: CSIVolumeCapability.Block) -> Bool {
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension CSIVolumeCapability.Mount: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = CSIVolumeCapability.protoMessageName + ".Mount"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{4}\u{2}mount_flags\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 2: try { try decoder.decodeRepeatedStringField(value: &self.mountFlags) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.mountFlags.isEmpty {
+      try visitor.visitRepeatedStringField(value: self.mountFlags, fieldNumber: 2)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: CSIVolumeCapability.Mount, rhs: CSIVolumeCapability.Mount) -> Bool {
+    if lhs.mountFlags != rhs.mountFlags {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension CSIVolumeCapability.AccessMode: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = CSIVolumeCapability.protoMessageName + ".AccessMode"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{1}mode\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularInt32Field(value: &self.mode) }()
+      default: break
+      }
+    }
+  }
+
+  package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if self.mode != 0 {
+      try visitor.visitSingularInt32Field(value: self.mode, fieldNumber: 1)
+    }
+    try unknownFields.traverse(visitor: &visitor)
+  }
+
+  package static func ==(lhs: CSIVolumeCapability.AccessMode, rhs: CSIVolumeCapability.AccessMode) -> Bool {
+    if lhs.mode != rhs.mode {return false}
+    if lhs.unknownFields != rhs.unknownFields {return false}
+    return true
+  }
+}
+
+nonisolated extension CSINodePublishVolumeRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
+  package static let protoMessageName: String = _protobuf_package + ".NodePublishVolumeRequest"
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}volume_id\0\u{4}\u{3}target_path\0\u{3}volume_capability\0\u{1}readonly\0\u{1}secrets\0\u{3}volume_context\0")
+
+  package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
+    while let fieldNumber = try decoder.nextFieldNumber() {
+      // The use of inline closures is to circumvent an issue where the compiler
+      // allocates stack space for every case branch when no optimizations are
+      // enabled. https://github.com/apple/swift-protobuf/issues/1034
+      switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.volumeID) }()
       case 4: try { try decoder.decodeSingularStringField(value: &self.targetPath) }()
+      case 5: try { try decoder.decodeSingularMessageField(value: &self._volumeCapability) }()
+      case 6: try { try decoder.decodeSingularBoolField(value: &self.readonly) }()
       case 7: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.secrets) }()
       case 8: try { try decoder.decodeMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: &self.volumeContext) }()
       default: break
@@ -274,8 +493,21 @@ nonisolated extension CSINodePublishVolumeRequest: SwiftProtobuf.Message, SwiftP
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    // The use of inline closures is to circumvent an issue where the compiler
+    // allocates stack space for every if/case branch local when no optimizations
+    // are enabled. https://github.com/apple/swift-protobuf/issues/1034 and
+    // https://github.com/apple/swift-protobuf/issues/1182
+    if !self.volumeID.isEmpty {
+      try visitor.visitSingularStringField(value: self.volumeID, fieldNumber: 1)
+    }
     if !self.targetPath.isEmpty {
       try visitor.visitSingularStringField(value: self.targetPath, fieldNumber: 4)
+    }
+    try { if let v = self._volumeCapability {
+      try visitor.visitSingularMessageField(value: v, fieldNumber: 5)
+    } }()
+    if self.readonly != false {
+      try visitor.visitSingularBoolField(value: self.readonly, fieldNumber: 6)
     }
     if !self.secrets.isEmpty {
       try visitor.visitMapField(fieldType: SwiftProtobuf._ProtobufMap<SwiftProtobuf.ProtobufString,SwiftProtobuf.ProtobufString>.self, value: self.secrets, fieldNumber: 7)
@@ -287,7 +519,10 @@ nonisolated extension CSINodePublishVolumeRequest: SwiftProtobuf.Message, SwiftP
   }
 
   package static func ==(lhs: CSINodePublishVolumeRequest, rhs: CSINodePublishVolumeRequest) -> Bool {
+    if lhs.volumeID != rhs.volumeID {return false}
     if lhs.targetPath != rhs.targetPath {return false}
+    if lhs._volumeCapability != rhs._volumeCapability {return false}
+    if lhs.readonly != rhs.readonly {return false}
     if lhs.secrets != rhs.secrets {return false}
     if lhs.volumeContext != rhs.volumeContext {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
@@ -297,7 +532,7 @@ nonisolated extension CSINodePublishVolumeRequest: SwiftProtobuf.Message, SwiftP
 
 nonisolated extension CSINodeUnpublishVolumeRequest: SwiftProtobuf.Message, SwiftProtobuf._MessageImplementationBase, SwiftProtobuf._ProtoNameProviding {
   package static let protoMessageName: String = _protobuf_package + ".NodeUnpublishVolumeRequest"
-  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{4}\u{2}target_path\0")
+  package static let _protobuf_nameMap = SwiftProtobuf._NameMap(bytecode: "\0\u{3}volume_id\0\u{3}target_path\0")
 
   package mutating func decodeMessage<D: SwiftProtobuf.Decoder>(decoder: inout D) throws {
     while let fieldNumber = try decoder.nextFieldNumber() {
@@ -305,6 +540,7 @@ nonisolated extension CSINodeUnpublishVolumeRequest: SwiftProtobuf.Message, Swif
       // allocates stack space for every case branch when no optimizations are
       // enabled. https://github.com/apple/swift-protobuf/issues/1034
       switch fieldNumber {
+      case 1: try { try decoder.decodeSingularStringField(value: &self.volumeID) }()
       case 2: try { try decoder.decodeSingularStringField(value: &self.targetPath) }()
       default: break
       }
@@ -312,6 +548,9 @@ nonisolated extension CSINodeUnpublishVolumeRequest: SwiftProtobuf.Message, Swif
   }
 
   package func traverse<V: SwiftProtobuf.Visitor>(visitor: inout V) throws {
+    if !self.volumeID.isEmpty {
+      try visitor.visitSingularStringField(value: self.volumeID, fieldNumber: 1)
+    }
     if !self.targetPath.isEmpty {
       try visitor.visitSingularStringField(value: self.targetPath, fieldNumber: 2)
     }
@@ -319,6 +558,7 @@ nonisolated extension CSINodeUnpublishVolumeRequest: SwiftProtobuf.Message, Swif
   }
 
   package static func ==(lhs: CSINodeUnpublishVolumeRequest, rhs: CSINodeUnpublishVolumeRequest) -> Bool {
+    if lhs.volumeID != rhs.volumeID {return false}
     if lhs.targetPath != rhs.targetPath {return false}
     if lhs.unknownFields != rhs.unknownFields {return false}
     return true

@@ -52,12 +52,31 @@ struct CSIProvider: Sendable {
         case "/csi.v1.Node/NodePublishVolume":
             let request: CSINodePublishVolumeRequest = try CallMessages.readOne(
                 body, as: CSINodePublishVolumeRequest.self)
+            try Self.check(request)
             try await service.publish(
                 at: request.targetPath, attributes: request.volumeContext, secret: request.secrets)
         case "/csi.v1.Node/NodeUnpublishVolume":
-            try service.unpublish(at: CallMessages.readOne(body, as: CSINodeUnpublishVolumeRequest.self).targetPath)
+            let request = try CallMessages.readOne(body, as: CSINodeUnpublishVolumeRequest.self)
+            guard !request.volumeID.isEmpty else { throw RPCError(.invalidArgument, "volume_id is required") }
+            try service.unpublish(at: request.targetPath)
         default: throw RPCError(.unimplemented, "no method \(path)")
         }
         return Google_Protobuf_Empty()
+    }
+
+    /// Refuses what a read-only file system cannot be. The kubelet asks for every inline volume as for a writer.
+    private static func check(_ request: CSINodePublishVolumeRequest) throws(RPCError) {
+        let wanted: CSIVolumeCapability = request.volumeCapability
+        guard !request.volumeID.isEmpty, wanted.hasAccessMode, wanted.hasMount || wanted.hasBlock else {
+            throw RPCError(.invalidArgument, "volume_id and volume_capability are required")
+        }
+        guard !wanted.hasBlock else { throw RPCError(.failedPrecondition, "volumeMode must be Filesystem") }
+        guard wanted.mount.mountFlags.allSatisfy(["ro", "nosuid", "nodev"].contains) else {
+            throw RPCError(.failedPrecondition, "mountOptions: only ro, nosuid and nodev are supported, and always set")
+        }
+        let isPersistent: Bool = request.volumeContext[VolumeSource.kubeletPrefix + "ephemeral"] == "false"
+        guard !isPersistent || request.readonly || [2, 3].contains(wanted.accessMode.mode) else {
+            throw RPCError(.failedPrecondition, "the volume cannot be written: set accessModes to ReadOnlyMany")
+        }
     }
 }
