@@ -227,7 +227,7 @@ let package = Package(
                 "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency", "ControlAPI",
                 "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
-                "ChartPrograms",
+                "ChartPrograms", "Integrity", nioCore,
             ]),
 
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.

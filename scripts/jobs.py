@@ -70,6 +70,7 @@ TEST = [
 
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
 KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
+KUBERNETES |= {"models": 400}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
@@ -84,6 +85,7 @@ LONG = [
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
     # Its first run builds an earlier release.
     Job("layers-upgrade", 2400, "Tests/Layers/upgrade", ROOT, downloads=True),
+    Job("model-loaders", 200, "Tests/Models/run loaders", ROOT, downloads=True),
     Job("peers", 150, "Tests/Peers/run", ROOT),
     Job("fleet-zstd", 90, "Tests/Fleet/run large_zstd", ROOT),
     Job("fleet-mixed", 2400, 'Tests/Fleet/run --previous "$(Tests/Chaos/previous 45590e44)"', ROOT, downloads=True),

@@ -269,3 +269,28 @@ def disk_image(bed: Testbed) -> None:
     devices = [Path(loop["name"]).name for loop in loops if re.search(f"{blob.parent.name}|{digest}", loop["back-file"] or "")]
     assert "ext4" in probe(), loops
     expect_equal(probe(Path(rig.TOP, "packaging/systemd/59-chunkd.rules")), [])
+
+
+@scenario
+def pinned_revision_in_cache(bed: Testbed) -> None:
+    """offline code that pins the tag or the commit finds it, also by the printed reference and beside a second model"""
+    commit, cache = bed.publish(bed.model(), ref="v2"), bed.scratch / "cache"
+    bed.publish(bed.model(), suffix="-adapter")
+    printed = bed.node.control("mount", "--layout", "hub-cache", f"{bed.reference}@v2", bed.node.mount_point())["pinnedReference"]
+    bed.publish(bed.model(), ref="v2")
+    cache.mkdir()
+    for reference in (printed, f"{bed.reference}-adapter?layout=hub-cache"):
+        directory, = bed.nodes[1].mount(reference).iterdir()
+        (cache / directory.name).symlink_to(directory)
+    for version in bed.versions():
+        bed.client("pinned", bed.repository, "v2", commit, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1", **version)
+    bed.client("pinned", f"{bed.repository}-adapter", "main", HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1")
+
+
+@scenario
+def digest_of_earlier_release(bed: Testbed) -> None:
+    """a reference that 45590e44 printed for the layout hub-cache gives the files that it gave then"""
+    commit = bed.hub.commit("test/released", bed.write({"config.json": b"{}", WEIGHTS: b"weights"}), ref="v2")
+    digest = "sha256:2dced5914bd99d826bc59bce7be5df31fffc49604ebaf40512f1f422658a2eba"
+    expect_files(bed.node.mount(f"hf://test/released@{commit}@{digest}?layout=hub-cache") / "models--test--released", {
+        "refs/main": commit.encode(), f"snapshots/{commit}/config.json": b"{}", f"snapshots/{commit}/{WEIGHTS}": b"weights"})

@@ -6,7 +6,7 @@ from unittest import TestCase
 import rig
 from rig.hub_cluster import TIMEOUT
 from support import (
-    DEBUG_LOG, MIB, MINILM, SAMPLES, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
+    MIB, MINILM, SAMPLES, SERVICE, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
     scenario_with, sha256)
 
 
@@ -18,7 +18,7 @@ def index(bed: Testbed, reference: str, **variables: str) -> None:
         bed.node.mount(reference, **variables)
 
 
-@scenario_with(rig.ON_DEMAND + DEBUG_LOG)
+@scenario_with(rig.ON_DEMAND + SERVICE)
 def lazy_model(bed: Testbed) -> None:
     """MiniLM mounts without its weights, also in another layout, and then loads"""
     commit, later = bed.hub.commit(MINILM, bed.minilm), bed.nodes[1]
@@ -29,7 +29,7 @@ def lazy_model(bed: Testbed) -> None:
     bed.client("from_cache", MINILM, commit, bed.minilm, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1")
 
 
-@scenario_with(rig.ON_DEMAND + DEBUG_LOG)
+@scenario_with(rig.ON_DEMAND + SERVICE)
 def lazy_revision(bed: Testbed) -> None:
     """a revision with one unindexed file waits for that file only, and reads the other from a peer"""
     files, later = bed.model(12), bed.nodes[1]
@@ -45,7 +45,7 @@ def lazy_revision(bed: Testbed) -> None:
     bed.resume()
 
 
-@scenario_with(rig.ON_DEMAND + DEBUG_LOG)
+@scenario_with(rig.ON_DEMAND + SERVICE)
 def lazy_gated(bed: Testbed) -> None:
     """a gated model is lazy only with access, and is read from the origin after the agent restarts"""
     files, (first, second, third) = bed.model(9), bed.nodes
@@ -98,3 +98,16 @@ def lazy_corrupt(bed: Testbed) -> None:
         file.read(1)
     expect_equal(raised.exception.errno, errno.EIO)
     assert bed.origin_bytes(client=bed.nodes[2].address, file=WEIGHTS) >= MIB
+
+
+@scenario_with(rig.ON_DEMAND + SERVICE)
+def service_beside_lazy_mount(bed: Testbed) -> None:
+    """the Hub service completes a file that a lazy mount has begun"""
+    files, later = bed.model(40), bed.nodes[1]
+    bed.publish(files)
+    index(bed, bed.reference)
+    later.mount(bed.reference)
+    expect_at_most(later.resident_bytes(), MIB)
+    path = f"/{bed.repository}/resolve/main/{WEIGHTS}"
+    expect_equal(later.request("GET", path, Range=f"bytes={35 * MIB}-{35 * MIB + 9}").read(), files[WEIGHTS][35 * MIB:][:10])
+    expect_equal(sha256(later.request("GET", path).read()), sha256(files[WEIGHTS]))

@@ -35,6 +35,20 @@ def from_cache(repository: str, commit: str, source: str) -> None:
     compare(snapshot, source)
 
 
+def pinned(repository: str, *revisions: str) -> None:
+    for revision in revisions:
+        assert Path(hf.snapshot_download(repository, revision=revision), WEIGHTS).exists()
+        assert Path(hf.hf_hub_download(repository, WEIGHTS, revision=revision)).exists()
+
+
+def dataset(repository: str, source: str) -> None:
+    subprocess.run(["diff", "-rq", hf.snapshot_download(repository, repo_type="dataset"), source], stdout=sys.stderr, check=True)
+    rows = Path(source, "data/rows.bin").read_bytes()
+    assert hf.HfFileSystem().cat_file(f"datasets/{repository}/data/rows.bin", start=5000, end=6000) == rows[5000:6000]
+    entry, = hf.get_paths_info(repository, "data/rows.bin", repo_type="dataset")
+    assert (entry.size, entry.xet_hash) == (len(rows), None)
+
+
 def stand_in(repository: str, commit: str, source: str, gated: str, private: str, token: str, other_token: str) -> None:
     compare(hf.snapshot_download(repository), source)
     weights = Path(source, WEIGHTS).read_bytes()

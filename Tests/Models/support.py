@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import rig
-from rig.hub_cluster import REGISTRY, TIMEOUT, Cluster, Node
+from rig.hub_cluster import REGISTRY, SERVICE_PORT, TIMEOUT, Cluster, Node
 from rig.stand_ins.hub import Options
 
 Files = dict[str, bytes]
@@ -32,6 +32,7 @@ SAMPLES = 256 << 10
 MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 # For scenarios with tokens or signed URLs, which must not appear even in this log.
 DEBUG_LOG = "log.level: debug\n"
+SERVICE = DEBUG_LOG + f"hub.listen: 0.0.0.0:{SERVICE_PORT}\n"
 # Each scenario, and the settings in which its nodes differ from the defaults.
 SCENARIOS: dict[Scenario, str] = {}
 
@@ -186,6 +187,10 @@ class Testbed(Cluster):
         """Runs a function of standard_client.py."""
         rig.run(self.tools / "venv/bin/python3", Path(__file__).with_name("standard_client.py"), *arguments,
                 env=self.client_environment | {"HF_HOME": str(self.scratch / "hf")} | variables, timeout=TIMEOUT)
+
+    def versions(self) -> list[dict[str, str]]:
+        """The variables that select huggingface_hub 2 and 1."""
+        return [{}, {"PYTHONPATH": str(self.tools / "venv/hub-1")}]
 
     def program(self, name: str) -> str:
         if not (path := shutil.which(name, path=f"{self.tools}/clients/bin:{os.environ['PATH']}")):

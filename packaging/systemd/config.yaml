@@ -47,6 +47,8 @@
 #   endpoint: ""
 #   # File with the node's token for that endpoint. It is reloaded when it changes. Empty: the variable HF_TOKEN, else the Hub client's token file.
 #   tokenFile: ""
+#   # Address at which the node's own programs and pods can download from the Hub through the cluster, as `HF_ENDPOINT`.
+#   listen: off
 
 # proxy:
 #   # Proxy for plain HTTP. Empty: the variable HTTP_PROXY.

@@ -69,6 +69,8 @@ package final class AgentRuntime: Sendable {
     private let indexOffers: IndexOffers?
     /// Nil when no metrics are served.
     private let metricsEndpoint: MetricsEndpoint?
+    /// Nil unless the Hub's clients are served.
+    private let hubServer: HubServer?
     private let preheater: Preheater
     private let ports: PortKeeper
     private let services: ClusterServices
@@ -166,9 +168,10 @@ package final class AgentRuntime: Sendable {
             shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
+        hubServer = settings.hub.listen.map { [images] in HubServer($0, images) }
         ports = PortKeeper(
-            [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort].compactMap { $0 }, gate: gate,
-            logger: logger)
+            [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort, hubServer?.servedPort].compactMap { $0 },
+            gate: gate, logger: logger)
         scrubber =
             settings.scrub.enabled
             ? Scrubber(settings.scrub, file: directory + "/scrub", parts, images: images.sync) : nil
@@ -233,6 +236,7 @@ package final class AgentRuntime: Sendable {
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
         await mirror?.run(waitsForImages: false, onShortage: onShortage)
+        await hubServer?.run(onShortage: onShortage)
         try gate.start()
         logger.info(
             "ready",
@@ -325,6 +329,7 @@ package final class AgentRuntime: Sendable {
 
     private func end() async {
         await metricsEndpoint?.stop()
+        await hubServer?.stop()
         await mirror?.stop()
         await indexRequests?.stop()
         indexOffers?.stop()

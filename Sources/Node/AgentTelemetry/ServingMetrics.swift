@@ -3,13 +3,14 @@ import Telemetry
 
 /// A port that chunkd listens on. The raw value is a metric label.
 package enum PortName: String, CaseIterable, Sendable {
-    case metrics, peers, mirror
+    case metrics, peers, mirror, hub
 
     package var setting: String {
         switch self {
         case .metrics: "metrics.address"
         case .peers: "cluster.listen"
         case .mirror: "mirror.listen"
+        case .hub: "hub.listen"
         }
     }
 }

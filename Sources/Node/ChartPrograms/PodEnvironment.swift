@@ -74,6 +74,12 @@ package struct PodEnvironment: Sendable {
         Directory.exists(root + Self.sharedDirectory) && !Directory.exists(root + Self.sharedDirectory + "/installed")
     }
 
+    /// The addresses of the node and of its pods, as the container `gate` lists them. Nil outside the chart's pod.
+    package var localAddresses: [Substring]? {
+        guard self["HUB_PORT"] != nil else { return nil }
+        return text(of: Self.sharedDirectory + "/addresses")?.split(separator: "\n") ?? []
+    }
+
     /// The installer's list of the images that containerd pulled itself, and the directory with their blobs.
     package var containerdContent: (list: String, blobs: String)? {
         guard let list = self["CONTAINERD_IMAGES"], let blobs = self["CONTAINERD_BLOBS"] else { return nil }

@@ -218,6 +218,8 @@ package struct AgentSettings: Equatable, Sendable {
     package struct Hub: Equatable, Sendable {
         package var endpoint: String = ""
         package var tokenFile: String = ""
+        /// Nil unless the node serves the Hub's clients.
+        package var listen: ListenAddress?
         var environment: HubEnvironment = HubEnvironment([:])
     }
 

@@ -49,6 +49,10 @@ package enum SettingsTable {
             "hub.tokenFile", \.hub.tokenFile, "",
             "File with the node's token for that endpoint. It is reloaded when it changes. Empty: the variable HF_TOKEN, else the Hub client's token file."
         ).reloaded(),
+        .address(
+            "hub.listen", \.hub.listen, "off",
+            "Address at which the node's own programs and pods can download from the Hub through the cluster, as `HF_ENDPOINT`."
+        ),
         .proxy("proxy.http", \.proxy.http, "Proxy for plain HTTP. Empty: the variable HTTP_PROXY.").reloaded(),
         .proxy("proxy.https", \.proxy.https, "Proxy for HTTPS. Empty: the variable HTTPS_PROXY.").reloaded(),
         .text(

@@ -56,7 +56,9 @@ package enum InstallerCommand {
         case ("install", 0): try await install(inPod(.install))
         case ("supervise", 0):
             let seconds = variables["SUPERVISE_SECONDS"].flatMap { UInt16($0) } ?? 60
-            try await Supervisor(machine: inPod(.install), seconds: max(1, Int(seconds))).run()
+            try await Supervisor(
+                machine: inPod(.install), seconds: max(1, Int(seconds)), nodeAddress: variables["HUB_NODE_IP"]
+            ).run()
         case ("plan", _) where [[], ["-o", "text"], ["-o", "json"]].contains(rest):
             let machine = try inPod(.install)
             try show(Plan(machine.desired, await machine.observe()), asJSON: rest.last == "json")

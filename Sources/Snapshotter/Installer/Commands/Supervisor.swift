@@ -1,3 +1,4 @@
+internal import Containerd
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
@@ -7,6 +8,8 @@ struct Supervisor {
     let machine: HostMachine
     /// Between two looks at a node on which nothing seems to change.
     let seconds: Int
+    /// Nil unless the agent serves the Hub to the node's pods.
+    let nodeAddress: String?
 
     /// Tells the agent's container that the node is as desired.
     private static let marker = "/run/chunkd-doctor/installed"
@@ -21,6 +24,7 @@ struct Supervisor {
     func run() async throws {
         if machine.desired.isLeaving { return try await leave() }
         try serveNode()
+        var listing: Task<Void, any Error>?
         while true {
             let authority = FileStamp(path: HostMachine.indexerAuthority)
             // The issuer publishes its CA certificate shortly after the first install.
@@ -30,6 +34,10 @@ struct Supervisor {
             let outcome = await converge()
             mark(outcome == .done && isTrusting)
             let socket = machine.files.local(machine.runtime.address)
+            if let nodeAddress, listing == nil, outcome != nil {
+                let client = ContainerdClient(socket: socket, timeout: .seconds(10))
+                listing = Task { try await PodAddresses(client: client, nodeAddress: nodeAddress).keepListed() }
+            }
             let (containerd, end) = (
                 FileStamp(path: socket), Monotonic.now.adding(milliseconds: (outcome == nil ? 5 : seconds) * 1000)
             )
