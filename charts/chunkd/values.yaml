@@ -87,6 +87,9 @@ csi:
   kubeletDir: ""
   # -- Seconds that each mount attempt waits for a download before it reports the progress in a pod event; at most 110.
   progressSeconds: 60
+  # -- Serve read-only PersistentVolumes as well as inline volumes. Before you change it for an installed driver, run
+  # `kubectl delete csidriver csi.chunkd.dev`, since that object is immutable.
+  persistentVolumes: false
 
 hub:
   # -- URL of the Hugging Face Hub, or of a mirror, for `hf://` references. If empty, the public Hub.
@@ -94,6 +97,9 @@ hub:
   # -- Secret in this namespace whose key `token` holds the nodes' own Hub token, for preheating. It grants pods no
   # access to volumes.
   tokenSecret: ""
+  # -- Create the node-local Service `chunkd-hub`, through which unchanged code downloads from the Hub when `HF_ENDPOINT`
+  # names it. See docs/use/hub-service.md.
+  service: false
 
 indexer:
   # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If

@@ -69,6 +69,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- regexFind "[0-9]+$" ($metrics.address | default "0.0.0.0:4711") | required "chunkd.metrics.address must have a port: the probes need it" -}}
 {{- end -}}
 
+{{- define "chunkd.hubPort" -}}
+{{- regexFind "[0-9]+$" (dig "hub" "listen" ":4715" .Values.chunkd) | required "hub.service needs a port in chunkd.hub.listen" -}}
+{{- end -}}
+
 {{- define "chunkd.trustDomain" -}}
 {{- $cluster := .Values.chunkd.cluster | default dict -}}
 {{- $cluster.trustDomain | default "chunkd.local" -}}
@@ -164,6 +168,9 @@ env:
   {{- end }}
   {{- with .Values.chunkd.controlSocket }}
   - {name: CONTROL_SOCKET, value: {{ quote . }}}
+  {{- end }}
+  {{- if .Values.hub.service }}
+  - {name: HUB_NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
   {{- end }}
   - {name: CHUNKD_CONFIG, value: /etc/chunkd/config.yaml}
   - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}

@@ -109,12 +109,18 @@ spec:
             {{- if .Values.hub.tokenSecret }}
             - {name: HF_TOKEN_PATH, value: /etc/chunkd/hub/token}
             {{- end }}
+            {{- if .Values.hub.service }}
+            - {name: HUB_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
+            {{- end }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.agent.resources | nindent 12 }}
           ports:
             - {name: peers, containerPort: {{ include "chunkd.peerPort" . }}}
             - {name: metrics, containerPort: {{ include "chunkd.metricsPort" . }}}
+            {{- if .Values.hub.service }}
+            - {name: hub, containerPort: {{ include "chunkd.hubPort" . }}}
+            {{- end }}
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 1

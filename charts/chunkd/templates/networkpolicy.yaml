@@ -15,6 +15,10 @@ spec:
         - podSelector:
             matchLabels: {{- include "chunkd.selectorLabels" . | nindent 14 }}
       ports: [{protocol: TCP, port: peers}]
+    {{- if .Values.hub.service }}
+    # No selector means "on the same node", so the agent checks that.
+    - ports: [{protocol: TCP, port: hub}]
+    {{- end }}
     - ports: [{protocol: TCP, port: metrics}]
       {{- with .Values.networkPolicy.metricsFrom }}
       from:

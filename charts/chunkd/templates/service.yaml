@@ -17,3 +17,18 @@ spec:
 # Agents join through whichever agent this address leads to.
 {{ include "chunkd.peerService" (dict "root" . "role" "seed" "selector" (include "chunkd.selectorLabels" .)) }}
 {{- end }}
+{{- if .Values.hub.service }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "chunkd.fullname" . }}-hub
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "chunkd.labels" . | nindent 4 }}
+spec:
+  # Requests carry tokens and have no TLS, so they never leave their node.
+  internalTrafficPolicy: Local
+  selector: {{- include "chunkd.selectorLabels" . | nindent 4 }}
+  ports:
+    - {name: hub, port: 80, targetPort: hub}
+{{- end }}
