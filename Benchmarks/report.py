@@ -24,9 +24,3 @@ def result(name: str, measured: float, target: str, note: str) -> None:
     relation, bound, *_ = target.split()
     is_met = measured <= float(bound) if relation == "≤" else measured >= float(bound)
     print(f"{name}: {measured:.2f} ({note}); target {target}: {'met' if is_met else 'missed'}", flush=True)
-
-
-def ratio(name: str, target: str, key: str, unit: str, chunkd: Sequence[Run], baseline: Sequence[Run]) -> None:
-    """The median of the rounds' ratios, followed by the median of each side."""
-    measured = statistics.median(ours[key] / theirs[key] for ours, theirs in zip(chunkd, baseline, strict=True))
-    result(name, measured, target, ", ".join(f"{median(side, key):.4g} {unit}" for side in (chunkd, baseline)))

@@ -60,35 +60,58 @@ class Row:
         return statistics.median(self.values(side))
 
 
-def of_images(title: str, sample: str) -> list[Row]:
-    return [Row(f"{title}: {image}", name, sample) for name, image in IMAGES.items()]
+def of_images(title: str, sample: str, **targets: float) -> list[Row]:
+    return [Row(f"{title}: {image}", name, sample, target_ratio=targets.get(name)) for name, image in IMAGES.items()]
 
 
 def copies(title: str, sample: str) -> Row:
     return Row(title, "eight-nodes", sample, "copies", COPIES, target=1.1)
 
 
-FIRST = of_images("First start, indexed", "first")
+FIRST = of_images("First start, indexed", "first", jvm=0.45)
 UNINDEXED = of_images("First start, no index", "unindexed")
-LATER = of_images("A peer has run it", "later")
+LATER = of_images("A peer has run it", "later", python=0.15, node=0.15, jvm=0.3)
 SLOW_LINKS = Row("The same at 200 Mbit/s: Python", "slow-links", "later")
-WARM = Row("Already on the node: Python", "python", "warm")
+WARM = of_images("Already on the node", "warm")
 LOOP = Row("First start, indexed: Python", "loop", "first")
 EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
                copies("No index, registry at 50 ms", "unindexed")]
-MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later")]
+MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
+          *(Row(f"{size} in five shards, until it is verified", "large-model", size, target_ratio=0.6) for size in ("2 GB", "20 GB"))]
+LARGE_MODELS = [
+    Row("Traffic from the Hub for 20 GB, with five agent kills and a two-minute outage", "large-model", "disturbed", "copies",
+        FINE_COPIES, 1.05),
+    Row("`resolve` calls per file, with URLs that are bound to a range", "large-model", "20 GB", "calls", COUNT, 2),
+    Row("Peak memory of the daemons for 20 GB", "large-model", "memory", "peak_bytes", MIB, target_ratio=1.2),
+    Row("Traffic from the Hub when eight nodes run `from_pretrained` at once", "hub-service", "eight", "copies", FINE_COPIES, 1.05),
+]
 READS = [
     Row("Complete image: read every file from disk", "reads", "complete"),
     Row("Complete image: stat and open one file, cached", "reads", "open", "microseconds", MICROSECONDS),
     Row("Incomplete image: random 4 KiB read from disk", "reads", "incomplete", "microseconds", MICROSECONDS),
 ]
 EIGHT_SERVICES = Row("Page cache, eight services on one base", "page-cache", "complete fanotify", "bytes", MIB)
-FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
+FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB, target_ratio=1.1)
 COSTS = [
     FROM_A_PEER,
     Row("Disk space for the image", "costs", "image", "disk_bytes", MIB),
     Row("Rebuilt layer: disk space", "costs", "rebuilt", "disk_bytes", MIB),
     Row("Rebuilt layer: traffic", "costs", "rebuilt", "received_bytes", MIB),
+]
+DELTAS = [
+    Row(title, "deltas", sample, "copies", FINE_COPIES, target)
+    for title, sample, target in [("The same wheels installed again", "wheels-again", 0.03),
+                                  ("Ten Debian packages updated", "debian-updated", 0.12),
+                                  ("Patch releases of eight wheels", "wheels-patched", 0.25),
+                                  ("The same wheels, no index, four nodes prefetch at once", "rollout", None)]
+]
+THROUGHPUT = [
+    *(Row(f"512 MiB at 50 ms, by {way}", "large-file", sample, target_ratio=1.25)
+      for way, sample in [("read(2)", "read"), ("mmap", "mmap"), ("16 threads", "threads")]),
+    Row("The same by `chunkctl prefetch`", "large-file", "prefetch"),
+    Row("CPU per GiB apart from hashing", "cpu", "read", "without_hash", target_ratio=1.4),
+    Row("512 MiB of incompressible data from a peer", "incompressible", "read", target_ratio=1 / 0.97),
+    Row("A layer in parallel ranges through the mirror", "mirror", "ranges", target_ratio=1.2),
 ]
 DAEMONS = [
     Row("Memory, idle", "idle", "idle", "rss_bytes", MIB),
@@ -136,14 +159,17 @@ def failed_pulls(row: Row) -> Row:
 
 # By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
 TABLES = {
-    "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, WARM]),
+    "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, *WARM]),
     "engines": ("`loop`", "`fanotify`", [LOOP]),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "fleet": ("chunkd", "overlayfs", FLEET),
     "large-layers": ("chunkd", "With 2 GiB", LARGE_LAYERS),
     "peer-faults": ("With the fault", "Without it", PEER_FAULTS),
     "models": ("chunkd", "`hf download`", MODELS),
+    "large-models": ("chunkd", "With 2 GB", LARGE_MODELS),
     "reads": ("chunkd", "overlayfs", READS),
     "costs": ("chunkd", "overlayfs", COSTS),
+    "deltas": ("chunkd", "Plain pulls", DELTAS),
+    "throughput": ("chunkd", "Baseline", THROUGHPUT),
     "daemons": ("chunkd", "containerd", DAEMONS),
 }

@@ -4,7 +4,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import report
 import rig
 from bench import MEBIBYTE, Bench
 from rig import usage
@@ -34,20 +33,16 @@ def download(url: str, size: int) -> Run:
         return show(url.split("/")[2], {"seconds": round(time.monotonic() - start, 3)})
 
 
-def ranges(bench: Bench, rounds: int) -> None:
+def ranges(bench: Bench) -> None:
     image = bench.real_image("python", is_indexed=False)
     size, layer = max((Path(blob).stat().st_size, Path(blob)) for blob in image.blobs)
     path = f"/v2/{image.repository}/blobs/sha256:{layer.parent.name}"
     manifest = rig.run("skopeo", "inspect", "--format", "{{.Digest}}", "--tls-verify=false",
                        f"docker://{image.reference(bench.storage.host)}").strip()
-    mirrored, direct = [], []
-    for _ in range(rounds):
-        with Testbed(bench, 1, Shape(link_rate=125_000_000), settings='mirror: {enabled: true, registries: "*"}') as testbed:
-            query = f"?ns={testbed.registry.host}"
-            usage.prepare(image.blobs, 2 * size)
-            rig.run(*CURL, "-f", "-H", "Accept: application/vnd.oci.image.manifest.v1+json",
-                    f"http://{MIRROR}/v2/{image.repository}/manifests/{manifest}{query}")
-            direct.append(download(f"http://{testbed.registry.host}{path}", size))
-            mirrored.append(download(f"http://{MIRROR}{path}{query}", size))
-    report.ratio("a layer in parallel ranges, registry at 1 Gbit/s: time through the mirror ÷ direct", "≤ 1.2", "seconds", "s",
-                 mirrored, direct)
+    with Testbed(bench, 1, Shape(link_rate=125_000_000), settings='mirror: {enabled: true, registries: "*"}') as testbed:
+        query = f"?ns={testbed.registry.host}"
+        usage.prepare(image.blobs, 2 * size)
+        rig.run(*CURL, "-f", "-H", "Accept: application/vnd.oci.image.manifest.v1+json",
+                f"http://{MIRROR}/v2/{image.repository}/manifests/{manifest}{query}")
+        direct = download(f"http://{testbed.registry.host}{path}", size)
+        bench.record("ranges", download(f"http://{MIRROR}{path}{query}", size), direct)

@@ -33,8 +33,8 @@ def saturated_cpus() -> Iterator[None]:
             loop.wait()
 
 
-def read_from_peer(bench: Bench, is_saturated: bool) -> Run:
-    """Node 3 reads the raw image, of which node 1, in the same zone, has every chunk. The registry is unlimited."""
+def read_from_peer(bench: Bench, is_saturated: bool, reader: int = 3) -> Run:
+    """A node reads the raw image, of which node 1 has every chunk. Node 3 is in its zone. The registry is unlimited."""
     image = bench.large_file("raw")
     with Testbed(bench, 3, UNLIMITED) as testbed:
         reference = image.reference(testbed.registry.host)
@@ -43,15 +43,22 @@ def read_from_peer(bench: Bench, is_saturated: bool) -> Run:
         usage.prepare(image.blobs, streams.MEMORY)
         with saturated_cpus() if is_saturated else contextlib.nullcontext():
             start = time.monotonic()
-            file = testbed.mount(3, reference) / "data"
-            server, client = (usage.ThreadTimes(testbed.daemons(node)) for node in (1, 3))
+            file = testbed.mount(reader, reference) / "data"
+            server, client = (usage.ThreadTimes(testbed.daemons(node)) for node in (1, reader))
             seconds = streams.read_file("read", file)["seconds"]
             serving, receiving = (usage.per_gibibyte(threads.stop(), LARGE_FILE) for threads in (server, client))
         streams.check_content(bench, file)
-        sources = testbed.bytes_by_source(3)
+        sources = testbed.bytes_by_source(reader)
         return show("from a peer, saturated" if is_saturated else "from a peer", {
-            "share": round(sources.get("peer", 0) / sum(sources.values()), 4), "mb_per_s": streams.speed(seconds), "sources": sources,
+            "share": round(sources.get("peer", 0) / sum(sources.values()), 4), "seconds": round(seconds, 3), "sources": sources,
             "registry": testbed.registry.traffic(start), "threads_s_per_gib": receiving, "server_threads_s_per_gib": serving})
+
+
+def incompressible(bench: Bench) -> None:
+    """A reader in another zone has each chunk considered for compression. One in the same zone gets the plain bytes."""
+    order = (2, 3) if bench.round % 2 else (3, 2)
+    runs = {reader: read_from_peer(bench, is_saturated=False, reader=reader) for reader in order}
+    bench.record("read", runs[2], runs[3])
 
 
 def saturated(bench: Bench, rounds: int) -> None:

@@ -10,10 +10,9 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-import report
 import rig
 from bench import LARGE_FILE, Bench
-from report import Run, median, show
+from report import Run, show
 from rig import usage
 from rig.shaped import DISTANT, UNLIMITED, ShapedRegistry
 
@@ -30,10 +29,6 @@ def program(name: str) -> str:
     path = f"{rig.BIN}/{name}"
     rig.run("cc", "-O2", "-Wall", "-Wextra", "-Werror", "-pthread", "-o", path, Path(__file__).with_name(f"{name}.c"), "-lcrypto")
     return path
-
-
-def speed(seconds: float) -> float:
-    return round(LARGE_FILE / 1e6 / seconds, 1)
 
 
 def read_file(way: str, path: Path) -> Run:
@@ -75,7 +70,7 @@ def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str
         if compression == "raw":
             check_content(bench, file)
         return show(f"chunkd, {way}, {compression}, {hashing} hashing", {
-            "mb_per_s": speed(reader["seconds"]), **registry.traffic(start, end), "misses": node.stat()["reads"]["misses"],
+            "seconds": round(reader["seconds"], 3), **registry.traffic(start, end), "misses": node.stat()["reads"]["misses"],
             "page_cache_at_once": cached, "page_cache": settled, "peak_mib": rig.memory(node.agent.pid)["VmHWM"] >> 10,
             "cpu_s_per_gib": round(sum(cpu.values()), 3), "threads_s_per_gib": cpu})
 
@@ -141,41 +136,25 @@ def baseline(bench: Bench, registry: ShapedRegistry, connections: int, last_stag
             check_content(bench, file)
     cpu = usage.per_gibibyte(result["cpu"], LARGE_FILE)
     return show(f"baseline, {connections} connections, up to {last_stage}", {
-        "mb_per_s": speed(result["seconds"]), "page_cache": round(cached / LARGE_FILE, 3),
+        "seconds": round(result["seconds"], 3), "page_cache": round(cached / LARGE_FILE, 3),
         "cpu_s_per_gib": round(sum(cpu.values()), 3), "stages_s_per_gib": cpu})
 
 
-def distant(bench: Bench, rounds: int) -> None:
+def distant(bench: Bench) -> None:
     """Each way of reading, from a distant registry. A prefetch reads nothing back, so neither does its baseline."""
     bench.large_file("raw")
-    last_stages = {way: "write" if way == "prefetch" else "read" for way in WAYS}
-    ours: dict[str, list[Run]] = {way: [] for way in WAYS}
-    theirs: dict[str, list[Run]] = {stage: [] for stage in last_stages.values()}
     with ShapedRegistry(bench.storage, DISTANT) as registry:
-        for _ in range(rounds):
-            for stage, runs in theirs.items():
-                runs.append(baseline(bench, registry, 32, stage))
-            for way, runs in ours.items():
-                runs.append(cold_read(bench, registry, way))
-    for way, runs in ours.items():
-        report.ratio(f"512 MiB at 50 ms and 90 MB/s per connection, by {way}: MB/s ÷ the baseline with 32 connections",
-                     "≥ 0.8", "mb_per_s", "MB/s", runs, theirs[last_stages[way]])
+        read, written = (baseline(bench, registry, 32, stage) for stage in ("read", "write"))
+        for way in WAYS:
+            bench.record(way, cold_read(bench, registry, way), written if way == "prefetch" else read)
 
 
-def near(bench: Bench, rounds: int) -> None:
-    """A cold sequential read from an unlimited registry: its speed, CPU time and page cache."""
+def near(bench: Bench) -> None:
+    """The CPU time of a cold sequential read from an unlimited registry."""
     bench.large_file("raw")
-    ours, theirs, unbatched = [], [], []
     with ShapedRegistry(bench.storage, UNLIMITED) as registry:
-        for _ in range(rounds):
-            theirs.append(baseline(bench, registry, 8, "read"))
-            ours.append(cold_read(bench, registry, "read", settle_seconds=10))
-            # The baseline's time for SHA-256 can only be subtracted from a run that hashes in the same way.
-            unbatched.append(cold_read(bench, registry, "read", settle_seconds=10, hashing="single"))
-    for our, their in zip(unbatched, theirs, strict=True):
-        for run in (our, their):
-            run["without_hash"] = run["cpu_s_per_gib"] - their["stages_s_per_gib"]["hash"]
-    report.ratio("cold sequential read without latency: MB/s ÷ the baseline through EROFS", "≥ 0.85", "mb_per_s", "MB/s", ours, theirs)
-    report.ratio("CPU per GiB apart from SHA-256 ÷ the baseline's", "≤ 1.5", "without_hash", "s/GiB", unbatched, theirs)
-    report.result("page cache within 10 s after a cold read ÷ bytes read", median(ours, "page_cache"), "≤ 1.2",
-                  f"{median(ours, 'page_cache_at_once'):.2f} when the read ends")
+        theirs = baseline(bench, registry, 8, "read")
+        # The baseline's time for SHA-256 can only be subtracted from a run that hashes in the same way.
+        ours = cold_read(bench, registry, "read", settle_seconds=10, hashing="single")
+    hashing = theirs["stages_s_per_gib"]["hash"]
+    bench.record("read", *(run | {"without_hash": round(run["cpu_s_per_gib"] - hashing, 3)} for run in (ours, theirs)))
