@@ -76,7 +76,7 @@ WARM = of_images("Already on the node", "warm")
 LOOP = Row("First start, indexed: Python", "loop", "first")
 EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
                copies("No index, registry at 50 ms", "unindexed")]
-MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
+MODELS = [Row("First node, from the Hub", "model", "first", target_ratio=0.6), Row("Later node, from a peer", "model", "later"),
           *(Row(f"{size} in five shards, until it is verified", "large-model", size, target_ratio=0.6) for size in ("2 GB", "20 GB"))]
 LARGE_MODELS = [
     Row("Traffic from the Hub for 20 GB, with five agent kills and a two-minute outage", "large-model", "disturbed", "copies",
