@@ -38,7 +38,7 @@ struct AgentStart {
         added["CHUNKD_CLUSTER_LISTEN"] = pod["LISTEN_PORT"].map { socketAddress(wildcard, $0) }
         added["CHUNKD_CLUSTER_ADVERTISE"] = pod["ADVERTISE_PORT"].map { socketAddress(own, $0) }
         added["CHUNKD_METRICS_ADDRESS"] = pod["METRICS_PORT"].map { socketAddress(wildcard, $0) }
-        added["CHUNKD_HUB_LISTEN"] = pod["HUB_PORT"].map { socketAddress(wildcard, $0) }
+        added["CHUNKD_HUB_LISTEN"] = pod["HUB_LISTEN_PORT"].map { socketAddress(wildcard, $0) }
         added["CHUNKD_CLUSTER_ZONE"] = pod.zone
         added["CHUNKD_SNAPSHOTTER_UNPACKED"] = unpacked()
         return added

@@ -76,7 +76,7 @@ package struct PodEnvironment: Sendable {
 
     /// The addresses of the node and of its pods, as the container `gate` lists them. Nil outside the chart's pod.
     package var localAddresses: [Substring]? {
-        guard self["HUB_PORT"] != nil else { return nil }
+        guard self["HUB_LISTEN_PORT"] != nil else { return nil }
         return text(of: Self.sharedDirectory + "/addresses")?.split(separator: "\n") ?? []
     }
 

@@ -110,7 +110,7 @@ spec:
             - {name: HF_TOKEN_PATH, value: /etc/chunkd/hub/token}
             {{- end }}
             {{- if .Values.hub.service }}
-            - {name: HUB_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
+            - {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
             {{- end }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
