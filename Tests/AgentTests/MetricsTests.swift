@@ -26,6 +26,7 @@ import Testing
         metrics.umountErrors["conflict"].increment()
         metrics.catalogueErrors["busy"].increment()
         cluster.members["alive"].set(3)
+        cluster.zone["a"].set(1)
         cluster.changes["dead"].increment()
         cluster.refusals["expired"].increment()
         cluster.gossipBytes["in"].increment(by: 1)

@@ -19,7 +19,7 @@ import Testing
         let workshop = try Workshop()
         let authority = try await TestAuthority.make()
         let files = try await authority.files("node")
-        let ports = try (0..<3).map { _ in try Ports.free() }
+        let ports = try (0..<4).map { _ in try Ports.free() }
         var others = try ports.map { try LoopbackListener.listen($0) }
         let settings = workshop.settings { settings in
             func address(_ port: UInt16) -> AgentSettings.ListenAddress {
@@ -34,6 +34,7 @@ import Testing
             settings.mirror.enabled = true
             settings.mirror.registries = [workshop.host]
             settings.mirror.listen = address(ports[2])
+            settings.hub.listen = address(ports[3])
         }
         try await workshop.run(settings) { runtime in
             let serving = runtime.metrics.serving
