@@ -1,5 +1,6 @@
 """A long download loses nothing, and can be seen."""
 
+import json
 import os
 import re
 from pathlib import Path
@@ -85,6 +86,8 @@ def visible_download(bed: Testbed) -> None:
         download, = bed.node.control("images")["downloads"]
         expect_equal((download["reference"], download["source"]), (f"{bed.reference}:main", "origin"))
         assert KEPT <= download["doneBytes"] < download["totalBytes"] and bed.hub.cdn in download["lastError"], download
+        page = rig.run("curl", "-sS", "--unix-socket", bed.node.directory / "run/control.sock", "http://localhost/v1/residency")
+        expect_equal(json.loads(page)["downloads"][0]["reference"], download["reference"])
         for command in (["images"], ["stat"], ["top", "--once"]):
             text = bed.node.attempt(*command).stdout.decode()
             assert re.search(f"{bed.repository}.* 7\\d% +origin +retrying .*status [45]03", text), (command, text)

@@ -146,9 +146,10 @@ class PageTests(unittest.TestCase):
         page, objects = self.browser, agent_objects()
         page.open(self.stand_in_ui(objects).url)
         page.wait_for("#overview", "2 of 1,000 nodes need attention")
-        for section in ("#zones", "#images", "#preheat", "#nodes", "#reads", "#misses", "#waterfall", "#events"):
+        for section in ("#zones", "#images", "#preheat", "#nodes", "#reads", "#misses", "#waterfall", "#events", "#downloads"):
             page.wait_for(section, MARKUP + r"\u{202e}\u{1b}")
         self.assertEqual(page.each("main img, main script"), [])
+        self.assertRegex(page.each("#downloads tbody")[0], "^hf://org/model.*GiB of 4.* GiBpeers.*Retrying")
         self.assertLess(len(page.each("*", "0")), 4000)
         self.assertEqual(page.each("#waterfall rect.registry", "[e.getAttribute('x'), e.getAttribute('width')]"), [["25%", "50%"]])
         page.screenshot("large")

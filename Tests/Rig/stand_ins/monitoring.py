@@ -93,10 +93,13 @@ def trace(seconds: int) -> dict[str, Any]:
 
 
 def agent_objects() -> dict[str, Any]:
+    download = {"reference": "hf://org/model", "manifestDigest": f"sha256:{1:064x}", "doneBytes": 1 << 30, "totalBytes": 4 << 30,
+                "source": "peers", "isRetrying": True, "lastError": HOSTILE}
     return {
         "/v1/version": {"version": "0.2.0", "gateProtocol": 1, "gateConnected": True},
         "/v1/cluster": large_cluster(),
-        "/v1/residency": {"images": [{"manifestDigest": f"sha256:{0:064x}", "references": [HOSTILE], "chunks": 1024,
+        "/v1/residency": {"downloads": [download],
+                          "images": [{"manifestDigest": f"sha256:{0:064x}", "references": [HOSTILE], "chunks": 1024,
                                       "residentChunks": 384, "cells": [100] * 128 + [50] * 128 + [0] * 256}]},
         "/v1/faults": {"isCut": True, "blocked": [{"pid": 7, "command": HOSTILE, "image": HOSTILE, "source": HOSTILE, "chunk": 0,
                                                    "blockedSeconds": 2, "step": "backingOff", "attempts": 2, "asked": []}]},
