@@ -153,7 +153,7 @@ package final class FileDelivery: Sendable {
                 if source != nil { hasReadDraft.store(true, ordering: .relaxed) }
             }
             if let (file, end) = source, range.lowerBound < end {
-                let count: Int = Int(min(end, range.upperBound) - range.lowerBound)
+                let count = Int(min(end, range.upperBound) - range.lowerBound)
                 let bytes: [UInt8] = try await deliveries.work.run {
                     try file.bytes(at: range.lowerBound, count: count)
                 }

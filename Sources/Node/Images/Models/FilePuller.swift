@@ -236,7 +236,7 @@ final class FilePuller: Sendable {
     func write(_ store: FilePieces, to draft: File) async throws {
         let (layer, download): (Digest, PieceDownload) = (store.file.layer, store.download)
         store.enter(.running)
-        let first: Int = Int(try draft.size() / LayerPieces.size)
+        let first = Int(try draft.size() / LayerPieces.size)
         let begun = Draft(file: draft, repository: store.source.origin.name, size: UInt64(first) * LayerPieces.size)
         drafts.withLock { $0[layer] = begun }
         for number in 0..<first {

@@ -66,7 +66,7 @@ package final class DownloadBoard: Sendable {
         if let first = entry.samples.first, status.doneBytes > first.bytes, status.doneBytes < status.totalBytes,
             error == nil
         {
-            let rate: Double = Double(status.doneBytes - first.bytes) / max(1, (.now - first.time) / .seconds(1))
+            let rate = Double(status.doneBytes - first.bytes) / max(1, (.now - first.time) / .seconds(1))
             status.secondsLeft = (Double(status.totalBytes - status.doneBytes) / rate).rounded(.up)
         }
         return status

@@ -16,7 +16,7 @@ final class HubState: Sendable {
     /// What the Hub has said of files at a commit, by URL.
     let grants: ExpiringCache<HubGrant> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(30))
     /// Bounds the requests of the Hub service's clients, which share transfers with readers.
-    let relays: Turns = Turns(each: 8, all: 16)
+    let relays = Turns(each: 8, all: 16)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let turns: Turns = Turns(each: 1, all: 4)
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
