@@ -46,7 +46,7 @@ final class ScriptedHost: SnapshotHost {
     }
     let state = Mutex(State())
 
-    private func attempt<Value>(_ body: (inout sending State) -> sending Value) throws(SnapshotError) -> Value {
+    func attempt<Value>(_ body: (inout sending State) -> sending Value) throws(SnapshotError) -> Value {
         if let failure = state.withLock({ $0.failure }) { throw failure }
         return state.withLock(body)
     }
@@ -65,8 +65,6 @@ final class ScriptedHost: SnapshotHost {
         if state.withLock({ $0.busy.contains(id) }) { throw SnapshotError(.unavailable, "\(id) is mounted") }
         try attempt { ($0.made[id], $0.added[id]) = (nil, nil) }
     }
-    func endPull(of manifest: Digest) async {}
-
     func awaitDeletion() async throws(SnapshotError) { try attempt { $0.deletionsAwaited += 1 } }
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage {
         try attempt { _ in .init(bytes: 4096 * id, inodes: id) }
@@ -75,26 +73,6 @@ final class ScriptedHost: SnapshotHost {
         try attempt { state in
             state.listings += 1
             return (Array(state.made.keys) + state.added.keys).sorted()
-        }
-    }
-    func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
-        if let failure = state.withLock({ $0.takeFailure }) { throw failure }
-        if state.withLock({ $0.isSlow }) {
-            // A slow pull, which the caller's departure ends early.
-            let hasLeft = await Caller.waits { (try? await Task.sleep(for: .seconds(10))) == nil }
-            state.withLock { $0.hasSeenLeaving = hasLeft }
-        }
-        return try attempt { state in
-            if let layer = layer.layer { state.layers.append(layer) }
-            if state.isUndecided { return .undecided(reason: "registry away") }
-            var image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
-            if state.indexed.contains(layer.manifest) {
-                image.chain = layer.chain
-            } else if !state.images.contains(layer.manifest) {
-                return .left
-            }
-            state.mounts.append(image)
-            return .mounted(image)
         }
     }
     func match(_ chains: [Digest], with manifest: Digest) async throws(SnapshotError) -> ChainMatch {

@@ -1,7 +1,7 @@
 package import ChunkModel
 
 /// The node's services for snapshots: directories that belong to root, layers, and native images. Thread-safe.
-package protocol SnapshotHost: Sendable {
+package protocol SnapshotHost: PullHost {
     /// The path of the directories of snapshot `id`: `fs` for its files, and `work` for overlayfs.
     func directory(of id: UInt64) -> String
     /// Makes the directories of a snapshot, unless they exist. `fs` gets the owner, group and mode of another
@@ -13,19 +13,10 @@ package protocol SnapshotHost: Sendable {
     func removeDirectory(_ id: UInt64) async throws(SnapshotError)
     /// Returns when the space of the removed snapshots is free.
     func awaitDeletion() async throws(SnapshotError)
-    /// Frees the layers that chunkd had downloaded for an image before it was left to containerd.
-    func endPull(of manifest: Digest) async
     /// The bytes and inodes that `fs` uses, or that a layer uses once it is complete.
     func usage(of id: UInt64) async throws(SnapshotError) -> SnapshotRecord.Usage
     /// Numbers of all snapshots that have directories or layers.
     func directories() async throws(SnapshotError) -> [UInt64]
-
-    /// Gets the image that a layer belongs to, unless containerd has to unpack it. Repeating the call is cheap.
-    /// - Throws: when the image is one of chunkd's and cannot be mounted now, or when its registry cannot say now
-    ///   whether it is one.
-    func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer
-    /// Whether chunkd has been away for so long that no container may start on data that it would have to fetch.
-    var isAgentAbsent: Bool { get }
 
     // MARK: Layers of OCI images
 
@@ -63,16 +54,6 @@ package struct MadeDirectory: Equatable, Sendable {
     package var isNew: Bool
     /// Whether the files below already have the owners of the user namespace, since containerd has changed them.
     package var isShifted: Bool = false
-}
-
-/// The answer to containerd about a layer.
-package enum TakenLayer: Equatable, Sendable {
-    /// The layer can be read through this image.
-    case mounted(SnapshotRecord.Image)
-    /// containerd unpacks the layers of this image.
-    case left
-    /// chunkd does not answer, or its registry does not allow it to see what the image is.
-    case undecided(reason: String)
 }
 
 /// What the name of a snapshot says about a native image.

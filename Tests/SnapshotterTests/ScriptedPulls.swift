@@ -1,0 +1,28 @@
+import ChunkModel
+@testable import Snapshotter
+import Synchronization
+
+extension ScriptedHost {
+    func endPull(of manifest: Digest) async {}
+
+    func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
+        if let failure = state.withLock({ $0.takeFailure }) { throw failure }
+        if state.withLock({ $0.isSlow }) {
+            // A slow pull, which the caller's departure ends early.
+            let hasLeft = await Caller.waits { (try? await Task.sleep(for: .seconds(10))) == nil }
+            state.withLock { $0.hasSeenLeaving = hasLeft }
+        }
+        return try attempt { state in
+            if let layer = layer.layer { state.layers.append(layer) }
+            if state.isUndecided { return .undecided(reason: "registry away") }
+            var image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
+            if state.indexed.contains(layer.manifest) {
+                image.chain = layer.chain
+            } else if !state.images.contains(layer.manifest) {
+                return .left
+            }
+            state.mounts.append(image)
+            return .mounted(image)
+        }
+    }
+}
