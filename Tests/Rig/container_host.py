@@ -74,13 +74,16 @@ class Host:
 
     def __exit__(self, failure: object, *_: object) -> None:
         if failure:
-            kept = Path(rig.TOP, ".build/logs", f"host-{os.getpid()}-{self.directory.name}")
-            kept.mkdir(parents=True, exist_ok=True)
-            for log in [*self.directory.glob("*.log"), self.containerd.directory / "containerd.log"]:
-                shutil.copy(log, kept)
-            rig.say("\n".join([*self.new_problems()[-10:], f"The logs are in {kept}"]))
+            self.keep_logs()
         self.power_off()
         shutil.rmtree(self.directory)
+
+    def keep_logs(self) -> None:
+        kept = Path(rig.TOP, ".build/logs", f"host-{os.getpid()}-{self.directory.name}")
+        kept.mkdir(parents=True, exist_ok=True)
+        for log in [*self.directory.glob("*.log"), self.containerd.directory / "containerd.log"]:
+            shutil.copy(log, kept)
+        rig.say("\n".join([*self.new_problems()[-10:], f"The logs are in {kept}"]))
 
     def command(self, program: str, *arguments: object) -> list[str]:
         return [*self.prefix, f"{self.programs}/{program}", *map(str, arguments)]

@@ -69,7 +69,8 @@ def version() -> str:
 def messages() -> dict[str, Any]:
     """The classes of the .proto files that the Swift code is made of too."""
     found: dict[str, Any] = {}
-    for source in ("Tests/Support/ContainerTestSupport/Protos/cri.proto", "Sources/System/Containerd/Protos/snapshots.proto"):
+    own = "Sources/System/Containerd/Protos"
+    for source in (f"{own}/containerd.proto", "Tests/Support/ContainerTestSupport/Protos/cri.proto", f"{own}/snapshots.proto"):
         path = Path(rig.TOP, source)
         rig.run("protoc", f"--proto_path={path.parent}", f"--python_out={rig.BIN}", path.name)
         found |= runpy.run_path(f"{rig.BIN}/{path.stem}_pb2.py", run_name=f"{path.stem}_pb2")
@@ -84,6 +85,16 @@ def namespaces(has_user_namespace: bool) -> Any:
         mapping = bytes.fromhex("08 c09a0c 18 808004")
         options.MergeFromString(b"\x2a\x14" + b"\x12\x08" + mapping + b"\x1a\x08" + mapping)
     return options
+
+
+def host_file(path: str) -> bytes:
+    """Part of a ContainerConfig: a read-only mount of this file at `/` and its name. cri.proto lacks field 7, `mounts`."""
+    def field(number: int, value: bytes) -> bytes:
+        if len(value) > 127:
+            raise rig.Failed(f"{path} is too long for a mount")
+        return bytes([number << 3 | 2, len(value)]) + value
+
+    return field(7, field(1, f"/{os.path.basename(path)}".encode()) + field(2, path.encode()) + b"\x18\x01")
 
 
 def mount(found: Any, target: Path) -> None:
@@ -198,6 +209,18 @@ class Containerd:
         response = self.call(f"/runtime.v1.{service}Service/{method}", messages()[method + "Request"](**fields), 5 * TIMEOUT)
         return messages()[method + "Response"].FromString(response)
 
+    def begin(self, service: str, method: str, **fields: object) -> Any:
+        """A CRI call without a time limit, as a gRPC future that can be cancelled."""
+        send = self.channel.unary_unary(f"/runtime.v1.{service}Service/{method}",
+                                        response_deserializer=messages()[method + "Response"].FromString)
+        return send.future(messages()[method + "Request"](**fields).SerializeToString())
+
+    def collect_garbage(self) -> None:
+        """Returns after a whole collection."""
+        lease = f"collection-{next(self.numbers)}"
+        self.call("/containerd.services.leases.v1.Leases/Create", messages()["Name"](name=lease))
+        self.call("/containerd.services.leases.v1.Leases/Delete", messages()["Deletion"](name=lease, sync=True), 5 * TIMEOUT)
+
     def snapshots(self, method: str, request: str, **fields: object) -> bytes:
         message = messages()[request](snapshotter=self.snapshotter, **fields)
         return self.call(f"/containerd.services.snapshots.v1.Snapshots/{method}", message)
@@ -263,9 +286,16 @@ class Containerd:
             self.cri("Runtime", "RemovePodSandbox", pod_sandbox_id=pod)
 
     def run(self, image: Image, command: Sequence[str] = SLEEP, has_user_namespace: bool = False) -> Container:
+        return self.run_reference(image.reference, command, has_user_namespace)
+
+    def run_reference(self, reference: str, command: Sequence[str] = SLEEP, has_user_namespace: bool = False,
+                      host_files: Sequence[str] = ()) -> Container:
+        """`reference` may be an image's ID. `host_files` appear in the container's root directory."""
         (pod, pod_config), name = self.pod(has_user_namespace), f"c{next(self.numbers)}"
-        config = {"metadata": {"name": name}, "image": {"image": image.reference}, "command": command, "log_path": name,
-                  "linux": {"security_context": {"namespace_options": namespaces(has_user_namespace)}}}
+        config = messages()["ContainerConfig"](
+            metadata={"name": name}, image={"image": reference}, command=command, log_path=name,
+            linux={"security_context": {"namespace_options": namespaces(has_user_namespace)}})
+        config.MergeFromString(b"".join(map(host_file, host_files)))
         created = self.cri("Runtime", "CreateContainer", pod_sandbox_id=pod, sandbox_config=pod_config, config=config).container_id
         self.cri("Runtime", "StartContainer", container_id=created)
         return Container(created, Path(f"{self.root}{self.directory}/state/io.containerd.runtime.v2.task/k8s.io", created, "rootfs"),

@@ -12,7 +12,7 @@ from typing import Any
 
 import rig
 from rig.container_host import Host, pki
-from rig.cri import TIMEOUT
+from rig.cri import TIMEOUT, Containerd
 from rig.memory_registry import Image, Layer, MemoryRegistry
 
 
@@ -99,7 +99,7 @@ class Node(Host):
             shutil.rmtree(derived)
         for registry in self.fleet.registries:
             (own / registry.host).mkdir(parents=True, exist_ok=True)
-            (own / registry.host / "hosts.toml").write_text(f'server = "http://{registry.host}"\n')
+            (own / registry.host / "hosts.toml").write_text(self.fleet.hosts_file(registry))
         self.text("mirror", "derive", "--root", "/", "--from", own, "--for-containerd", derived, "--for-agent", self.settings["hostsDir"],
                   "--group", grp.getgrnam("chunkd").gr_gid)
 
@@ -129,6 +129,8 @@ class Fleet:
         self.numbers = itertools.count(1)
         # For the nodes that are added from now on.
         self.cluster_settings: dict[str, object] = {}
+        # The nodes' own mirror of a registry, such as Spegel.
+        self.mirrors: dict[MemoryRegistry, MemoryRegistry] = {}
 
     def __enter__(self) -> "Fleet":
         self.indexer.start()
@@ -139,6 +141,23 @@ class Fleet:
             self.nodes.pop().__exit__(failure)
         self.indexer.stop()
         shutil.rmtree(self.directory)
+
+    def hosts_file(self, registry: MemoryRegistry) -> str:
+        """The node's own hosts.toml."""
+        text = f'server = "http://{registry.host}"\n'
+        if mirror := self.mirrors.get(registry):
+            text += f'[host."http://{mirror.host}"]\ncapabilities = ["pull", "resolve"]\n'
+        return text
+
+    def without_chunkd(self, name: str = "plain") -> Containerd:
+        """A containerd with overlayfs and the nodes' own hosts. The caller starts and stops it."""
+        containerd = Containerd(self.directory / name, self.registries[0])
+        for registry in self.registries:
+            path = containerd.directory / "hosts" / registry.host / "hosts.toml"
+            path.parent.mkdir(exist_ok=True)
+            # containerd 1.7 ignores a file without a host table.
+            path.write_text(self.hosts_file(registry) + ("" if registry in self.mirrors else "[host]\n"))
+        return containerd
 
     def add(self, programs: str = rig.PROGRAMS) -> Node:
         node = Node(self, f"node-{next(self.numbers)}", programs)

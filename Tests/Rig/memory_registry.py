@@ -104,8 +104,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
 
     request_queue_size = 256
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, handler: type["Handler"] | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), handler or Handler)
         self.host = f"127.0.0.1:{self.server_port}"
         # By repository, and then by tag or digest.
         self.content: dict[str, dict[str, bytes]] = collections.defaultdict(dict)
@@ -114,6 +114,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
         # Those among them that are the last 4 KiB of a larger blob, from which nodes derive a layer's key.
         self.sampled: collections.Counter[str] = collections.Counter()
         self.held: dict[str, threading.Event] = {}
+        # Of the private repositories whose password is not that of LOGIN.
+        self.passwords: dict[str, str] = {}
         self.is_down = False
         # Seconds before each response, and bytes per second for all of them together. 0: no limit.
         self.latency, self.rate, self.link = 0.0, 0.0, threading.Lock()
@@ -180,6 +182,11 @@ class Handler(http.server.BaseHTTPRequestHandler):
         match = re.fullmatch(r"/v2/(.+)/(manifests|blobs)/(.+)", urllib.parse.unquote(self.path.split("?")[0]))
         return (match[1], match[2], match[3]) if match else ("", "", "")
 
+    def is_authorized(self, repository: str) -> bool:
+        login = f"{LOGIN['username']}:{self.server.passwords.get(repository, LOGIN['password'])}"
+        expected = f"Basic {base64.b64encode(login.encode()).decode()}"
+        return not repository.startswith("private/") or self.headers["Authorization"] == expected
+
     def do_GET(self) -> None:
         repository, kind, name = self.target()
         if self.command == "GET" and name in self.server.held:
@@ -188,8 +195,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.close_connection = True
             return
         time.sleep(self.server.latency)
-        login = base64.b64encode(":".join(LOGIN.values()).encode()).decode()
-        if repository.startswith("private/") and self.headers["Authorization"] != f"Basic {login}":
+        if not self.is_authorized(repository):
             return self.respond(401, {"WWW-Authenticate": 'Basic realm="test"'})
         content = self.server.content.get(repository, {}).get(name)
         if content is None:
@@ -207,11 +213,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
             if self.server.rate:
                 with self.server.link:
                     time.sleep(len(piece) / self.server.rate)
-            self.wfile.write(piece)
+            self.send_piece(piece)
             self.server.sent[name] += len(piece)
             self.server.sampled[name] += len(piece) * is_sample
 
     do_HEAD = do_GET
+
+    def send_piece(self, piece: memoryview) -> None:
+        self.wfile.write(piece)
 
     def do_POST(self) -> None:
         self.respond(202, {"Location": f"/v2/{self.target()[0]}/blobs/uploads/new"})
