@@ -1,0 +1,86 @@
+"""The steps of a history, and their text. README.md describes them."""
+
+import re
+from dataclasses import dataclass
+
+REPOSITORY = r"(plain|mirrored)/[a-z][a-z0-9-]*"
+NAME = rf"{REPOSITORY}:\d+"
+LAYER = r"[a-z](\.(zstd|gzip9|false))?"
+POD = r"p\d+"
+# What the registry can hold besides a layer: the search for a lazy index, and the download of one.
+INDEX_REQUESTS = ("lookups", "indexes")
+DOWNLOAD = f"({LAYER}|{'|'.join(INDEX_REQUESTS)})"
+GRAMMAR = {
+    "push": rf"{NAME} {LAYER}(,{LAYER})*( indexed)?( rebuilt)?",
+    "delete": REPOSITORY,
+    "rotate": REPOSITORY,
+    "share": rf"(?=mirrored/){NAME}( layers)?",
+    "unshare": "",
+    "hold": DOWNLOAD,
+    "stall": LAYER,
+    "release": f"({DOWNLOAD}|all)",
+    "pull": rf"{POD} {NAME}( digest)?( old-secret| anonymous)?",
+    **dict.fromkeys(("cancel", "start", "read", "stop", "remove"), POD),
+    "collect": "",
+    "restart": "(agent|chunksnap)( killed)?",
+}
+
+
+@dataclass(frozen=True)
+class Step:
+    verb: str
+    words: tuple[str, ...] = ()
+
+    def __post_init__(self):
+        if self.verb not in GRAMMAR or not re.fullmatch(GRAMMAR[self.verb], " ".join(self.words)):
+            raise ValueError(f"not a step: {self}")
+
+    def __str__(self):
+        return " ".join((self.verb, *self.words))
+
+
+def parse(history):
+    lines = (line.split() for line in re.split("[;\n]", history))
+    return [Step(words[0], tuple(words[1:])) for words in lines if words]
+
+
+def text(history):
+    return "; ".join(map(str, history))
+
+
+def repository_of(name):
+    return name.split(":")[0]
+
+
+def is_private(repository):
+    return "/private" in repository
+
+
+def content_of(layer):
+    """Layers with the same content have the same diff ID."""
+    return layer[0]
+
+
+@dataclass(frozen=True)
+class Build:
+    """An image, wherever it is pushed."""
+
+    layers: tuple[str, ...]
+    is_rebuilt: bool = False
+
+    @staticmethod
+    def of(push):
+        return Build(tuple(push.words[1].split(",")), "rebuilt" in push.words)
+
+    @property
+    def chain(self):
+        return "".join(map(content_of, self.layers))
+
+    @property
+    def is_false(self):
+        return any(layer.endswith(".false") for layer in self.layers)
+
+    @property
+    def identity(self):
+        """Builds with the same identity have the same config, and are one image to the CRI."""
+        return self.chain + "-rebuilt" * self.is_rebuilt + "-false" * self.is_false
