@@ -91,7 +91,10 @@ class Facts:
             case "release":
                 self.held = set() if subject == "all" else self.held - {subject}
             case "pull":
-                self.pods[subject] = self.new_pod(step.words[1], step.words[2:])
+                new = self.new_pod(step.words[1], step.words[2:])
+                # containerd 2 answers a pull with the image that its tag has at the end, which another pull may have set.
+                new.has_raced = any(pod.is_pulling and pod.name == new.name and pod.build != new.build for pod in self.pods.values())
+                self.pods[subject] = new
             case "cancel":
                 self.pods[subject].is_pulling = False
             case "start" | "stop":

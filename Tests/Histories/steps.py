@@ -2,6 +2,7 @@
 
 import re
 from dataclasses import dataclass
+from pathlib import Path
 
 REPOSITORY = r"(plain|mirrored)/[a-z][a-z0-9-]*"
 NAME = rf"{REPOSITORY}:\d+"
@@ -46,6 +47,12 @@ def parse(history):
 
 def text(history):
     return "; ".join(map(str, history))
+
+
+def regressions():
+    """The histories of regressions.txt, by title."""
+    paragraphs = Path(__file__).with_name("regressions.txt").read_text().split("\n\n")
+    return {title.removeprefix("# "): parse(history) for title, history in (paragraph.split("\n", 1) for paragraph in paragraphs)}
 
 
 def repository_of(name):

@@ -38,6 +38,10 @@ class GeneratorTests(unittest.TestCase):
         for word in set(re.findall(r"[a-z][a-z0-9-]{3,}", " ".join([*steps.GRAMMAR, *steps.GRAMMAR.values()]))) - {"a-z0-9-"}:
             self.assertIn(word, everything)
 
+    def test_regressions_name_only_what_exists(self):
+        for title, history in steps.regressions().items():
+            self.assertEqual(history, tidy(history), title)
+
     def test_a_mistyped_step_is_refused(self):
         for text in ("pul p1 plain/app:1", "pull p1", "push plain/app:1 a.xz", "share plain/app:1", "collect now"):
             with self.assertRaisesRegex(ValueError, "not a step"):
