@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release restarts_gate embeds)
+scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
+    embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -384,6 +385,43 @@ replaces_release() {
     rm "$root/usr/local/bin/ctr"
     cp "$work/unit" "$root/etc/systemd/system/containerd.service"
     removes
+}
+
+# Not a test: writes what this release installs on a node with two images to ARCHIVE. See Tests/Releases/README.md.
+records() {
+    BUSYBOX=/dev/null import 2
+    discard
+    installs
+    await has_settled
+    on systemctl stop containerd chunkwatch chunksnap
+    # Without any program, and without the CAs of this machine.
+    on sh -c 'cd / && tar --xattrs --xattrs-include="*" --numeric-owner --sort=name --sparse --one-file-system -cJ \
+        --exclude=opt/chunkd/bin/chunkgate --exclude=opt/chunkd/bin/chunksnap --exclude=ca-certificates.crt \
+        opt/chunkd var/lib/chunkd var/lib/containerd etc/udev/rules.d/*chunkd* $(find etc/systemd/system -path "*chunk*" -prune)' >"${ARCHIVE:?}"
+}
+# A node boots with the files of each release, as in the middle of an upgrade. Today's installer takes them over.
+takes_over() {
+    local archive program top
+    for archive in "$repository"/Tests/Releases/*/installed.tar.xz; do
+        on systemctl stop containerd
+        rm -r "$work/disk/containerd"
+        on tar -C / --xattrs --xattrs-include='*' --numeric-owner -xpJ <"$archive"
+        # One more byte makes them another release.
+        for program in chunkgate chunksnap; do { cat "$programs/$program" && echo; } | install /dev/stdin "$root/opt/chunkd/bin/$program"; done
+        power_off
+        : >"$work/disk/starts"
+        boot
+        await is_default
+        await has_settled
+        on systemctl is-active --quiet chunkwatch || fail "$archive: the watchdog does not run"
+        has_unpacked chunkd 2 || fail "$archive: the adopted images are gone"
+        installs
+        cmp "$programs/chunksnap" "$root/opt/chunkd/bin/chunksnap" || fail "$archive: the programs were not replaced"
+        restarts 1 "$archive: a boot and an upgrade"
+        is_default || fail "$archive: containerd has lost chunkd"
+        for top in $(tops chunkd); do has_same_files "$top"; done
+        removes
+    done
 }
 
 gate_pid() { on systemctl show -P MainPID chunkgate; }

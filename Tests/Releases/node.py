@@ -62,12 +62,12 @@ def get(url, headers=None):
 
 
 def push_oci_image(work, reference, trees, *options):
-    """An image with one layer for each tree. The options are skopeo's."""
+    """An image with one layer for each tree, or for each list of arguments of `umoci insert`. The options are skopeo's."""
     layout = Path(tempfile.mkdtemp(dir=work)) / "layout"
     run("umoci", "init", "--layout", layout)
     run("umoci", "new", "--image", f"{layout}:1")
     for tree in trees:
-        run("umoci", "insert", "--image", f"{layout}:1", tree, "/")
+        run("umoci", "insert", "--image", f"{layout}:1", *(tree if isinstance(tree, list) else [tree, "/"]))
     run("skopeo", "copy", "--insecure-policy", "--dest-tls-verify=false", *options, f"oci:{layout}:1", f"docker://{reference}")
 
 
