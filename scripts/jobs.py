@@ -30,6 +30,14 @@ def swift(name: str, seconds: int, select: str, skip: str = "", shards: int = 1,
     return [Job(f"{name}-{index}", seconds, f"{command} --shard {index}/{shards}", needs) for index in range(1, shards + 1)]
 
 
+def from_releases(name: str, command: str) -> list[Job]:
+    """A job for the last release, and one for 0.2.0, which mounted whole images. The first run builds that release."""
+    releases = {"": "41d11131", "-0.2.0": "45590e44"}
+    return [
+        Job(name + suffix, 2400, command.format(commit=commit, suffix=suffix), ROOT, downloads=True) for suffix, commit in releases.items()
+    ]
+
+
 CHECK = [
     Job("lint", 20, "scripts/lint --changed", downloads=True),
     *(Job(f"unit-{index}", 60, f'scripts/run-tests --filter "$(scripts/affected-tests)" --shard {index}/3') for index in (1, 2, 3)),
@@ -83,12 +91,11 @@ LONG = [
     Job("layers-1.7", 150, "Tests/Layers/run --stacks 100 --containerd 1.7", ROOT),
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} Tests/Layers/run --stacks 100", ROOT) for engine in OLDER_ENGINES),
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
-    # Its first run builds an earlier release.
-    Job("layers-upgrade", 2400, "Tests/Layers/upgrade", ROOT, downloads=True),
+    *from_releases("layers-upgrade", 'Tests/Layers/upgrade --previous "$(Tests/Chaos/previous {commit})"'),
     Job("model-loaders", 200, "Tests/Models/run loaders", ROOT, downloads=True),
     Job("peers", 150, "Tests/Peers/run", ROOT),
     Job("fleet-zstd", 90, "Tests/Fleet/run large_zstd", ROOT),
-    Job("fleet-mixed", 2400, 'Tests/Fleet/run --previous "$(Tests/Chaos/previous 45590e44)"', ROOT, downloads=True),
+    *from_releases("fleet-mixed", 'Tests/Fleet/run --previous "$(Tests/Chaos/previous {commit})"'),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
     *(job for engine in OLDER_ENGINES for job in swift(f"engine-{engine}", 1600, SYSTEM, EXCLUSIVE, needs=FANOTIFY, engine=engine)),
@@ -98,8 +105,8 @@ LONG = [
         for job in swift(f"engine-{engine}-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, engine=engine, alone=True)
     ),
     *(Job(f"kubernetes-{name}", seconds, f"cluster/kubernetes/test {name}", ROOT) for name, seconds in KUBERNETES.items()),
-    # Its first run builds an earlier release.
-    Job("kubernetes-previous", 2400, "cluster/kubernetes/test previous", ROOT, downloads=True),
+    Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
+    *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),
     *(
         Job(f"linux-{release}", 400, f"scripts/try-kernel {release}", downloads=True)
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")
