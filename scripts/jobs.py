@@ -91,6 +91,7 @@ LONG = [
     Job("layers-1.7", 150, "Tests/Layers/run --stacks 100 --containerd 1.7", ROOT),
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} Tests/Layers/run --stacks 100", ROOT) for engine in OLDER_ENGINES),
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
+    Job("containerd-suite", 300, "Tests/Layers/containerd-suite", ROOT, downloads=True),
     *from_releases("layers-upgrade", 'Tests/Layers/upgrade --previous "$(Tests/Chaos/previous {commit})"'),
     Job("model-loaders", 200, "Tests/Models/run loaders", ROOT, downloads=True),
     Job("peers", 150, "Tests/Peers/run", ROOT),
