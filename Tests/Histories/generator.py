@@ -73,8 +73,8 @@ class Generator:
         self.add("push", name, ",".join(build.layers), "indexed" * (self.chance("indexed") and not build.is_false),
                  "rebuilt" * build.is_rebuilt)
         if name.startswith("mirrored/") and self.chance(0.7):
-            self.shared = True
-            self.add("share", name, "layers" * self.chance(0.3))
+            self.shared, part = True, self.random.random()
+            self.add("share", name, "index" * (part < 0.15 or part > 0.65), "layers" * (part < 0.3))
         known = {layer for _, pulled in self.pods.values() for layer in pulled.layers}
         if (new := [layer for layer in build.layers if layer not in known]) and self.chance("slow"):
             self.hold_layer(self.recent(new))

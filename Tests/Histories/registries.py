@@ -171,7 +171,9 @@ class Contents:
             case "share":
                 image, blobs = self.tags[subject]
                 kept = {name: blobs[name] for name in (blobs if "layers" in step.words else (image.manifest, image.config))}
-                _, path = self.locate(repository_of(subject))
+                registry, path = self.locate(repository_of(subject))
+                if "index" in step.words:
+                    kept |= {name: part for name, part in registry.content.get(path, {}).items() if name in self.registries.index_parts}
                 self.registries.mirror.content[path] |= kept | {subject.split(":")[1]: blobs[image.manifest]}
             case "unshare":
                 self.registries.mirror.content.clear()

@@ -2,7 +2,7 @@
 
 from steps import INDEX_REQUESTS, Step, content_of, repository_of
 
-OPTIONS = ("indexed", "rebuilt", "layers", "digest", "killed")
+OPTIONS = ("indexed", "rebuilt", "index", "layers", "digest", "killed")
 
 
 def shrink(history, fails):

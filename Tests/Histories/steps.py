@@ -15,7 +15,7 @@ GRAMMAR = {
     "push": rf"{NAME} {LAYER}(,{LAYER})*( indexed)?( rebuilt)?",
     "delete": REPOSITORY,
     "rotate": REPOSITORY,
-    "share": rf"(?=mirrored/){NAME}( layers)?",
+    "share": rf"(?=mirrored/){NAME}( index)?( layers)?",
     "unshare": "",
     "hold": DOWNLOAD,
     "stall": LAYER,
