@@ -5,7 +5,7 @@ import random
 from steps import INDEX_REQUESTS, Build, content_of, is_private, parse, repository_of
 
 # The moves and their weights. Each history uses only some, so that those meet each other often.
-MOVES = {"deploy": 4, "sibling": 4, "again": 2, "move_tag": 2, "promote": 4, "retire": 3, "rotate": 4, "recompress": 2, "forge": 2,
+MOVES = {"deploy": 4, "sibling": 4, "again": 2, "move_tag": 2, "promote": 4, "retire": 3, "rotate": 5, "recompress": 2, "forge": 2,
          "intrude": 1, "run": 3, "stop": 4, "remove": 2, "collect": 1, "hold": 1, "hold_index": 0.5, "release": 1, "cancel": 2,
          "unshare": 2, "restart": 1.5}
 # More than this would use up containerd's concurrent downloads, and nothing would be left to compare.
@@ -26,7 +26,7 @@ class Generator:
         self.tags, self.held, self.running, self.waiting, self.shared = {}, [], [], [], False
         # The name and the build of each pod's pull.
         self.pods, self.pod_count, self.layer_count = {}, 0, 0
-        self.odds = {"private": source.choice((0, 0.5, 1)), "indexed": source.choice((0, 0.5, 1, 1)),
+        self.odds = {"private": source.choice((0, 0.5, 1, 1)), "indexed": source.choice((0, 0.5, 1, 1)),
                      "mirrored": source.choice((0, 0, 0.5, 1)), "slow": source.choice((0.2, 0.6, 0.6)),
                      "digest": source.choice((0, 0.3)), "run": source.choice((0.1, 0.6))}
 
@@ -54,14 +54,14 @@ class Generator:
     def recent(self, choices):
         """Prefers the last ones: faults need several steps on the same image."""
         choices = list(choices)
-        return self.random.choices(choices, [2 ** place for place in range(len(choices))])[0]
+        return self.random.choices(choices, [3 ** place for place in range(len(choices))])[0]
 
     def new_layers(self, count):
         self.layer_count += count
         return tuple(CONTENTS[number % len(CONTENTS)] for number in range(self.layer_count - count, self.layer_count))
 
     def new_name(self):
-        registry = "mirrored" if self.chance("mirrored") else "plain"
+        registry = "mirrored" if self.chance("mirrored") else self.random.choice(("plain", "tokens"))
         return f"{registry}/{'private' if self.chance('private') else 'public'}-{self.random.randint(1, 4)}:{self.random.randint(1, 2)}"
 
     def known_build(self):
@@ -134,10 +134,16 @@ class Generator:
         origin, target = self.recent(self.tags), self.new_name()
         self.publish(target, self.tags[origin])
         if repository_of(origin) != repository_of(target) and self.chance(0.5):
-            self.add("delete", repository_of(origin))
+            self.delete(repository_of(origin))
 
     def retire(self):
-        self.add("delete", repository_of(self.random.choice(list(self.tags))))
+        self.delete(repository_of(self.random.choice(list(self.tags))))
+
+    def delete(self, repository):
+        """Its names are usually forgotten, since little can happen to a pull that fails."""
+        self.add("delete", repository)
+        if self.chance(0.8):
+            self.tags = {name: build for name, build in self.tags.items() if repository_of(name) != repository} or self.tags
 
     def rotate(self):
         if names := [name for name in self.tags if is_private(name)]:
@@ -174,7 +180,7 @@ class Generator:
             self.start(self.recent(pods))
         if self.running:
             self.add("stop", self.running.pop(self.random.randrange(len(self.running))))
-            if self.chance(0.5):
+            if self.chance(0.7):
                 self.collect()
 
     def remove(self):
@@ -185,7 +191,7 @@ class Generator:
             self.pods = {other: pull for other, pull in self.pods.items() if pull[1].identity != build.identity}
             if pod in self.running:
                 self.read(pod)
-            if self.chance(0.5):
+            if name in self.tags and self.chance(0.5):
                 self.pull(name)
 
     def collect(self):
@@ -212,7 +218,7 @@ class Generator:
             pod = self.random.choice(pods)
             self.add("cancel", pod)
             name, _ = self.pods.pop(pod)
-            if self.chance(0.5):
+            if name in self.tags and self.chance(0.5):
                 self.pull(name)
 
     def unshare(self):

@@ -1,8 +1,9 @@
-"""The registries of a history: two with its repositories, and another mirror in front of one of them."""
+"""The registries of a history: three with its repositories, and another mirror in front of one of them."""
 
 import collections
 import contextlib
 import gzip
+import json
 import random
 import re
 import threading
@@ -64,6 +65,31 @@ class OpenHandler(HoldingHandler):
         return True
 
 
+class TokenHandler(HoldingHandler):
+    """Like Docker Hub, it needs a token for public repositories too. A token is the login that it was issued for."""
+
+    def is_authorized(self, repository):
+        scheme, _, token = (self.headers["Authorization"] or "").partition(" ")
+        return scheme == "Bearer" and (not repository.startswith("private/") or token == self.encoded_login(repository))
+
+    def challenge(self, repository):
+        scope = f',scope="repository:{repository}:pull"' if repository else ""
+        error = ',error="invalid_token"' if (self.headers["Authorization"] or "").startswith("Bearer") else ""
+        return f'Bearer realm="http://{self.server.host}/token",service="test"{scope}{error}'
+
+    def do_GET(self):
+        if not self.path.startswith("/token"):
+            return super().do_GET()
+        body = json.dumps({"token": (self.headers["Authorization"] or "anonymous").split()[-1]}).encode()
+        self.respond(200, {"Content-Type": "application/json"}, len(body))
+        self.wfile.write(body)
+
+    def do_POST(self):
+        """It has no OAuth endpoint."""
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.respond(404, {})
+
+
 class HoldingRegistry(MemoryRegistry):
     def __init__(self, handler, holds, index_parts):
         self.holds, self.index_parts = holds, index_parts
@@ -74,8 +100,8 @@ class Registries(contextlib.ExitStack):
     def __init__(self):
         super().__init__()
         self.holds, self.index_parts = Holds(), set()
-        self.by_name = {name: self.enter_context(HoldingRegistry(HoldingHandler, self.holds, self.index_parts))
-                        for name in ("plain", "mirrored")}
+        self.by_name = {name: self.enter_context(HoldingRegistry(handler, self.holds, self.index_parts))
+                        for name, handler in (("plain", HoldingHandler), ("tokens", TokenHandler), ("mirrored", HoldingHandler))}
         self.mirror = self.enter_context(HoldingRegistry(OpenHandler, self.holds, self.index_parts))
         # Images are built and indexed here, where nothing is held.
         self.workshop = self.enter_context(MemoryRegistry())

@@ -4,7 +4,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-REPOSITORY = r"(plain|mirrored)/[a-z][a-z0-9-]*"
+REPOSITORY = r"(plain|tokens|mirrored)/[a-z][a-z0-9-]*"
 NAME = rf"{REPOSITORY}:\d+"
 LAYER = r"[a-z](\.(zstd|gzip9|false))?"
 POD = r"p\d+"

@@ -182,10 +182,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
         match = re.fullmatch(r"/v2/(.+)/(manifests|blobs)/(.+)", urllib.parse.unquote(self.path.split("?")[0]))
         return (match[1], match[2], match[3]) if match else ("", "", "")
 
+    def encoded_login(self, repository: str) -> str:
+        return base64.b64encode(f"{LOGIN['username']}:{self.server.passwords.get(repository, LOGIN['password'])}".encode()).decode()
+
     def is_authorized(self, repository: str) -> bool:
-        login = f"{LOGIN['username']}:{self.server.passwords.get(repository, LOGIN['password'])}"
-        expected = f"Basic {base64.b64encode(login.encode()).decode()}"
-        return not repository.startswith("private/") or self.headers["Authorization"] == expected
+        return not repository.startswith("private/") or self.headers["Authorization"] == f"Basic {self.encoded_login(repository)}"
+
+    def challenge(self, repository: str) -> str:
+        return 'Basic realm="test"'
 
     def do_GET(self) -> None:
         repository, kind, name = self.target()
@@ -196,7 +200,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return
         time.sleep(self.server.latency)
         if not self.is_authorized(repository):
-            return self.respond(401, {"WWW-Authenticate": 'Basic realm="test"'})
+            return self.respond(401, {"WWW-Authenticate": self.challenge(repository)})
         content = self.server.content.get(repository, {}).get(name)
         if content is None:
             return self.respond(200 if self.path == "/v2/" else 404, {})
