@@ -91,10 +91,7 @@ class Facts:
             case "release":
                 self.held = set() if subject == "all" else self.held - {subject}
             case "pull":
-                new = self.new_pod(step.words[1], step.words[2:])
-                # containerd 2 answers a pull with the image that its tag has at the end, which another pull may have set.
-                new.has_raced = any(pod.is_pulling and pod.name == new.name and pod.build != new.build for pod in self.pods.values())
-                self.pods[subject] = new
+                self.pods[subject] = self.new_pod(step.words[1], step.words[2:])
             case "cancel":
                 self.pods[subject].is_pulling = False
             case "start" | "stop":
@@ -104,6 +101,7 @@ class Facts:
                 self.race(lambda pod: pod.build.identity == identity)
                 for pod in self.pods.values():
                     pod.has_image &= pod.build.identity != identity
+        self.race(self.has_rival)
         for pod in self.pods.values():
             if (pod.gets_layers or pod.has_raced) and (pod.is_pulling or pod.has_image):
                 self.delivered |= {content_of(layer) for layer in pod.build.layers
@@ -125,6 +123,12 @@ class Facts:
     def race(self, is_affected):
         for pod in self.pods.values():
             pod.has_raced |= pod.is_pulling and bool(is_affected(pod))
+
+    def has_rival(self, pod):
+        """containerd 2 answers a pull with the image that its tag has at the end, which a pull of another build may just have set."""
+        return any(other.is_pulling and other.name == pod.name and other.build != pod.build
+                   and all(layer not in self.held or content_of(layer) in self.delivered for layer in other.build.layers)
+                   for other in self.pods.values())
 
     def lose(self, repository, loss):
         self.race(lambda pod: repository_of(pod.name) == repository)

@@ -38,6 +38,10 @@ class Generator:
             before = len(self.lines)
             getattr(self, self.random.choices(moves, [MOVES[move] for move in moves])[0])()
             left -= len(self.lines) > before
+        if self.waiting and self.chance(0.5):
+            # Other pods come and go meanwhile.
+            self.stop()
+            self.run()
         if self.held:
             self.add("release all")
         newest = {build.identity: pod for pod, (_, build) in self.pods.items()}
@@ -131,19 +135,21 @@ class Generator:
         self.pull(self.recent(self.tags))
 
     def promote(self):
-        origin, target = self.recent(self.tags), self.new_name()
-        self.publish(target, self.tags[origin])
-        if repository_of(origin) != repository_of(target) and self.chance(0.5):
-            self.delete(repository_of(origin))
+        build, target = self.known_build(), self.new_name()
+        origins = {repository_of(name) for name in self.tags if self.tags[name] == build} - {repository_of(target)}
+        self.publish(target, build)
+        if origins and self.chance(0.5):
+            self.delete(*sorted(origins))
 
     def retire(self):
         self.delete(repository_of(self.random.choice(list(self.tags))))
 
-    def delete(self, repository):
-        """Its names are usually forgotten, since little can happen to a pull that fails."""
-        self.add("delete", repository)
+    def delete(self, *repositories):
+        """Their names are usually forgotten, since little can happen to a pull that fails."""
+        for repository in repositories:
+            self.add("delete", repository)
         if self.chance(0.8):
-            self.tags = {name: build for name, build in self.tags.items() if repository_of(name) != repository} or self.tags
+            self.tags = {name: build for name, build in self.tags.items() if repository_of(name) not in repositories} or self.tags
 
     def rotate(self):
         if names := [name for name in self.tags if is_private(name)]:
