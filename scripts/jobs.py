@@ -4,6 +4,7 @@ from job_queue import Job, Needs
 
 ROOT, FANOTIFY = Needs.ROOT, Needs.FANOTIFY
 PROGRAMS = '"$CHUNKD_PROGRAMS"'
+HISTORIES = "Tests/Histories/run --containerd"
 OLDER_ENGINES = ("fuse", "loop", "tree")
 
 SYSTEM = "^(KernelTests|EndToEndTests)[.]"
@@ -61,6 +62,8 @@ TEST = [
     Job("tenants", 35, "Tests/Tenants/run --rounds 2", ROOT),
     *(Job(f"unattended-{version}", 120, f"Tests/Unattended/run {version}", ROOT) for version in ("1.7", "2.1")),
     Job("layers", 90, "Tests/Layers/run", ROOT),
+    Job("history-rules", 5, "python3 -m unittest discover --start-directory Tests/Histories"),
+    *(Job(f"histories-{version}", 60, f"{HISTORIES} {version} --regressions --seconds 35", ROOT) for version in ("1.7", "2.1")),
     Job("fleet", 130, "Tests/Fleet/run", ROOT),
     Job("peers", 30, "Tests/Peers/run late_certificate forgotten_connections", ROOT),
     Job("first-round", 40, "Tests/FirstRound/run", ROOT),
@@ -90,6 +93,7 @@ LONG = [
     Job("layers", 300, "Tests/Layers/run --stacks 300", ROOT),
     Job("layers-1.7", 150, "Tests/Layers/run --stacks 100 --containerd 1.7", ROOT),
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} Tests/Layers/run --stacks 100", ROOT) for engine in OLDER_ENGINES),
+    *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT) for version in ("1.7", "2.1")),
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
     Job("containerd-suite", 300, "Tests/Layers/containerd-suite", ROOT, downloads=True),
     *from_releases("layers-upgrade", 'Tests/Layers/upgrade --previous "$(Tests/Chaos/previous {commit})"'),
