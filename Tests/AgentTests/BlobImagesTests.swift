@@ -61,6 +61,23 @@ import Testing
         #expect(blob.images.sources.isEmpty && blob.description == nil)
     }
 
+    @Test mutating func aPullsRepositoryIsReadInItsOwnCompressionAndSize() throws {
+        sources.add(try description(image: 0, in: [0], isProven: false), isMounted: true, to: &blob)
+        let pulled = try [(0, 100), (0, 100), (0, 200), (1, 100)].enumerated().map { number, form in
+            PulledBlob(
+                Descriptor(mediaType: "", digest: Self.digest("form \(form.0)"), size: UInt64(form.1)),
+                compression: .gzip, in: try repository(number))
+        }
+        let changes = [sources.set(pulled, of: &blob), sources.set(pulled, of: &blob)]
+        #expect(changes == [true, false])
+        let found = blob.images.sources
+        #expect(found.map(\.description.stored) == pulled.map(\.stored))
+        #expect(found.map(\.origin.isStream) == [false, false, true, true])
+        #expect(found.map(\.origin.isMounted) == [true, false, false, false], "the image's own repository is first")
+        #expect(found.allSatisfy(\.origin.isProven) && blob.description?.manifest == Self.digest("image 0"))
+        #expect(blob.images.pruneOrigins().count == 4)
+    }
+
     @Test mutating func eachFormInARepositoryHasItsOwnNumber() throws {
         for image in 0..<6 {
             sources.add(try description(image: image, in: [0], form: image % 2), isMounted: true, to: &blob)

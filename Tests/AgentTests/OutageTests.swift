@@ -73,7 +73,6 @@ import Testing
             try Command.run(
                 "curl", "-sf", "--noproxy", "*", "-o", "/dev/null",
                 "http://127.0.0.1:\(port)/v2/test/base/manifests/\(base.manifest)?ns=\(workshop.host)")
-            await agent.forgetUnneededCredentials()
             try deleteRepository()
             #expect(await read(1) == .bytes(image.bytes(image.range(1..<2))))
             let origins: [CatalogueOrigin]? = try await agent.images.parts.catalogue.image(image.manifest)?.origins

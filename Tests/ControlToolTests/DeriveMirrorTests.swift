@@ -9,7 +9,8 @@ import Testing
 
 @Suite("chunkctl mirror derive", .timeLimit(.minutes(2))) struct DeriveMirrorTests {
     let root: TemporaryDirectory
-    let mirror: RegistryHosts.Host = RegistryHosts.Host(address: "http://127.0.0.1:4712", capabilities: ["pull"])
+    let mirror: RegistryHosts.Host = RegistryHosts.Host(
+        address: "http://127.0.0.1:4712", capabilities: ["pull", "resolve"])
 
     init() throws { root = try TemporaryDirectory() }
 
@@ -181,7 +182,12 @@ import Testing
         }
         #expect(try await [run("status"), run("install"), run("status")] == [1, 0, 0])
         #expect(try names("out") == ["_default", "r.example"])
-        #expect(try hosts("_default").mirrors == [mirror] && hosts("_default").server.address == "")
+        let withoutTags = RegistryHosts.Host(address: mirror.address, capabilities: ["pull"])
+        #expect(try hosts("_default").mirrors == [withoutTags] && hosts("_default").server.address == "")
+        try root.write(
+            "config.yaml", "mirror: {enabled: true, registries: '*,r.example'}\nsnapshotter: {enabled: true}")
+        #expect(try await [run("status"), run("install"), run("status")] == [1, 0, 0])
+        #expect(try hosts("_default").mirrors == [mirror], "the snapshotter needs the pulls by tag")
         #expect(try await run("remove") == 0 && names("") == ["config.yaml"])
     }
 }

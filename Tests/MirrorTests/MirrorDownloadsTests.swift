@@ -43,7 +43,12 @@ import Testing
         #expect(try await running.bytes(from: 0).end == blob.size - 1)
         #expect(refusal(of: blob) == nil)
         #expect(refusal(of: Descriptor(mediaType: "", digest: blob.digest, size: 1)) == "size")
+        try await running.awaitUse(by: "app")
+        await #expect(throws: MirrorDownloads.Refusal.self, "another repository gets no unverified bytes") {
+            try await running.awaitUse(by: "other", patience: .milliseconds(10))
+        }
         verified.wake()
+        try await running.awaitUse(by: "other", patience: .seconds(60))
         #expect(try await running.bytes(from: blob.size - 1).end == blob.size)
         #expect(downloads.running(blob.digest) == nil)
     }

@@ -166,6 +166,10 @@ package final class AgentRuntime: Sendable {
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,
             shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
+        mirror?.onPull { [registry, pulls = images.pulls] pull in
+            if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
+            await pulls.note(pull.image, document: pull.document, unconfirmed: pull.unconfirmed)
+        }
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
         hubServer = settings.hub.listen.map { [images] in HubServer($0, images) }
@@ -258,6 +262,9 @@ package final class AgentRuntime: Sendable {
                 await withDiscardingTaskGroup { background in
                     background.addTask { await self.startup.run() }
                     background.addTask { await self.services.followRemovals() }
+                    background.addTask {
+                        await self.images.parts.publicManifests?.reviewEarlierRecords(with: self.registry)
+                    }
                     for await _ in self.stopping.stream {}
                     background.cancelAll()
                 }
@@ -313,11 +320,7 @@ package final class AgentRuntime: Sendable {
 
     /// Deletes the credentials of pulls whose repositories have no incomplete image on this node. Most calls return at
     /// once: chunkgate is asked only while credentials are stored, and at most every ten seconds.
-    /// First it passes on the repositories of those pulls, as further sources of their layers.
     func forgetUnneededCredentials() async {
-        for source in service.puller.manifests.takeSources() {
-            await images.recorder.addSource(source.repository, of: source.layers)
-        }
         if await registry.areRecordsDue(), let repositories = await images.sync.allRepositories() {
             await registry.keepRecords(only: repositories)
         }

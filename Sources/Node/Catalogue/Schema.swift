@@ -44,7 +44,9 @@ enum Schema {
     }
 
     /// The tables that survive damage. Blobs and their places are restored from the images' stored files.
-    static let salvaged: [SalvagedTable] = ["image", "reference", "origin", "layerSource"].map { SalvagedTable($0) }
+    static let salvaged: [SalvagedTable] = ["image", "reference", "origin", "layerSource", "pull"].map {
+        SalvagedTable($0)
+    }
 
     /// An image whose own row is lost keeps its names and repositories.
     static func mend(_ database: Database) throws {
@@ -78,6 +80,17 @@ enum Schema {
                 table.column("digest", .text).notNull()
                 table.column("repository", .text).notNull()
                 table.primaryKey(["digest", "repository"])
+            }
+        }
+        if try !database.tableExists("pull") {
+            if isAlone { try database.execute(sql: "PRAGMA temp_store = MEMORY") }
+            try database.create(table: "pull", options: isAlone ? .temporary : []) { table in
+                table.column("repository", .text).notNull()
+                table.column("digest", .text).notNull()
+                table.column("pulledAt", .double).notNull()
+                table.column("isActive", .boolean).notNull()
+                table.column("layers", .text)
+                table.primaryKey(["repository", "digest"])
             }
         }
         if !isAlone {

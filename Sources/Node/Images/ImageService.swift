@@ -74,6 +74,7 @@ package struct ImageService: Sendable {
     private let sweeper: MetadataSweeper = MetadataSweeper()
     package let recorder: ImageRecorder
     package let resolver: ImageResolver
+    package let pulls: PullSources
     package let queries: ImageQueries
     /// Nil without peers.
     private let exchange: LayerExchange?
@@ -104,6 +105,7 @@ package struct ImageService: Sendable {
             node: parts, sources: sources, loader: loader, layers: layers, copies: copies, readDeadline: readDeadline)
         let peers = ImagePeers(parts: parts, policy: sharing, copies: copies)
         recorder = ImageRecorder(parts)
+        pulls = PullSources(parts, table, recorder)
         resolver = ImageResolver(parts: parts, table: table, recorder: recorder, loader: loader)
         queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
         hydrator = Hydrator(parts.pipeline, table, settings.hydrate)
@@ -131,7 +133,7 @@ package struct ImageService: Sendable {
         opener = ImageOpener(
             parts: parts, table: table, locks: locks, kinds: kinds,
             resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,
-            replayer: replayer)
+            replayer: replayer, pulls: pulls)
         deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
         challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
         containers = ContainerImages(images, opener, settings.snapshotter)
@@ -165,6 +167,7 @@ package struct ImageService: Sendable {
         }
         await evictor.kept.tell()
         await sweeper.sweepIfDue(evictor)
+        await pulls.maintain()
         await stranded.report()
         await sync.retryUnserved()
     }

@@ -12,18 +12,7 @@ package final class ManifestNotes: Sendable {
         package var manifest: [UInt8]?
     }
 
-    /// A repository that has given a manifest, and the layers of that manifest.
-    package struct Source: Equatable, Sendable {
-        package let repository: String
-        package let layers: [Digest]
-    }
-
-    /// Limits of the sources that wait to be taken, and of the layers of each: 256 × 256 × 32 bytes = 2 MB.
-    static let maxSources: Int = 256
-    static let maxSourceLayers: Int = 256
-
     private struct State {
-        var sources: [Source] = []
         /// By repository too, since the kind may rest on an unverified byte from there.
         var ordinary: Set<String> = []
         var manifests: [Digest: Note] = [:]
@@ -53,24 +42,6 @@ package final class ManifestNotes: Sendable {
         state.withLock { state in
             if state.ordinary.count >= Self.maxOrdinary { state.ordinary = [] }
             state.ordinary.insert("\(repository.name)@\(manifest)")
-        }
-    }
-
-    /// The sources that were noted since the last call. containerd tells no snapshotter of an image whose layers it has
-    /// already, so only the mirror sees that repository.
-    package func takeSources() -> [Source] {
-        state.withLock { state in
-            defer { state.sources = [] }
-            return state.sources
-        }
-    }
-
-    func noteSource(_ reference: Reference, of found: FetchedManifest) {
-        guard case .manifest(let manifest) = found.document else { return }
-        let source: Source = Source(
-            repository: reference.name, layers: manifest.layers.prefix(Self.maxSourceLayers).map(\.digest))
-        state.withLock { state in
-            if state.sources.count < Self.maxSources, !state.sources.contains(source) { state.sources.append(source) }
         }
     }
 

@@ -14,6 +14,8 @@ struct MirrorAccess: Sendable, CustomStringConvertible {
     let isNode: Bool
     /// The credentials that the caller sent.
     var credential: RegistryCredential?
+    /// How to ask the caller whether it has credentials. Nil if it has answered that.
+    var challenge: String?
 
     var description: String { isAnonymous ? "anonymous" : "with credentials" }
 }

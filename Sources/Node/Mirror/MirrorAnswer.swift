@@ -48,6 +48,8 @@ package struct MirrorAnswer: Sendable {
     }
 
     package var status: Int
+    /// Replaces the usual reason phrase, which is all that containerd shows of a failed HEAD. Printable ASCII.
+    package var reason: String?
     package var headers: [(name: String, value: String)]
     package var body: Body
 

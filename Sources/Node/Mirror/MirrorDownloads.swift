@@ -44,6 +44,13 @@ final class MirrorDownloads: Sendable {
                 throw error as? MirrorDownload.Failure ?? .stopping
             }
         }
+
+        /// Waits until the blob is verified, if it comes from another repository. That may be another tenant's, whose
+        /// wrong bytes would fail the caller's pull, and which may hang.
+        func awaitUse(by repository: String, patience: Duration = .seconds(10)) async throws(Refusal) {
+            if download.repository == repository { return }
+            guard (try? await flight.wait(atMost: patience)) != nil else { throw .outcome(.busy) }
+        }
     }
 
     /// Limit of downloads at once. Eight pulls need 24, since containerd fetches three layers of each at a time. The

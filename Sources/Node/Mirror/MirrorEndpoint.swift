@@ -59,6 +59,12 @@ package final class MirrorEndpoint: Sendable {
 
     /// The images that the mirror has seen, and whether each is chunkd's.
     package var manifests: ManifestNotes { service.manifests }
+
+    /// Has `body` called for each pull, before containerd gets its answer.
+    package func onPull(_ body: @escaping @Sendable (MirrorPull) async -> Void) {
+        service.pullObserver.withLock { $0 = MirrorService.PullObserver(notify: body) }
+    }
+
     /// The values for `chunkctl stat`.
     package var stat: MirrorStat { parts.mirrorMetrics.stat(quota: settings.quotaBytes) }
 
@@ -100,9 +106,12 @@ package final class MirrorEndpoint: Sendable {
         service.restoring.withLock { $0 = restoring }
         if waitsForImages { await restoring.value }
         await servedPort.open { [self] in
+            var limits = MirrorServerLimits()
+            limits.body = MirrorToken.maxBodyBytes
             let server = try await MirrorServer.start(
                 host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror,
-                responder: PrefixedResponder(service), onLoss: parts.metrics.serving.losses(at: .mirror),
+                responder: PrefixedResponder(service), limits: limits,
+                onLoss: parts.metrics.serving.losses(at: .mirror),
                 onShortage: onShortage)
             self.server.withLock { $0 = server }
             return server.channel
@@ -120,6 +129,10 @@ package final class MirrorEndpoint: Sendable {
 
     package func stop() async {
         await service.restoring.withLock { $0 }?.value
+        let reviewing: Task<Void, Never>? = service.reviewing.withLock { $0.take() }
+        reviewing?.cancel()
+        await reviewing?.value
+        service.pullObserver.withLock { $0 = nil }
         parts.cluster?.wholes.wholeSupplier.withLock { $0 = nil }
         servedPort.close()
         let server: HTTPServer? = server.withLock { $0.take() }

@@ -94,8 +94,10 @@ final class MirrorHandler: ChannelInboundHandler {
             headers.add(name: "Content-Length", value: String(answer.body.length))
         }
         if isLast { headers.add(name: "Connection", value: "close") }
-        let head = HTTPResponseHead(
-            version: .http1_1, status: HTTPResponseStatus(statusCode: answer.status), headers: headers)
+        let status: HTTPResponseStatus =
+            answer.reason.map { .custom(code: UInt(answer.status), reasonPhrase: $0) }
+            ?? HTTPResponseStatus(statusCode: answer.status)
+        let head = HTTPResponseHead(version: .http1_1, status: status, headers: headers)
         context.write(wrapOutboundOut(.head(head)), promise: nil)
         if !isHead, case .bytes(let bytes) = answer.body, !bytes.isEmpty {
             let buffer = context.channel.allocator.buffer(bytes: bytes)

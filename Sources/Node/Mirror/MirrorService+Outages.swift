@@ -18,29 +18,15 @@ package struct MirrorOutages: Sendable {
 
 // docs/internals/formats/mirror.md, "Registry outages".
 extension MirrorService {
-    /// Asks the registry with HEAD, as containerd would, since Docker Hub counts other requests against its limit.
-    func resolve(_ tag: Reference, _ access: MirrorAccess, isHead: Bool) async -> MirrorAnswer {
-        let found: Descriptor
-        do throws(RegistryError) { found = try await access.client.resolve(tag) } catch {
-            return await manifest(tag, access, after: error)
-        }
-        let pinned: Reference = tag.byDigest(found.digest)
-        if await access.isAnonymous(at: pinned) { await parts.outages?.manifests.note(tag: tag, is: found.digest) }
-        guard isHead else { return await manifest(pinned, access) }
-        count(.manifest, .ok)
-        return MirrorAnswer(
-            200,
-            headers: [
-                ("Content-Type", found.mediaType), ("Docker-Content-Digest", "\(found.digest)"),
-                ("Content-Length", "\(found.size)"),
-            ])
-    }
-
-    func manifest(_ reference: Reference, _ access: MirrorAccess, after error: RegistryError) async -> MirrorAnswer {
-        guard let found = await parts.outages?.manifests.manifest(reference, after: error) else {
-            return refuse(.manifest, error, reference, access)
-        }
-        return await answer(with: found, of: reference.byDigest(found.descriptor.digest), access)
+    /// Answers with a public manifest from the cluster. Nil if the error is no outage, or no node knows the reference.
+    func standIn(for reference: Reference, _ access: MirrorAccess, after error: RegistryError) async -> MirrorAnswer? {
+        guard let found = await parts.outages?.manifests.manifest(reference, after: error) else { return nil }
+        let image: Reference = reference.byDigest(found.descriptor.digest)
+        // Nobody has checked the credentials, so they are not kept.
+        var unchecked: MirrorAccess = access
+        unchecked.credential = nil
+        await access.client.visibility?.note(.anonymous, on: image)
+        return await answer(with: found, of: image, unchecked, .given)
     }
 
     /// An image's config from peers that have the image, although their mirrors have not cached it.

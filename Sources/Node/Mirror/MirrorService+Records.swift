@@ -19,21 +19,36 @@ extension MirrorService {
                 try records.load(limit: MirrorBook.maxImages)
             }
         } catch { return note(recordError: error, "read") }
+        var doubtful: [(record: ImageRecords.Record, image: Reference, client: RegistryClient)] = []
         for record in found {
-            if let digest = await restore(record) { await forget(digest) }
+            // Releases up to 0.3.0 took another mirror's answer for the registry's.
+            if record.isPublic, let image = try? Reference(record.name).byDigest(SHA256.hash(record.manifest)),
+                case let client = parts.accesses.access(image.registry, showing: nil, mayBeNode: false).client,
+                let visibility = client.visibility, await visibility.verdict(on: image) != .anonymous
+            {
+                doubtful.append((record, image, client))
+            } else if let digest = await restore(record, isPublic: { record.isPublic }) {
+                await forget(digest)
+            }
         }
+        let review = Task { [doubtful] in
+            for (record, image, client) in doubtful where !Task.isCancelled {
+                let unshared: Digest? = await restore(record) { await client.isServedAnonymously(image) }
+                if let unshared { await forget(unshared) }
+            }
+        }
+        reviewing.withLock { $0 = review }
     }
 
     /// Restores one image. Returns its manifest's digest if the image is not to be shared any more.
-    private func restore(_ record: ImageRecords.Record) async -> Digest? {
+    private func restore(_ record: ImageRecords.Record, isPublic: @Sendable () async -> Bool) async -> Digest? {
         let digest = SHA256.hash(record.manifest)
         guard let reference = try? Reference(record.name),
             MirrorRequest.isAllowed(reference.registry, by: parts.registries),
             case .manifest(let manifest)? = try? OCIJSON.document(record.manifest, mediaType: nil).document
         else { return digest }
         guard
-            let sharing = await parts.sharing.sharing(
-                of: reference.name, manifest: record.manifest, isPublic: { record.isPublic })
+            let sharing = await parts.sharing.sharing(of: reference.name, manifest: record.manifest, isPublic: isPublic)
         else { return digest }
         let blobs = Self.blobs(of: manifest)
         guard let cluster = parts.cluster, blobs.contains(where: { parts.cache.has($0.digest, size: $0.size) }) else {

@@ -39,6 +39,10 @@ final class MirrorService: MirrorResponder {
     let manifests = ManifestNotes()
     /// Takes in the images of an earlier process. Requests wait for it.
     let restoring: Mutex<Task<Void, Never>?> = Mutex(nil)
+    /// Asks the registries about those of them that are not known to be public.
+    let reviewing: Mutex<Task<Void, Never>?> = Mutex(nil)
+    /// The answer to a pull's request waits for this.
+    let pullObserver: Mutex<PullObserver?> = Mutex(nil)
     /// Blobs that are being hashed.
     private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
     private let start = ContinuousClock.now
@@ -53,11 +57,11 @@ final class MirrorService: MirrorResponder {
 
     func respond(to call: MirrorCall) async -> MirrorAnswer {
         await restoring.withLock { $0 }?.value
+        if let token = MirrorToken.answer(to: call) { return token }
         let request: MirrorRequest
         do throws(MirrorRefusal) {
             request = try MirrorRequest(
-                method: call.method, target: call.target, registries: served.withLock { $0 },
-                resolvesTags: parts.outages?.manifests.resolvesTags == true)
+                method: call.method, target: call.target, registries: served.withLock { $0 }, resolvesTags: true)
         } catch {
             return refuse(.other, error.rawValue, status: error.status)
         }
@@ -67,7 +71,7 @@ final class MirrorService: MirrorResponder {
             return MirrorAnswer(200, headers: [("Content-Type", "application/json")], body: .bytes(Array("{}".utf8)))
         case .manifest(let reference):
             guard let access = access(reference, call) else { return refuse(.manifest, .denied) }
-            if reference.digest == nil { return await resolve(reference, access, isHead: request.isHead) }
+            if reference.digest == nil { return await tag(reference, access, isHead: request.isHead) }
             return await manifest(reference, access)
         case .blob(let digest, let reference):
             guard let access = access(reference, call) else { return refuse(.blob, .denied) }
@@ -76,9 +80,11 @@ final class MirrorService: MirrorResponder {
     }
 
     /// The client's access to the registry. Nil when its credentials have no known form.
-    private func access(_ reference: Reference, _ call: MirrorCall) -> MirrorAccess? {
-        guard let value = call.field("authorization") else {
-            return parts.accesses.access(reference.registry, showing: nil)
+    func access(_ reference: Reference, _ call: MirrorCall, mayBeNode: Bool = true) -> MirrorAccess? {
+        guard let value = MirrorToken.authorization(of: call) else {
+            var access: MirrorAccess = parts.accesses.access(reference.registry, showing: nil, mayBeNode: mayBeNode)
+            access.challenge = MirrorToken.challenge(for: call)
+            return access
         }
         return RegistryCredential(basicAuthorization: value).map {
             parts.accesses.access(reference.registry, showing: $0)
@@ -87,23 +93,31 @@ final class MirrorService: MirrorResponder {
 
     // MARK: - Manifests
 
-    /// Gives the manifest from the registry: a client that gets it there has proved its right to the rest. Only a public
-    /// one can come from the cluster instead.
+    /// Gives the manifest from the registry or one of its mirrors. Only a public one can come from the cluster instead.
     func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
         let found: FetchedManifest
         do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
-            return await manifest(reference, access, after: error)
+            return await standIn(for: reference, access, after: error) ?? refuse(.manifest, error, reference, access)
         }
-        if await access.isAnonymous(at: reference) { await parts.outages?.manifests.note(found, of: reference) }
-        return await answer(with: found, of: reference, access)
+        let consent: Consent = await consent(to: reference, access)
+        if consent != .given, let answer = askForCredentials(access) { return answer }
+        if consent == .given, await access.isAnonymous(at: reference) {
+            await parts.outages?.manifests.note(found, of: reference)
+        }
+        return await answer(with: found, of: reference, access, consent)
     }
 
-    func answer(with found: FetchedManifest, of reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
-        book.withLock { $0.grant(access, reference, now: now) }
-        await record(access, found, reference)
+    /// A client that has the registry's consent has proved its right to the rest of the repository.
+    func answer(
+        with found: FetchedManifest, of reference: Reference, _ access: MirrorAccess, _ consent: Consent
+    ) async -> MirrorAnswer {
+        if consent == .given { book.withLock { $0.grant(access, reference, now: now) } }
         manifests.note(found)
-        manifests.noteSource(reference, of: found)
-        if case .manifest(let manifest) = found.document { await note(manifest, found, reference, access) }
+        await notePull(of: reference, found, access, consent)
+        if case .manifest(let manifest) = found.document {
+            await noteVisibility(of: reference, access, consent)
+            await note(manifest, found, reference, access, consent)
+        }
         count(.manifest, .ok)
         return MirrorAnswer(
             200,
@@ -113,30 +127,24 @@ final class MirrorService: MirrorResponder {
             ], body: .bytes(found.bytes))
     }
 
-    /// Passes on to the agent what its own requests for the image need: the caller's credentials, and whether the image
-    /// is private. This precedes the answer, since containerd calls the snapshotter next.
-    private func record(_ access: MirrorAccess, _ found: FetchedManifest, _ reference: Reference) async {
-        await storeCredentials(of: access, for: reference)
-        guard case .manifest = found.document, !access.isNode else { return }
-        let isRestricted: Bool = book.withLock { $0.isRestricted(reference, now: now) }
+    private func noteVisibility(of image: Reference, _ access: MirrorAccess, _ consent: Consent) async {
+        guard !access.isNode else { return }
+        let isRestricted: Bool = book.withLock { $0.isRestricted(image, now: now) }
         await access.client.visibility?.note(
-            access.isAnonymous ? .anonymous : isRestricted ? .restricted : .untested, on: reference)
-    }
-
-    /// The registry must have accepted them for this repository.
-    private func storeCredentials(of access: MirrorAccess, for reference: Reference) async {
-        if let credential = access.credential { await access.client.pullCredentials?.store(credential, for: reference) }
+            access.isAnonymous ? ImageVisibility.Verdict(anonymous: consent) : isRestricted ? .restricted : .untested,
+            on: image)
     }
 
     /// Takes in an image. Returns once there was time to find peers that pull it as well.
     private func note(
-        _ manifest: Manifest, _ found: FetchedManifest, _ reference: Reference, _ access: MirrorAccess
+        _ manifest: Manifest, _ found: FetchedManifest, _ reference: Reference, _ access: MirrorAccess,
+        _ consent: Consent
     ) async {
         let (digest, blobs) = (found.descriptor.digest, Self.blobs(of: manifest))
         guard !blobs.isEmpty else { return }
         let sharing: SharingPolicy.SharingKey? = await parts.sharing.sharing(of: reference.name, manifest: found.bytes)
         {
-            await Self.isPublic(reference, access)
+            await Self.isPublic(reference, access, consent)
         }
         let image: WholeImage? = parts.cluster == nil ? nil : sharing.map { whole(digest, blobs, $0.key) }
         let forgotten = book.withLock { $0.note(digest, blobs, of: reference, id: image?.id, by: access, now: now) }
@@ -166,9 +174,9 @@ final class MirrorService: MirrorResponder {
         return image
     }
 
-    private static func isPublic(_ reference: Reference, _ access: MirrorAccess) async -> Bool {
+    private static func isPublic(_ reference: Reference, _ access: MirrorAccess, _ consent: Consent) async -> Bool {
         if access.isNode { return await access.client.isAnonymous(reference) }
-        if access.isAnonymous { return true }
+        if access.isAnonymous { return consent == .given }
         // Credentials may have been sent although none are needed.
         return access.client.visibility == nil ? false : await access.client.isServedAnonymously(reference)
     }
@@ -187,11 +195,15 @@ final class MirrorService: MirrorResponder {
             do throws(RegistryError) { said = try await access.client.blobSize(digest, of: reference) } catch {
                 return refuse(.blob, error, reference, access)
             }
-            // If containerd has the manifest already, its request for the config is the first that the mirror sees.
-            await storeCredentials(of: access, for: reference)
+            // Another mirror may have answered, which says nothing about the credentials or other blobs.
+            let isRegistry: Bool = !access.client.hasMirrors(reference.registry)
+            // This may be a pull's first request, if containerd has the manifest and does not show the mirror its tags.
+            if isRegistry, let credential = access.credential {
+                await access.client.pullCredentials?.store(credential, for: reference)
+            }
             await note(digest, in: reference)
             image = book.withLock { book in
-                book.grant(access, reference, now: now)
+                if isRegistry { book.grant(access, reference, now: now) }
                 return book.image(of: reference, with: digest, now: now)
             }
         }
@@ -262,6 +274,7 @@ final class MirrorService: MirrorResponder {
         let blob: Descriptor = Descriptor(mediaType: "", digest: digest, size: size)
         let running: MirrorDownloads.Running = try download(blob, image, reference, access)
         guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
+        try await running.awaitUse(by: reference.name)
         do throws(MirrorDownload.Failure) { _ = try await running.bytes(from: range.lowerBound) } catch {
             throw .failed(error)
         }
@@ -325,7 +338,7 @@ final class MirrorService: MirrorResponder {
         refuse(kind, outcome.rawValue, status: 404)
     }
 
-    private func refuse(_ kind: MirrorMetrics.Kind, _ reason: String, status: Int) -> MirrorAnswer {
+    func refuse(_ kind: MirrorMetrics.Kind, _ reason: String, status: Int) -> MirrorAnswer {
         parts.mirrorMetrics.requests[kind.rawValue, reason].increment()
         return Self.error(status, status == 404 ? "NAME_UNKNOWN" : "UNSUPPORTED", "not from this mirror: \(reason)")
     }

@@ -7,9 +7,6 @@ import Telemetry
 /// Serves Podman, skopeo and CRI-O by turning their requests into containerd's, so that one set of access rules applies.
 /// All other requests pass through unchanged.
 struct PrefixedResponder: MirrorResponder {
-    /// What these clients send after a challenge when they have no credentials: an empty user and password.
-    private static let noCredentials = "Basic Og=="
-
     private let service: MirrorService
 
     init(_ service: MirrorService) { self.service = service }
@@ -35,7 +32,9 @@ struct PrefixedResponder: MirrorResponder {
     private func manifest(_ reference: Reference, _ call: MirrorCall) async -> MirrorAnswer {
         if reference.digest != nil { return await forward(call, "manifests", reference) }
         // The node's credentials never resolve a tag: a name is easier to guess than a digest.
-        guard let access = access(reference, call, mayBeNode: false) else { return service.refuse(.manifest, .denied) }
+        guard let access = service.access(reference, call, mayBeNode: false) else {
+            return service.refuse(.manifest, .denied)
+        }
         do throws(RegistryError) {
             let digest = try await access.client.resolve(reference).digest
             return await forward(call, "manifests", reference.byDigest(digest))
@@ -48,7 +47,9 @@ struct PrefixedResponder: MirrorResponder {
     }
 
     private func forward(_ call: MirrorCall, _ kind: String, _ reference: Reference) async -> MirrorAnswer {
-        let fields = [("authorization", Self.authorization(call)), ("range", call.field("range"))]
+        // These clients send what credentials they have with each request, so they need not be asked.
+        let authorization: String = call.field("authorization") ?? MirrorToken.noCredentials
+        let fields: [(String, String?)] = [("authorization", authorization), ("range", call.field("range"))]
         return await service.respond(
             to: MirrorCall(
                 method: call.method,
@@ -59,7 +60,7 @@ struct PrefixedResponder: MirrorResponder {
     /// Passes on a blob that the mirror cannot store. Nil if the registry does not give it to this caller.
     private func relay(_ blob: Reference, _ call: MirrorCall) async -> MirrorAnswer? {
         let asked = call.field("range").flatMap { RequestedRange($0) }
-        guard let digest = blob.digest, let access = access(blob, call, mayBeNode: true),
+        guard let digest = blob.digest, let access = service.access(blob, call),
             let size = try? await access.client.blobSize(digest, of: blob),
             let range = asked.map({ $0.range(of: size) }) ?? 0..<size
         else { return nil }
@@ -72,18 +73,5 @@ struct PrefixedResponder: MirrorResponder {
         }
         return MirrorAnswer(
             asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))
-    }
-
-    private static func authorization(_ call: MirrorCall) -> String? {
-        call.field("authorization").flatMap { $0 == noCredentials ? nil : $0 }
-    }
-
-    /// Nil when the caller's credentials have no known form.
-    private func access(_ reference: Reference, _ call: MirrorCall, mayBeNode: Bool) -> MirrorAccess? {
-        let accesses = service.parts.accesses
-        guard let value = Self.authorization(call) else {
-            return accesses.access(reference.registry, showing: nil, mayBeNode: mayBeNode)
-        }
-        return RegistryCredential(basicAuthorization: value).map { accesses.access(reference.registry, showing: $0) }
     }
 }

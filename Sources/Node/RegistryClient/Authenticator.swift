@@ -188,10 +188,11 @@ final class Authenticator: Sendable {
         accept(login, key)
     }
 
+    func isChallenged(by endpoint: Endpoint) -> Bool { state.withLock { $0.schemes[endpoint] != nil } }
+
     /// Whether an endpoint has asked for authentication, and the login that is configured for it.
     func shown(_ key: TokenKey) async throws(RegistryError) -> (isAsked: Bool, login: Login?) {
-        let isAsked = state.withLock { $0.schemes[key.endpoint] != nil }
-        return (isAsked, try await self.login(key))
+        (isChallenged(by: key.endpoint), try await self.login(key))
     }
 
     /// Whether no credential is configured for a repository at an endpoint; false when that cannot be read. Blocks.

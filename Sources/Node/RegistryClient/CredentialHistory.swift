@@ -43,6 +43,11 @@ struct CredentialHistory {
         refusals[key] = nil
     }
 
+    /// Ends the pauses of a credential, which the repository has accepted from another client.
+    mutating func forgetRefusals(of credential: RegistryCredential, for repository: String) {
+        refusals = refusals.filter { $0.key.credential != credential || $0.key.repository != repository }
+    }
+
     /// Returns whether this is the first refusal after an acceptance.
     mutating func refuse(_ key: Key, isForbidden: Bool, now: ContinuousClock.Instant) -> Bool {
         // Concurrent requests that are refused together count once.

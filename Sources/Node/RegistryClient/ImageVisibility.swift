@@ -5,15 +5,26 @@ import OCISpec
 /// record outlives restarts and the credentials themselves. Thread-safe.
 package final class ImageVisibility: Sendable {
     package enum Verdict: String, Codable, Sendable {
-        /// The registry served the manifest without credentials.
+        /// The registry itself served the manifest without credentials.
         case anonymous
         /// The registry refused a request without credentials.
         case restricted
         /// Credentials were used. Whether they were needed is not known.
         case untested
+
+        /// The verdict from the registry's answer to a request without credentials.
+        package init(anonymous consent: Consent) {
+            self =
+                switch consent {
+                case .given: .anonymous
+                case .refused: .restricted
+                case .unknown: .untested
+                }
+        }
     }
 
     private let file: VisibilityFile
+    let silent = SilentRegistries()
 
     /// `directory` is the agent's state directory. No file is opened yet.
     package init(directory: String) { file = VisibilityFile(directory: directory) }
@@ -26,7 +37,7 @@ package final class ImageVisibility: Sendable {
     /// Records are per manifest: a repository that was public may have become private before its next image.
     private static func key(_ image: Reference) -> String? { image.digest.map { "\(image.name)@\($0)" } }
 
-    func verdict(on image: Reference) async -> Verdict? {
+    package func verdict(on image: Reference) async -> Verdict? {
         guard let key = Self.key(image) else { return nil }
         return await file.verdict(on: key)
     }
@@ -52,7 +63,7 @@ extension RegistryClient {
             await configuration.visibility?.note(.untested, on: reference)
             return false
         }
-        if !configuration.hasKubeletCredentials, configuration.routes == nil,
+        if !configuration.hasKubeletCredentials, configuration.routes == nil, !hasMirrors(reference.registry),
             await configuration.requestCredentials?.credentials(for: reference.name).isEmpty != false,
             await configuration.visibility?.verdict(on: reference) == nil
         {
@@ -61,26 +72,20 @@ extension RegistryClient {
         return await isServedAnonymously(reference, file: model?.layers.max { $0.size < $1.size })
     }
 
-    /// The recorded verdict, or else the answer to a HEAD request, and to a read of `file`, without any credentials.
+    /// The recorded verdict, or else whether the registry consents to a pull without any credentials.
     package func isServedAnonymously(_ reference: Reference, file: Descriptor? = nil) async -> Bool {
         let visibility: ImageVisibility? = configuration.visibility
         if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
         // A generated manifest cannot be requested by its digest.
         if reference.isHub { return false }
-        let anonymous: RegistryClient = RegistryClient(self, showing: .given(nil, registry: reference.registry))
-        do {
-            // A container waits for the answer, so the request is not retried.
-            try await Self.$retriesEnd.withValue(.now) {
-                _ = try await anonymous.resolve(reference)
-                if let file { try await anonymous.proveAccess(to: file, of: reference) }
-            }
-        } catch {
-            let code: RegistryError.Code? = (error as? RegistryError)?.code
-            await visibility?.note(code == .unauthorized || code == .notFound ? .restricted : .untested, on: reference)
-            return false
-        }
-        await visibility?.note(.anonymous, on: reference)
-        return true
+        let consent: Consent = await anonymous(at: reference.registry).consent(to: reference, file: file)
+        await visibility?.note(ImageVisibility.Verdict(anonymous: consent), on: reference)
+        return consent == .given
+    }
+
+    /// A client that has no credentials, and shares no token with this one.
+    package func anonymous(at registry: String) -> RegistryClient {
+        RegistryClient(self, showing: .given(nil, registry: registry))
     }
 
     /// Whether no password, token or client certificate is configured for a registry or for a mirror of it. False when

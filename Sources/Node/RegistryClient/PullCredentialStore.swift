@@ -23,6 +23,8 @@ package final class PullCredentialStore: Sendable {
             }
         }
 
+        var size: Int { username.utf8.count + password.utf8.count }
+
         var credential: RegistryCredential {
             switch kind {
             case nil: .password(username: username, password: password)
@@ -44,9 +46,12 @@ package final class PullCredentialStore: Sendable {
         var checked: ContinuousClock.Instant?
     }
 
-    /// Limit of credentials per repository. Tenants use different ones, and one may be revoked.
-    static let maxPerRepository: Int = 4
-    /// Limit of repositories: 256 × 4 credentials × 8 KiB is 8 MiB.
+    /// Limits of credentials per repository. Tenants use different ones, and one may be revoked. Jobs that each bring a
+    /// new token under one user name displace only each other's.
+    static let maxPerRepository: Int = 16
+    static let maxPerUser: Int = 4
+    private static let maxRepositoryBytes: Int = 32 << 10
+    /// Limit of repositories: 256 × 32 KiB is 8 MiB.
     static let maxRepositories: Int = 256
     private static let maxCredentialBytes: Int = 8 << 10
     /// Time in seconds for which credentials are kept after a pull, whether or not an image needs them.
@@ -69,8 +74,7 @@ package final class PullCredentialStore: Sendable {
     /// Stores credentials that the registry has just accepted for the repository.
     package func store(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async {
         let accepted: Password = Password(credential)
-        let size: Int = accepted.username.utf8.count + accepted.password.utf8.count
-        guard storage != .off, size <= Self.maxCredentialBytes else { return }
+        guard storage != .off, accepted.size <= Self.maxCredentialBytes else { return }
         let needed: Set<String> = usage.withLock { $0.needed }
         await file.update { entries in
             let old: Entry? = entries[image.name]
@@ -83,8 +87,22 @@ package final class PullCredentialStore: Sendable {
                 entries[oldest.key] = nil
             }
             let others: [Password] = old?.credentials.filter { $0 != accepted } ?? []
-            entries[image.name] = Entry(
-                credentials: [accepted] + others.prefix(Self.maxPerRepository - 1), pulledAt: now)
+            entries[image.name] = Entry(credentials: Self.withinLimits([accepted] + others), pulledAt: now)
+        }
+    }
+
+    /// Drops the oldest credentials of the users that have the most. The first stay.
+    private static func withinLimits(_ credentials: [Password]) -> [Password] {
+        var kept: [Password] = credentials
+        while true {
+            let counts = Dictionary(kept.map { ($0.username, 1) }, uniquingKeysWith: +)
+            let most: Int = counts.values.max() ?? 0
+            guard
+                most > maxPerUser || kept.count > maxPerRepository
+                    || kept.reduce(0, { $0 + $1.size }) > maxRepositoryBytes,
+                let oldest = kept.lastIndex(where: { counts[$0.username] == most })
+            else { return kept }
+            kept.remove(at: oldest)
         }
     }
 

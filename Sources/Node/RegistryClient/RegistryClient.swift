@@ -95,6 +95,11 @@ package struct RegistryClient: Sendable {
     package var pullCredentials: PullCredentialStore? { configuration.pullCredentials }
     package var visibility: ImageVisibility? { configuration.visibility }
 
+    /// Sends a credential again at once, although it was refused before: a pull has just succeeded with it.
+    package func noteAccepted(_ credential: RegistryCredential, for image: Reference) {
+        history.withLock { $0.forgetRefusals(of: credential, for: image.name) }
+    }
+
     /// Ends the transfer thread. Running operations fail.
     package func shutDown() async {
         await transfers.shutDown()

@@ -47,6 +47,7 @@ extension RegistryClient {
         _ body: (Endpoint, _ attempts: Int) async throws(RegistryError) -> T
     ) async throws(RegistryError) -> T {
         var endpoints: [Endpoint] = try await pullEndpoints(of: registry)
+        if Self.skipsMirrors { endpoints = endpoints.withoutMirrors }
         if bypassingCaches { endpoints = endpoints.reversed().filter { !$0.isMirror || $0.route != nil } }
         if resolving { endpoints.removeAll { $0.route?.resolves == false } }
         guard let last = endpoints.last else {

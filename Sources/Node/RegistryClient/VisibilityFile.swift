@@ -1,6 +1,7 @@
 import FoundationEssentials
 import Glibc
 import LinuxSystem
+import OCISpec
 import Synchronization
 
 /// The records of `ImageVisibility`, in memory and on disk: docs/internals/formats/mirror.md. Thread-safe.
@@ -12,6 +13,8 @@ final class VisibilityFile: Sendable {
         var verdict: ImageVisibility.Verdict
         /// Unix time in seconds.
         var notedAt: Double
+        /// Nil in the records of 0.3.0 and before, which took a mirror's answer for the registry's.
+        var version: Int? = 2
     }
 
     private typealias Records = [String: Record]
@@ -78,6 +81,9 @@ final class VisibilityFile: Sendable {
             for bytes in [contents(path)[...]] + lines {
                 guard let found = try? JSONDecoder().decode(Records.self, from: Data(bytes)) else { continue }
                 all.merge(found) { $1.notedAt > $0.notedAt ? $1 : $0 }
+            }
+            for (key, record) in all where record.version == nil && record.verdict == .anonymous {
+                if !key.hasPrefix(Reference.hubRegistry + "://") { all[key]?.verdict = .untested }
             }
             if all.count > Self.maxRecords {
                 let oldestFirst: [(key: String, value: Record)] = all.sorted { $0.value.notedAt < $1.value.notedAt }

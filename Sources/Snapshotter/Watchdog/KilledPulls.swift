@@ -4,8 +4,8 @@ import SwiftProtobuf
 
 /// Releases what the pulls of an earlier containerd have left behind.
 ///
-/// Their leases would keep the manifest and config for a day. The kubelet's retry would then request nothing from the
-/// mirror, so the agent would not get its credentials, and a private image would not be lazy.
+/// Their leases would keep the manifest and config for a day. The kubelet's retry would then not request the manifest
+/// from the mirror, and the agent would have to download it, which Docker Hub counts.
 struct KilledPulls {
     private let client: ContainerdClient
     private let logger: Logger

@@ -38,7 +38,7 @@ package final class PublicManifests: Sendable {
             for entry in (try? Directory.names(directory)) ?? [] {
                 if let record = Digest(hex: entry).flatMap(read) {
                     announce(record)
-                } else {
+                } else if Digest(hex: entry).flatMap(readUnconfirmed) == nil {
                     unlink("\(directory)/\(entry)")
                 }
             }
@@ -46,6 +46,26 @@ package final class PublicManifests: Sendable {
     }
 
     package var resolvesTags: Bool { tagAge > .zero }
+
+    /// Takes over the records of 0.3.0, which took another mirror's answer for the registry's. Each is unused until its
+    /// registry has confirmed it.
+    package func reviewEarlierRecords(with registry: RegistryClient) async {
+        let names: [String] = await disk.run { [directory] in (try? Directory.names(directory)) ?? [] }
+        var clients: [String: RegistryClient] = [:]
+        for name in names.compactMap({ Digest(hex: $0) }) where !Task.isCancelled {
+            guard let record = await disk.run({ [self] in readUnconfirmed(name) }),
+                let reference = try? Reference(record.reference),
+                let digest = reference.digest ?? Digest(String(decoding: record.body, as: UTF8.self))
+            else { continue }
+            let client: RegistryClient = clients[reference.registry] ?? registry.anonymous(at: reference.registry)
+            clients[reference.registry] = client
+            // The Hub has no mirrors.
+            let consent: Consent = reference.isHub ? .given : await client.consent(to: reference.byDigest(digest))
+            if consent == .unknown { continue }
+            if consent == .given, stored.withLock({ $0[Self.name(record.reference)] == nil }) { await store(record) }
+            await disk.run { [self] in _ = unlink(path(name)) }
+        }
+    }
 
     // MARK: - While the registry answers
 
@@ -61,6 +81,10 @@ package final class PublicManifests: Sendable {
     private func store(_ body: [UInt8], for reference: Reference) async {
         let record = ManifestRecord(time: Self.now, reference: ManifestRecord.text(of: reference), body: body)
         guard ageLimit(of: reference) > .zero, record.encoded.count <= ManifestRecord.maxBytes else { return }
+        await store(record)
+    }
+
+    private func store(_ record: ManifestRecord) async {
         let path: String = path(Self.name(record.reference))
         await disk.run { [self] in
             // A record that cannot be written is left to other nodes.
@@ -119,6 +143,11 @@ package final class PublicManifests: Sendable {
         return found
     }
 
+    /// Whether the registry has served this manifest or image index to any node without credentials.
+    package func isKnown(_ image: Reference) async -> Bool {
+        await !answers(to: image, upTo: 1) { SHA256.hash($0) == image.digest }.isEmpty
+    }
+
     /// This node's last answer, or the one on which the peers agree.
     private func resolve(_ tag: Reference) async -> Digest? {
         func digest(_ body: [UInt8]) -> Digest? { Digest(String(decoding: body, as: UTF8.self)) }
@@ -157,8 +186,8 @@ package final class PublicManifests: Sendable {
 
     private static var now: UInt64 { UInt64(max(0, WallClock.seconds)) }
 
-    private static func name(_ reference: String) -> Digest {
-        SHA256.hash(Array("chunkd public manifest 1\0\(reference)".utf8))
+    private static func name(_ reference: String, version: Int = 2) -> Digest {
+        SHA256.hash(Array("chunkd public manifest \(version)\0\(reference)".utf8))
     }
 
     private func path(_ name: Digest) -> String { "\(directory)/\(name.hex)" }
@@ -177,12 +206,16 @@ package final class PublicManifests: Sendable {
         return .seconds(max(record.time, Self.now) - min(record.time, Self.now)) < ageLimit(of: reference)
     }
 
+    private func read(_ name: Digest) -> ManifestRecord? { read(name, version: 2) }
+    private func readUnconfirmed(_ name: Digest) -> ManifestRecord? { read(name, version: 1) }
+
     /// Nil unless the record is whole and current. It blocks.
-    private func read(_ name: Digest) -> ManifestRecord? {
+    private func read(_ name: Digest, version: Int) -> ManifestRecord? {
         guard
             let bytes = try? File(path: path(name), flags: O_RDONLY | O_NOFOLLOW).contents(
                 limit: ManifestRecord.maxBytes),
-            let record = ManifestRecord(decoding: bytes), Self.name(record.reference) == name, isCurrent(record),
+            let record = ManifestRecord(decoding: bytes), Self.name(record.reference, version: version) == name,
+            isCurrent(record),
             (try? Reference(record.reference))?.digest.map({ $0 == SHA256.hash(record.body) }) ?? true
         else { return nil }
         return record

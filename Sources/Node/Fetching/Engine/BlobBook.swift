@@ -156,6 +156,10 @@ struct BlobBook {
 
     /// Ids in use, ascending.
     var ids: [BlobID] { entries.keys.sorted() }
+    var incompleteLayers: [BlobKey] {
+        entries.values.filter { $0.handle != nil && !$0.isComplete && $0.description?.layout.index.file == nil }.map(
+            \.key)
+    }
     /// The handles that readers wait for, and that are not attached.
     var awaitedHandles: [UInt32] { Array(orphans.keys) }
 

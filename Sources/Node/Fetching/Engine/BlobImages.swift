@@ -48,6 +48,13 @@ struct BlobImages {
         var fallbacks: [Origin] = []
     }
 
+    struct Pull: Equatable {
+        let origin: Origin
+        let blob: PulledBlob
+    }
+
+    /// The repositories from which containerd has pulled the blob, whether or not chunkd has their images.
+    var pulls: [Pull] = []
     /// The images by serial number, which grows with each description.
     private var images: [Int: Image] = [:]
     private var serials: [Digest: Int] = [:]
@@ -66,7 +73,10 @@ struct BlobImages {
     func hasForm(_ stored: Digest) -> Bool { forms[stored] != nil }
 
     /// The digest of the stored blob that is requested under this number; nil if the number is not in use for this blob.
-    func storedDigest(at origin: Origin) -> Digest? { forms.first { $0.value.origins.contains(origin) }?.key }
+    func storedDigest(at origin: Origin) -> Digest? {
+        forms.first { $0.value.origins.contains(origin) }?.key
+            ?? pulls.first { $0.origin == origin }?.blob.stored.digest
+    }
 
     /// The newest image with the same stored blob, if its description contradicts a new image's.
     func image(contradicting new: BlobDescription) -> Image? {
@@ -103,7 +113,7 @@ struct BlobImages {
 
     /// Forgets the repositories that only removed images have named, and returns the others. It visits all images.
     mutating func pruneOrigins() -> Set<Origin> {
-        var all: Set<Origin> = []
+        var all = Set(pulls.map(\.origin))
         for (stored, form) in forms {
             let named: [Origin] = form.images.flatMap { images[$0]?.repositories ?? [] }.map(\.origin) + form.fallbacks
             forms[stored]?.origins = Set(named)
@@ -159,6 +169,7 @@ struct BlobImages {
     /// Each comes with the description from an image that names it. Images that its registry has confirmed go before
     /// others, so an image with a wrong manifest causes wrong requests only to its own repositories. Among equals,
     /// `Group.rank` decides, then the newest image. A fallback counts as named, unconfirmed, by all images of its form.
+    /// The repositories of `pulls` count as confirmed.
     var sources: [(origin: BlobOrigin, description: BlobDescription)] {
         var leaders: [(serial: Int, group: Group, image: Image)] = []
         for (group, members) in groups {
@@ -190,7 +201,7 @@ struct BlobImages {
             guard let best = bestOfForm.removeValue(forKey: stored) else { continue }
             for origin in forms[stored]?.fallbacks ?? [] { offer(origin, isProven: false, from: best) }
         }
-        return order.compactMap { origin in
+        let named: [(origin: BlobOrigin, description: BlobDescription)] = order.compactMap { origin in
             guard let (leader, isProven, isMounted) = found[origin] else { return nil }
             let isStream = leaders[leader].group.isStream
             return (
@@ -198,6 +209,25 @@ struct BlobImages {
                 leaders[leader].image.description
             )
         }
+        return pulls.reduce(named, adding)
+    }
+
+    /// A pull's repository is read as an image describes it, unless that is in another compression or contradicts the pull.
+    private func adding(
+        to sources: [(origin: BlobOrigin, description: BlobDescription)], _ pull: Pull
+    ) -> [(origin: BlobOrigin, description: BlobDescription)] {
+        let known: Int? = sources.firstIndex { $0.origin.origin == pull.origin }
+        let candidates: [BlobDescription] = ([known].compactMap(\.self) + sources.indices).map {
+            sources[$0].description
+        }
+        guard let found = candidates.first(where: pull.blob.isDescribed) ?? description.flatMap(pull.blob.stream) else {
+            return sources
+        }
+        let isMounted: Bool = known.map { sources[$0].origin.isMounted } ?? false
+        let entry = (BlobOrigin(pull.origin, isMounted: isMounted, isStream: found.layout.isStream), found)
+        var all: [(origin: BlobOrigin, description: BlobDescription)] = sources
+        if let known { all[known] = entry } else { all.append(entry) }
+        return all
     }
 }
 

@@ -147,6 +147,10 @@ package final class FetchEngine {
         case .storedSources(let found):
             formLookups.count -= 1
             add(layerSources: found)
+        case .pulled(let found):
+            for (key, pulled) in found {
+                if let id = book.existing(key), sources.set(pulled, of: &book[id]) { noteChangedOrigins(of: id) }
+            }
         case .describing(let isBegun): describing += isBegun ? 1 : -1
         case .shared(let keys):
             for id in keys.compactMap(book.existing) where offerToPeers(id) { perform(.newSources(id)) }

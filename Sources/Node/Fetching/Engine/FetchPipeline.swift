@@ -44,6 +44,8 @@ package final class FetchPipeline: Sendable {
         case layerSources([Digest: [Reference]])
         /// The catalogue's answer to the engine's own lookup of these.
         case storedSources([Digest: [Reference]])
+        /// Replaces the repositories from which containerd has pulled these blobs.
+        case pulled([BlobKey: [PulledBlob]])
         /// Begins or ends a time in which more images of known blobs are described. A repository's refusal does not
         /// fail a reader meanwhile. These times may overlap.
         case describing(Bool)
@@ -192,6 +194,9 @@ package final class FetchPipeline: Sendable {
 
     /// The handles that readers wait for, and that are not attached.
     package func awaitedHandles() async -> [UInt32] { await ask(otherwise: []) { $0.book.awaitedHandles } }
+
+    /// The blobs of open images that lack chunks, without the files of models.
+    package func incompleteLayers() async -> [BlobKey] { await ask(otherwise: []) { $0.book.incompleteLayers } }
 
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }

@@ -71,6 +71,18 @@ package struct SourceTable: Sendable {
         return isNew
     }
 
+    /// Replaces the repositories from which containerd has pulled a blob. Returns whether they have changed.
+    mutating func set(_ pulled: [PulledBlob], of blob: inout BlobBook.Entry) -> Bool {
+        guard pulled != blob.images.pulls.map(\.blob) else { return false }
+        blob.images.pulls = []
+        for each in pulled {
+            let origin: Origin = repositories.origin(
+                of: each.repository, storing: each.stored.digest, among: blob.images)
+            blob.images.pulls.append(BlobImages.Pull(origin: origin, blob: each))
+        }
+        return true
+    }
+
     /// Forgets the repositories that no blob names, once there may be many, and returns them.
     mutating func sweep(_ book: inout BlobBook) -> [Origin] {
         guard repositories.isSweepDue else { return [] }

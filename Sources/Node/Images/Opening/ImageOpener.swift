@@ -24,12 +24,18 @@ package struct ImageOpener {
     let evictor: Evictor
     let hydrator: Hydrator
     let replayer: TraceReplayer
+    let pulls: PullSources
+
+    private var grant: LayerGrant { LayerGrant(parts: parts, table: table, pulls: pulls) }
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
     package func open(
         _ manifest: ImageManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
     ) async throws -> GateProtocol.ImageInfo {
-        try await space.keepingLayers(of: manifest) {
+        if case .chunkd = manifest.content, name != nil, hydrator.askedForContainers.contains(manifest.digest) {
+            try await grant.checkCaller(manifest)
+        }
+        return try await space.keepingLayers(of: manifest) {
             // A model can take an hour, and a request that waited for its lock would show no progress.
             let manifest: ImageManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
             return try await locks.exclusively(manifest.digest) {
@@ -45,6 +51,8 @@ package struct ImageOpener {
 
     /// Mounts an image that the caller has pulled without its lock, and whose layers the caller still protects.
     func mount(pulled manifest: ImageManifest, name: String) async throws {
+        try await grant.checkCaller(manifest)
+        try await grant.checkAgent(manifest)
         do {
             _ = try await locks.exclusively(manifest.digest) {
                 try await openNow(await recorder.withOrigins(manifest), name: name, mount: true)
@@ -100,6 +108,7 @@ package struct ImageOpener {
         try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
         describe(blobs, isMounted: true)
         noteOrigin(of: manifest)
+        pulls.update()
         parts.pipeline.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
         recorder.addPlaces(blobs)
@@ -177,6 +186,7 @@ package struct ImageOpener {
             let kind: any ImageKind = kinds.of(manifest)
             kind.offerToPeers()
             noteOrigin(of: manifest)
+            pulls.update()
             hydrator.start(manifest.digest)
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addPlaces(blobs)

@@ -128,6 +128,7 @@ package final class GateSync {
         func rank(_ info: GateProtocol.ImageInfo) -> Int { Self.isNeeded(info) ? 0 : info.mounted ? 1 : 2 }
         let sorted = images.sorted { (rank($0.info), $0.info.manifest) < (rank($1.info), $1.info.manifest) }
         await forEach(sorted, width: Self.takeWidth) { await self.take($0) }
+        await opener.pulls.refresh()
         parts.pipeline.post(.describing(false))
         parts.logger.info(
             "images can be read", metadata: ["images": "\(images.count)", "after": "\(ContinuousClock.now - start)"])
@@ -280,7 +281,9 @@ package final class GateSync {
                 return nil
             }
         }
-        return repositories
+        let names = Set(images.flatMap(\.blobs).filter { !$0.graduated }.map(\.digest))
+        let pulled: Set<String> = await opener.pulls.repositories(of: names)
+        return isSynced ? repositories.union(pulled) : nil
     }
 
     /// The repositories of all images on this node. Nil while that is unknown, as for `incompleteRepositories`.

@@ -93,7 +93,7 @@ package final class ImageRecorder {
     }
 
     /// Notes a repository that has these layers. Other images with them fall back on it.
-    package func addSource(_ repository: String, of layers: [Digest]) async {
+    func addSource(_ repository: String, of layers: [Digest]) async {
         await attempt { try await $0.addSource(repository, of: layers) }
         guard let reference: Reference = try? Reference(repository) else { return }
         parts.pipeline.post(.layerSources(Dictionary(layers.map { ($0, [reference]) }) { first, _ in first }))

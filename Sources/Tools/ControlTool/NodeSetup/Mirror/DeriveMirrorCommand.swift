@@ -46,9 +46,7 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
         try Self.checkSeparate(containerd.path, from: [agent.path] + (try sources.map { try node.resolve($0) }))
         try Self.checkSeparate(agent.path, from: try sources.map { try node.resolve($0) })
         let settings: AgentSettings = try common.settings()
-        let derived: DerivedHosts = try DerivedHosts(
-            root: node, sources: sources, mirror: settings.mirror.listen,
-            resolvesTags: settings.cluster.tagFallback > .zero)
+        let derived: DerivedHosts = try DerivedHosts(root: node, sources: sources, mirror: settings.mirror.listen)
         for warning in derived.warnings { Console.note("chunkctl: warning: \(warning)") }
         // The agent's copy comes first, so that the mirror knows a host before containerd asks for its images.
         try agent.update(to: derived.forAgent)

@@ -19,11 +19,9 @@ struct DerivedHosts {
 
     private let root: NodeRoot
     private let mirror: AgentSettings.ListenAddress
-    private let resolvesTags: Bool
 
     /// `sources` are directories of the node, in the order of containerd's `config_path`.
-    init(root: NodeRoot, sources: [String], mirror: AgentSettings.ListenAddress, resolvesTags: Bool = false) throws {
-        self.resolvesTags = resolvesTags
+    init(root: NodeRoot, sources: [String], mirror: AgentSettings.ListenAddress) throws {
         self.root = root
         self.mirror = mirror
         var registries: Set<String> = []
@@ -79,7 +77,8 @@ struct DerivedHosts {
         var hosts: RegistryHosts = hosts
         hosts.mirrors.removeAll { [port = mirror.port] in $0.isLoopback(port: port) }
         forAgent[name] = selfContained(hosts)
-        let capabilities: [String] = resolvesTags ? ["pull", "resolve"] : ["pull"]
+        // A pull by tag of an image that containerd has makes no other request.
+        let capabilities: [String] = ["pull", "resolve"]
         hosts.mirrors.insert(RegistryHosts.Host(address: "http://\(mirror)", capabilities: capabilities), at: 0)
         forContainerd[name] = [RegistryHosts.fileName: Self.file(hosts)]
     }

@@ -66,7 +66,7 @@ struct MirrorOptions: ParsableArguments {
         return HostsFile(
             registry: registry, server: isImplicit ? "" : try configuration.url(of: registry),
             caFile: settings.registry(registry).caFile, endpoint: "http://\(settings.mirror.listen)",
-            madeDirectories: 0, resolvesTags: settings.cluster.tagFallback > .zero)
+            madeDirectories: 0, resolvesTags: settings.snapshotter.enabled || settings.cluster.tagFallback > .zero)
     }
 }
 

@@ -1,0 +1,67 @@
+import Catalogue
+import ChunkModel
+import Concurrency
+import Fetching
+import OCISpec
+import RegistryClient
+
+/// Checks that some host of the registry grants a layer, before chunkd provides an image for containers.
+///
+/// The manifest may have come from containerd's request or from another mirror, and all else from peers. So nothing else
+/// shows that the pull would succeed without chunkd, or that the agent can read the rest of the image.
+@ImageActor
+struct LayerGrant {
+    private nonisolated static let patience: Duration = .seconds(5)
+
+    let parts: ImageDependencies
+    let table: ImageTable
+    let pulls: PullSources
+
+    /// Throws unless the pull's own credentials get a layer. Otherwise a manifest from a mirror that serves anyone would
+    /// open a private image, through peers or with another tenant's credentials.
+    func checkCaller(_ manifest: ImageManifest) async throws {
+        guard let client = pulls.unconfirmedClient(of: manifest.requested),
+            let layer = manifest.document.layers.dropFirst(manifest.inheritedLayers ?? 0).max(by: { $0.size < $1.size })
+        else { return }
+        try await Self.ask(client, for: layer, of: manifest.requested)
+    }
+
+    /// Throws if the pull would leave an incomplete layer of a private image that no host gives the agent.
+    func checkAgent(_ manifest: ImageManifest) async throws {
+        let image: Reference = manifest.requested
+        let registry: RegistryClient = parts.registry
+        guard let layer = await largestIncompleteLayer(of: manifest), await !registry.isAnonymous(image) else { return }
+        do { try await Self.ask(registry, for: layer, of: image) } catch let error as RegistryError
+            where error.isOutage && !registry.hasMirrors(image.registry)
+        {
+            // The registry has served the manifest, and has refused nothing. Reads wait through an outage.
+        }
+    }
+
+    private func largestIncompleteLayer(of manifest: ImageManifest) async -> Descriptor? {
+        // containerd uses its snapshots of the lowest layers in any case.
+        let inherited = Set(manifest.allLayers.prefix(manifest.inheritedLayers ?? 0).map(\.archive))
+        let incomplete = Set(await parts.pipeline.incompleteLayers())
+        return zip(manifest.devices.map(\.layer), manifest.keys).filter { layer, key in
+            let isDownloaded: Bool = manifest.fullReasons[layer.archive] != nil
+            let isComplete: Bool = !table.states.images(with: key).isEmpty && !incomplete.contains(key)
+            return !inherited.contains(layer.archive) && !isDownloaded && !isComplete
+        }.map(\.0.descriptor).max { $0.size < $1.size }
+    }
+
+    private nonisolated static func ask(
+        _ registry: RegistryClient, for layer: Descriptor, of image: Reference
+    ) async throws {
+        let timeout = RegistryError(.unreachable, "no host grants a layer of \(image.name) in time")
+        try await withTimeout(patience, throwing: timeout) {
+            try await RegistryClient.$retriesEnd.withValue(.now) {
+                do { _ = try await registry.blobSize(layer.digest, of: image) } catch let error as RegistryError
+                    where !error.isOutage
+                {
+                    // A redirect may be signed for GET alone.
+                    try await registry.proveAccess(to: layer, of: image)
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,201 @@
+import Catalogue
+import ChunkModel
+import Concurrency
+import Fetching
+import LinuxSystem
+import Logging
+import OCISpec
+import RegistryClient
+
+/// Makes the repository of each pull a source of the incomplete layers that containerd gives its image.
+///
+/// containerd reuses a layer's snapshot for every image with that chain of diff IDs, and does not tell the snapshotter.
+/// Without this, those images would depend on the repository and credentials of whoever pulled the layer first.
+@ImageActor
+package final class PullSources {
+    /// Time in which containerd's own requests bring an image's documents. Docker Hub would count a second download.
+    private static let documentsWait: Duration = .seconds(3)
+    private static let lookupPatience: Duration = .seconds(20)
+    private static let maintenanceInterval: Duration = .seconds(10)
+
+    private let parts: ImageDependencies
+    private let table: ImageTable
+    private let recorder: ImageRecorder
+    private let documents: PulledDocuments
+    private var book = PullBook()
+    private var loading: Task<Void, Never>?
+    /// The last write to the catalogue. The next one follows it.
+    private var saving: Task<Void, Never>?
+    private var isUpdateQueued: Bool = false
+    private var nextMaintenance: ContinuousClock.Instant = .now
+    /// The lookups that are running, or have failed for good.
+    private var lookups: Set<PullBook.Key> = []
+    /// Those that have met an outage. They are repeated at the next maintenance.
+    private var postponed: Set<PullBook.Key> = []
+    private var unconfirmedPulls: [PullBook.Key: RegistryClient] = [:]
+
+    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder) {
+        self.parts = parts
+        self.table = table
+        self.recorder = recorder
+        documents = PulledDocuments(parts)
+    }
+
+    /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
+    /// - Parameter unconfirmed: the pull's own client, if only another mirror has allowed the pull.
+    package func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+        guard let digest = image.digest else { return }
+        await load()
+        let key = PullBook.Key(image.name, digest)
+        unconfirmedPulls[key] = unconfirmed
+        if let document { documents.keep(document) }
+        book.note(key, now: WallClock.seconds)
+        unconfirmedPulls = unconfirmedPulls.filter { book.pulls[$0.key] != nil }
+        // This pull may have brought better credentials.
+        lookups.remove(key)
+        if case .manifest(let manifest)? = document?.document {
+            await recorder.addSource(image.name, of: manifest.layers.prefix(PullBook.maxLayers).map(\.digest))
+        }
+        update()
+        await save()
+    }
+
+    /// The client of the image's last pull, if the registry itself has not allowed that pull.
+    func unconfirmedClient(of image: Reference) -> RegistryClient? {
+        image.digest.flatMap { unconfirmedPulls[PullBook.Key(image.name, $0)] }
+    }
+
+    /// Tells the pipeline the sources of the layers that are incomplete now. No refusal fails a reader until then.
+    func update() {
+        guard !isUpdateQueued, loading == nil || book.hasActive else { return }
+        isUpdateQueued = true
+        parts.pipeline.post(.describing(true))
+        Task {
+            isUpdateQueued = false
+            await refresh()
+            parts.pipeline.post(.describing(false))
+        }
+    }
+
+    func maintain() async {
+        guard .now >= nextMaintenance else { return }
+        nextMaintenance = .now + Self.maintenanceInterval
+        await load()
+        guard book.hasActive else { return }
+        lookups.subtract(exchange(&postponed, with: []))
+        await refresh()
+        await table.readListings(parts)
+        guard table.isComplete else { return }
+        book.expire(now: WallClock.seconds, isOnNode: isOnNode)
+        lookups.formIntersection(book.unresolved)
+        unconfirmedPulls = unconfirmedPulls.filter { key, _ in
+            book.pulls[key].map { abs(WallClock.seconds - $0.pulledAt) < PullBook.gracePeriod } ?? false
+        }
+        await save()
+    }
+
+    /// The repositories from which these incomplete blobs may have to be read, so that their credentials must stay.
+    func repositories(of names: Set<Digest>) async -> Set<String> {
+        guard !names.isEmpty else { return [] }
+        await load()
+        await table.readListings(parts)
+        let sources: [Digest: [PullBook.Source]] = book.sources(of: names, isOnNode: isOnNode)
+        return Set(sources.values.joined().map(\.repository) + book.unresolved.map(\.repository))
+    }
+
+    func refresh() async {
+        await load()
+        guard book.hasActive else { return }
+        let incomplete: [BlobKey] = await parts.pipeline.incompleteLayers()
+        guard !incomplete.isEmpty else { return }
+        for key in book.unresolved where lookups.insert(key).inserted { lookUp(key) }
+        await table.readListings(parts)
+        guard table.isComplete else { return }
+        let sources: [Digest: [PullBook.Source]] = book.sources(of: Set(incomplete.map(\.blob)), isOnNode: isOnNode)
+        var pulled: [BlobKey: [PulledBlob]] = [:]
+        for key in incomplete { pulled[key] = (sources[key.blob] ?? []).compactMap(Self.blob) }
+        parts.pipeline.post(.pulled(pulled))
+    }
+
+    /// The chain counts, not the layer alone, so that a pull's credentials serve only the snapshots of its own image.
+    private func isOnNode(_ layer: PullBook.Layer) -> Bool {
+        table.states.has(layer.chain.map { .listed(.chain($0)) } ?? .name(layer.name))
+    }
+
+    private static func blob(_ source: PullBook.Source) -> PulledBlob? {
+        let stored = Descriptor(mediaType: "", digest: source.layer.digest, size: source.layer.size)
+        return (try? Reference(source.repository)).map {
+            PulledBlob(stored, compression: source.layer.compression, in: $0)
+        }
+    }
+
+    // MARK: - Looking up layers
+
+    /// Each lookup has its own task, since another tenant's repository may hang.
+    private func lookUp(_ key: PullBook.Key) {
+        parts.pipeline.post(.describing(true))
+        Task {
+            defer { parts.pipeline.post(.describing(false)) }
+            do {
+                guard let layers = try await layers(of: key) else { return }
+                book.resolve(key.digest, to: layers)
+            } catch {
+                if (error as? RegistryError)?.isOutage ?? true { postponed.insert(key) }
+                parts.logger.info(
+                    "the layers of a pulled image are not known, so its repository is not a source of them",
+                    metadata: ["image": "\(key.repository)@\(key.digest)", "error": "\(error)"])
+                return
+            }
+            await refresh()
+            await save()
+        }
+    }
+
+    /// Nil if another lookup has found them meanwhile.
+    private func layers(of key: PullBook.Key) async throws -> [PullBook.Layer]? {
+        let image: Reference = try Reference(key.repository).byDigest(key.digest)
+        if let local = try? await documents.layers(of: image, mayDownload: false) { return local }
+        try await Task.sleep(for: Self.documentsWait)
+        guard book.unresolved.contains(key) else { return nil }
+        return try await withTimeout(Self.lookupPatience) { [documents] in
+            try await documents.layers(of: image, mayDownload: true)
+        }
+    }
+
+    // MARK: - The catalogue
+
+    private func load() async {
+        loading =
+            loading
+            ?? Task {
+                let rows: [CataloguePull]? = await recorder.attempt { try await $0.pulls(limit: PullBook.maxPulls) }
+                var pulls: [PullBook.Key: PullBook.Pull] = [:]
+                for row in rows ?? [] {
+                    let layers = row.layers.flatMap { try? OCIJSON.decode([PullBook.Layer].self, from: Array($0.utf8)) }
+                    pulls[row.key] = PullBook.Pull(pulledAt: row.pulledAt, isActive: row.isActive, layers: layers)
+                }
+                book = PullBook(pulls)
+            }
+        await loading?.value
+    }
+
+    private func save() async {
+        var rows: [PullBook.Key: CataloguePull?] = [:]
+        for key in book.takeChanged() {
+            let row: CataloguePull? = book.pulls[key].map { pull in
+                let layers: [UInt8]? = pull.layers.flatMap { try? OCIJSON.encode($0) }
+                return CataloguePull(
+                    key, pulledAt: pull.pulledAt, isActive: pull.isActive,
+                    layers: layers.map { String(decoding: $0, as: UTF8.self) })
+            }
+            rows.updateValue(row, forKey: key)
+        }
+        if !rows.isEmpty {
+            saving = Task { [previous = saving, rows] in
+                await previous?.value
+                await recorder.attempt { try await $0.update(pulls: rows) }
+            }
+        }
+        await saving?.value
+    }
+}

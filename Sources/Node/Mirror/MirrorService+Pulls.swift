@@ -1,0 +1,119 @@
+import ChunkModel
+import Cluster
+import Concurrency
+import HTTPTransfer
+import OCISpec
+import RegistryClient
+import Synchronization
+
+/// A pull that a host of the registry has allowed. containerd tells no snapshotter of an image whose layers it has
+/// already, so only the mirror sees every pull.
+package struct MirrorPull: Sendable {
+    /// The manifest or image index, by its digest.
+    package let image: Reference
+    /// Nil if only a tag was resolved.
+    package let document: FetchedManifest?
+    /// The pull's credentials, if they were accepted.
+    package let credential: RegistryCredential?
+    /// A client with only the pull's credentials, if the registry has not consented and a mirror has answered instead.
+    package let unconfirmed: RegistryClient?
+}
+
+// docs/internals/formats/mirror.md, "Tags" and "Other mirrors".
+extension MirrorService {
+    struct PullObserver: Sendable {
+        let notify: @Sendable (MirrorPull) async -> Void
+    }
+
+    /// Limit of the wait for a tag that containerd resolves again anyway.
+    private static let tagPatience: Duration = .seconds(10)
+
+    /// Asks with HEAD, as containerd would, since Docker Hub counts other requests against its limit.
+    func tag(_ tag: Reference, _ access: MirrorAccess, isHead: Bool) async -> MirrorAnswer {
+        let isResolver: Bool = parts.outages?.manifests.resolvesTags == true
+        let found: Descriptor
+        do throws(RegistryError) { found = try await resolve(tag, access, isPatient: isResolver) } catch {
+            // Anonymous clients may be the only ones that get this status.
+            let isAnswered: Bool = error.code == .rateLimited || isResolver && error.code != .unreachable
+            if error.isOutage, isAnswered, let answer = askForCredentials(access) { return answer }
+            return await standIn(for: tag, access, after: error) ?? refuse(tag: tag, error, access)
+        }
+        let image: Reference = tag.byDigest(found.digest)
+        let consent: Consent = await consent(to: image, access)
+        if consent != .given, let answer = askForCredentials(access) { return answer }
+        await notePull(of: image, nil, access, consent)
+        guard isResolver else { return leaveTag() }
+        if consent == .given, await access.isAnonymous(at: image) {
+            await parts.outages?.manifests.note(tag: tag, is: found.digest)
+        }
+        guard isHead else { return await manifest(image, access) }
+        count(.manifest, .ok)
+        return MirrorAnswer(
+            200,
+            headers: [
+                ("Content-Type", found.mediaType), ("Docker-Content-Digest", "\(found.digest)"),
+                ("Content-Length", "\(found.size)"),
+            ])
+    }
+
+    private func resolve(
+        _ tag: Reference, _ access: MirrorAccess, isPatient: Bool
+    ) async throws(RegistryError) -> Descriptor {
+        if isPatient { return try await access.client.resolve(tag) }
+        let timeout = RegistryError(.unreachable, "\(tag): no answer in time", transfer: .firstByteTimeout)
+        do {
+            return try await withTimeout(Self.tagPatience, throwing: timeout) {
+                try await RegistryClient.$retriesEnd.withValue(.now) { try await access.client.resolve(tag) }
+            }
+        } catch { throw error as? RegistryError ?? RegistryError(.cancelled, "cancelled") }
+    }
+
+    private func leaveTag() -> MirrorAnswer { refuse(.other, MirrorRefusal.tag.rawValue, status: 404) }
+
+    /// If the registry fails too, containerd reports one host's error. After a 404 that is the registry's, but 2.x
+    /// prefers "not found" to errors of the connection or the token. So the mirror names those itself.
+    private func refuse(tag: Reference, _ error: RegistryError, _ access: MirrorAccess) -> MirrorAnswer {
+        if [.notFound, .rateLimited, .serverError].contains(error.code) { return leaveTag() }
+        var answer: MirrorAnswer = refuse(.manifest, error, tag, access)
+        if error.code == .unauthorized { answer.status = 401 }
+        answer.reason = "chunkd cannot resolve the tag at \(tag.registry): \(error.reason)"
+        return answer
+    }
+
+    /// What the registry says to a request that one of its hosts has just answered.
+    func consent(to image: Reference, _ access: MirrorAccess) async -> Consent {
+        guard access.client.hasMirrors(image.registry) else { return .given }
+        let consent: Consent = await access.client.consent(to: image)
+        if consent == .unknown, access.isAnonymous, await parts.outages?.manifests.isKnown(image) == true {
+            return .given
+        }
+        guard consent == .refused else { return consent }
+        book.withLock { book in
+            book.revoke(access, image)
+            if access.credential == nil { book.restrict(image, now: now) }
+        }
+        return consent
+    }
+
+    /// Nil if the caller has sent credentials, or has none.
+    func askForCredentials(_ access: MirrorAccess) -> MirrorAnswer? {
+        guard let challenge = access.challenge else { return nil }
+        count(.manifest, .challenged)
+        var answer: MirrorAnswer = Self.error(401, "UNAUTHORIZED", "the registry may require credentials")
+        answer.headers.append(("WWW-Authenticate", challenge))
+        return answer
+    }
+
+    /// Passes on to the agent what its own requests for the image need. This precedes the answer, since a container may
+    /// read the image right after that.
+    func notePull(of image: Reference, _ document: FetchedManifest?, _ access: MirrorAccess, _ consent: Consent) async {
+        var credential: RegistryCredential? = access.credential
+        // A mirror that ignores credentials must not let wrong ones displace those that work.
+        if consent == .refused, await !access.client.hasMirrorAskedForCredentials(image.registry) { credential = nil }
+        if let credential { await access.client.pullCredentials?.store(credential, for: image) }
+        let pull = MirrorPull(
+            image: image, document: document, credential: credential,
+            unconfirmed: consent == .given ? nil : access.client)
+        await pullObserver.withLock { $0 }?.notify(pull)
+    }
+}
