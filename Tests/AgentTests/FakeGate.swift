@@ -312,7 +312,8 @@ final class FakeGate: Sendable {
                 return [Self.refusal(ENOENT, "no ordinary images here")]
             case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
-                .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull:
+                .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons,
+                .showSnapshot:
                 return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]
             }
         }

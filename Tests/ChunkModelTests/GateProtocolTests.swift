@@ -29,7 +29,8 @@ import Testing
             .openPull(manifest: digest), .keepImages, .findLayer(manifest: digest, chain: digest), .awaitDeletion,
             .endPull(manifest: digest),
             .addLayer(.init(id: 1 << 40, chain: digest, manifest: digest, isRestored: true, below: [3, 2])),
-            .mountLayers([4, 1 << 41]),
+            .mountLayers([4, 1 << 41]), .awaitSkeletons(.init(lowers: [3, 1]), mayWait: true),
+            .showSnapshot(id: 5, .init(lowers: [], image: digest), isWritable: true),
         ] + [namespace].compactMap { $0 }.map { .mapLayers(id: 9, lowers: [4, 2], namespace: $0) }
     }
 

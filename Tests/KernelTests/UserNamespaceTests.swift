@@ -50,22 +50,27 @@ struct UserNamespaceTests {
     }
 
     /// Mounts an answer as containerd does (core/mount/mount_linux.go). `uidmap` and `gidmap` are no options of the kernel's:
-    /// the overlay lies on a copy of the mounts above the lower directory that has other owners.
-    private func mount(_ answer: WireMount, _ name: String) throws -> String {
+    /// the overlay lies on a copy of the lower directories' common parent that has other owners. From 2.3 on, that copy
+    /// has the submounts.
+    private func mount(_ answer: WireMount, _ name: String, withSubmounts: Bool = true) throws -> String {
         let (target, copy) = (try scratch.makeDirectory(name), try scratch.makeDirectory(name + "-lower"))
         var options = answer.options.filter { !["uidmap=\(Self.mapping)", "gidmap=\(Self.mapping)"].contains($0) }
         if options.count == answer.options.count - 2 {
-            let lower = try #require(options.last?.split(separator: "=").last?.split(separator: "/"))
-            let above = "/" + lower.dropLast().joined(separator: "/")
-            try Command.run("python3", "-c", Self.copyMounts, above, copy, "/proc/\(inhabitant.pid)/ns/user")
-            options[options.count - 1] = "lowerdir=\(copy)/\(lower.last ?? "")"
+            let lowers = try #require(options.last?.split(separator: "=").last?.split(separator: ":"))
+                .map { $0.split(separator: "/") }
+            let parent = lowers.reduce(Array(lowers[0].dropLast())) { zip($0, $1).prefix { $0 == $1 }.map(\.0) }
+            try Command.run(
+                "python3", "-c", Self.copyMounts, "/" + parent.joined(separator: "/"), copy,
+                "/proc/\(inhabitant.pid)/ns/user", withSubmounts ? "yes" : "")
+            let moved = lowers.map { copy + "/" + $0.dropFirst(parent.count).joined(separator: "/") }
+            options[options.count - 1] = "lowerdir=" + moved.joined(separator: ":")
         }
         try Command.run("mount", "-t", answer.type, answer.source, "-o", options.joined(separator: ","), target)
         if options != answer.options { try Command.run("umount", "-R", copy) }
         return target
     }
 
-    /// open_tree(2), mount_setattr(2) and move_mount(2): SOURCE TARGET NAMESPACE.
+    /// open_tree(2), mount_setattr(2) and move_mount(2): SOURCE TARGET NAMESPACE RECURSIVE.
     private static let copyMounts = """
         import ctypes, os, struct, sys
         libc = ctypes.CDLL(None, use_errno=True)
@@ -73,8 +78,8 @@ struct UserNamespaceTests {
             result = libc.syscall(*[ctypes.c_long(a) if isinstance(a, int) else a for a in arguments])
             if result < 0: raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(arguments))
             return result
-        source, target, namespace = [argument.encode() for argument in sys.argv[1:]]
-        tree = call(428, -100, source, 0x8000 | 1)  # AT_RECURSIVE | OPEN_TREE_CLONE
+        source, target, namespace, recursive = [argument.encode() for argument in sys.argv[1:]]
+        tree = call(428, -100, source, 0x8000 * bool(recursive) | 1)  # AT_RECURSIVE | OPEN_TREE_CLONE
         # MOUNT_ATTR_IDMAP | MOUNT_ATTR_RDONLY, nothing taken away, MS_PRIVATE
         attributes = struct.pack("QQQQ", 0x100000 | 1, 0, 1 << 18, os.open(namespace, os.O_RDONLY))
         call(442, tree, b"", 0x1000 | 0x8000, attributes, len(attributes))  # AT_EMPTY_PATH | AT_RECURSIVE
@@ -101,9 +106,12 @@ struct UserNamespaceTests {
         return missed
     }
 
-    @Test func aContainerSeesTheImagesOwnersAndFetchesOnlyWhatItReads() async throws {
+    @Test(arguments: [false, true])
+    func aContainerSeesTheImagesOwnersAndFetchesOnlyWhatItReads(withSubmounts: Bool) async throws {
         let (node, layer) = try await pulled()
-        let root = try mount(try await node.prepare("container", parent: layer, labels: Self.labels), "root")
+        let answer = try await node.prepare("container", parent: layer, labels: Self.labels)
+        let root = try mount(answer, "root", withSubmounts: withSubmounts)
+        #expect(try FileIdentity(path: root + "/app").inode <= UInt32.max)
         #expect(try owner(root) == "200007:200009")
         #expect(try owner(root + "/system") == "200000:200000" && owner(root + "/app") == "201234:201235")
         #expect(node.agent.accesses().isEmpty, "owners were told by reading files")

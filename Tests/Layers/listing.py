@@ -12,9 +12,9 @@ UNPACKED = (1 << 30) * 10**9
 
 def listing(root):
     """The attributes and content of each path."""
-    found, names = {}, {}
+    found, names, device = {}, {}, os.stat(root).st_dev
 
-    def visit(path):
+    def visit(path, listed_inode=None):
         full = os.path.join(root, path)
         try:
             status = os.lstat(full)
@@ -24,11 +24,13 @@ def listing(root):
             return
         found[path] = entry = {
             "mode": stat.filemode(status.st_mode), "owner": (status.st_uid, status.st_gid), "mtime": status.st_mtime_ns,
+            "is on the root's device": status.st_dev == device, "inode fits 32 bits": status.st_ino < 1 << 32,
+            "inode is as listed": listed_inode in (None, status.st_ino),
             "xattrs": {name: os.getxattr(full, name, follow_symlinks=False).hex() for name in os.listxattr(full, follow_symlinks=False)}}
         if stat.S_ISDIR(status.st_mode):
-            for name in sorted(os.listdir(full)):
+            for name, inode in sorted((item.name, item.inode()) for item in os.scandir(full)):
                 if path or name not in RUNTIME:
-                    visit(os.path.join(path, name))
+                    visit(os.path.join(path, name), inode)
             return
         entry |= {"size": status.st_size, "device": status.st_rdev, "links": status.st_nlink,
                   "first name": names.setdefault((status.st_dev, status.st_ino), path)}
@@ -42,11 +44,17 @@ def listing(root):
     return found
 
 
+def allowed(key, ours, theirs):
+    """The name of the allowed difference in an attribute, if there is one."""
+    if key == "mtime" and theirs["mode"].startswith("d") and theirs["mtime"] > UNPACKED:
+        return "unlisted-directory-time"
+    return "listed-whiteout" if not ours and theirs["mode"] == "listed, but missing" else None
+
+
 def differences(ours, theirs):
-    """`theirs` is of overlayfs. It gives the time of unpacking to a directory that a layer changes without listing it."""
+    """`theirs` is of overlayfs. Leaves out the differences that docs/use/limits.md allows."""
     for path in sorted(ours.keys() | theirs.keys()):
         one, other = ours.get(path, {}), theirs.get(path, {})
         for key in sorted(one.keys() | other.keys()) if one and other else ["mode"]:
-            is_intended = key == "mtime" and other["mode"].startswith("d") and other["mtime"] > UNPACKED
-            if one.get(key) != other.get(key) and not is_intended:
+            if one.get(key) != other.get(key) and not allowed(key, one, other):
                 yield f"/{path}: {key} is {one.get(key)}, and with overlayfs {other.get(key)}"

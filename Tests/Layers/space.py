@@ -2,6 +2,7 @@
 
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import rig
 from rig.cri import TIMEOUT
@@ -27,6 +28,22 @@ def check_removal_frees_space(scene, host):
                 host.containerd.remove(image)
             left = scene.used_bytes() - before
         assert left < SIZE / 4, f"{state.__name__}: {left} bytes are left"
+
+
+def check_removal_beside_a_monitor(scene, host):
+    """A pod that binds a parent of the state directory without propagation has copies of all mounts, as this process does."""
+    image, before = scene.image(scene.base(SIZE), scene.layer("app")), scene.used_bytes()
+    host.containerd.pull(image)
+    scene.check_files(Path(host.images()[image.manifest]["mountPath"]), image.layers)
+    monitor = rig.Process(["unshare", "--mount", "--propagation", "private", "sleep", "600"], host.directory / "monitor.txt")
+    try:
+        rig.until(TIMEOUT, "the monitor has its mounts", lambda: Path(f"/proc/{monitor.pid}/comm").read_text() == "sleep\n")
+        host.containerd.remove(image)
+        assert scene.used_bytes() - before < SIZE / 4, f"{scene.used_bytes() - before} bytes are left"
+        host.containerd.pull(image)
+        scene.check_start(host, image)
+    finally:
+        monitor.kill()
 
 
 def check_interrupted_pull_leaves_nothing(scene, host):
@@ -86,5 +103,5 @@ def check_mount_table(scene, host):
     scene.check_start(host, images[0])
 
 
-CHECKS = [check_reported_usage, check_mount_table, check_removal_frees_space, check_interrupted_pull_leaves_nothing,
-          check_pinned_image_stays]
+CHECKS = [check_reported_usage, check_mount_table, check_removal_frees_space, check_removal_beside_a_monitor,
+          check_interrupted_pull_leaves_nothing, check_pinned_image_stays]

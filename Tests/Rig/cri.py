@@ -7,6 +7,7 @@ import functools
 import itertools
 import json
 import os
+import re
 import runpy
 import time
 from collections.abc import Iterator, Sequence
@@ -97,25 +98,26 @@ def host_file(path: str) -> bytes:
     return field(7, field(1, f"/{os.path.basename(path)}".encode()) + field(2, path.encode()) + b"\x18\x01")
 
 
-def mount(found: Any, target: Path) -> None:
-    """Mounts a snapshot for reading. Like containerd, it names lower directories relative to their common parent."""
-    if found.type == "bind":
+def mount(found: Any, target: Path, is_writable: bool = False) -> None:
+    """Mounts a snapshot. Like containerd, it names lower directories relative to their common parent."""
+    if "rbind" in found.options:
         status = LIBC.mount(found.source.encode(), bytes(target), None, MS_BIND, None)
     else:
-        lowers = lower_directories(found)
+        lowers = lower_directories(found, with_skeletons=True)
         parent = os.path.commonpath([os.path.dirname(path) for path in lowers])
-        options = [option for option in found.options if not option.startswith("lowerdir=")]
+        options = [option for option in found.options if not option.startswith("lowerdir=") and option != "ro"]
         options.append("lowerdir=" + ":".join(os.path.relpath(path, parent) for path in lowers))
         with contextlib.chdir(parent):
-            status = LIBC.mount(b"overlay", bytes(target), b"overlay", MS_RDONLY, ",".join(options).encode())
+            status = LIBC.mount(b"overlay", bytes(target), b"overlay", 0 if is_writable else MS_RDONLY, ",".join(options).encode())
     if status != 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(found))
 
 
-def lower_directories(found: Any) -> list[str]:
+def lower_directories(found: Any, with_skeletons: bool = False) -> list[str]:
     """Of a snapshot's mount, nearest first."""
     lowers = [str(option).removeprefix("lowerdir=") for option in found.options if option.startswith("lowerdir=")]
-    return lowers[0].split(":") if lowers else [found.source]
+    paths = lowers[0].split(":") if lowers else [found.source]
+    return [path for path in paths if with_skeletons or not re.search("/([0-9]+|[0-9a-f]{64})s$", path)]
 
 
 @dataclass(frozen=True)
@@ -245,21 +247,21 @@ class Containerd:
         return sum(usage.size for usage in found), sum(usage.inodes for usage in found)
 
     @contextlib.contextmanager
-    def snapshot(self, chain: str) -> Iterator[Any]:
-        """The mount of a container's snapshot, without the cost of a container."""
-        key = f"snapshot-{next(self.numbers)}"
-        response = self.snapshots("Prepare", "PrepareRequest", key=key, parent=chain, labels={"containerd.io/gc.root": "test"})
+    def snapshot(self, chain: str, key: str = "", method: str = "Prepare") -> Iterator[Any]:
+        """The mount of a container's snapshot, without the cost of a container; or of a `View`."""
+        key = key or f"snapshot-{next(self.numbers)}"
+        response = self.snapshots(method, "PrepareRequest", key=key, parent=chain, labels={"containerd.io/gc.root": "test"})
         try:
             yield messages()["MountsResponse"].FromString(response).mounts[0]
         finally:
             self.retry(lambda: self.snapshots("Remove", "KeyRequest", key=key))
 
     @contextlib.contextmanager
-    def mounted(self, found: Any) -> Iterator[Path]:
+    def mounted(self, found: Any, is_writable: bool = False) -> Iterator[Path]:
         target = self.directory / f"mnt-{next(self.numbers)}"
         target.mkdir()
         try:
-            mount(found, target)
+            mount(found, target, is_writable)
             yield target
         finally:
             LIBC.umount(bytes(target))

@@ -43,7 +43,8 @@ struct NativeNamesTests {
         for image in [images[first], images[1 - first]] {
             let top = try await rig.pull(image.labels)
             let mounts = try await rig.service.prepare("\(image.manifest)", parent: top, labels: [:])
-            #expect(mounts.first?.options.last == "lowerdir=/i/\(image.manifest.hex.prefix(4))")
+            let name = image.manifest.hex.prefix(4)
+            #expect(mounts.first?.options.last == "lowerdir=/k/\(name):/i/\(name)")
         }
         for layer in [0, 1] {
             let error = await failure { _ = try await rig.service.view("v", parent: rig.name(10, layer), labels: [:]) }
@@ -64,7 +65,7 @@ struct NativeNamesTests {
             #expect(error?.code == .exists)
         }
         let mounts = try await rig.service.prepare("c", parent: rig.name(10, 2), labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/i/0a0a")
+        #expect(mounts.first?.options.last == "lowerdir=/k/0a0a:/i/0a0a")
     }
 
     @Test("a wrong name from an earlier release is reported and serves only existing containers, until it is removed")
@@ -89,7 +90,8 @@ struct NativeNamesTests {
         try await rig.service.cleanup()
         #expect(!rig.service.counters.hasMislabelledImages)
         let mounts = try await rig.service.prepare("new", parent: try await rig.pull(base.labels), labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/l/\(try await rig.ledger.record(name).id)")
+        let id = try await rig.ledger.record(name).id
+        #expect(mounts.first?.options.last == "lowerdir=/k/\(id):/l/\(id)")
     }
 
     @Test("annotations of a layer do not choose the owners of its files")

@@ -29,6 +29,10 @@ final class ScriptedHost: SnapshotHost {
         /// The images that were asked for lost layers.
         var refetched: [Digest] = []
         var addFailure: SnapshotError?
+        var skeletons = GateProtocol.SkeletonState.ready
+        /// For each request for skeletons, whether it may wait.
+        var skeletonWaits: [Bool] = []
+        var hasViews = true
         var deletionsAwaited = 0
         var listings = 0
         /// Manifests of incomplete images while chunkd is absent.
@@ -103,8 +107,24 @@ final class ScriptedHost: SnapshotHost {
         guard layers.count == ids.count else { throw SnapshotError(.notFound, "a layer is missing") }
         return try attempt { $0.stranded.isDisjoint(with: layers.map(\.manifest)) }
     }
-    func map(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) async throws(SnapshotError) -> [String] {
-        lowers.map { "/m/\(id)/\($0)" }
+    func directory(ofSkeleton name: String, mappedFor id: UInt64?) -> String {
+        (id.map { "/m/\($0)" } ?? "") + "/k/" + name.prefix(4)
+    }
+    func awaitSkeletons(
+        of stack: GateProtocol.Stack, mayWait: Bool
+    ) async throws(SnapshotError) -> GateProtocol.SkeletonState {
+        try attempt { state in
+            state.skeletonWaits.append(mayWait)
+            return state.skeletons
+        }
+    }
+    func map(
+        _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
+    ) async throws(SnapshotError) -> [String] {
+        stack.lowers.map { "/m/\(id)/\($0)" } + (stack.image == nil ? [] : ["/m/\(id)/i"])
+    }
+    func show(_ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool) async throws(SnapshotError) -> String? {
+        try attempt { $0.hasViews ? "/v/\(id)" : nil }
     }
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String {
         try attempt { state in

@@ -68,12 +68,16 @@ ssize_t clinux_get_attribute(const char *path, const char *name, void *value, si
 }
 int clinux_set_attribute(int dirfd, const char *entry, const char *name, const void *value, size_t size) {
     char path[512];
-    if (snprintf(path, sizeof path, "/proc/self/fd/%d/%s", dirfd, entry) >= (int)sizeof path) {
+    if (snprintf(path, sizeof path, "/proc/thread-self/fd/%d/%s", dirfd, entry) >= (int)sizeof path) {
         errno = ENAMETOOLONG;
         return -1;
     }
     return lsetxattr(path, name, value, size, 0);
 }
+int clinux_set_file_attribute(int fd, const char *name, const void *value, size_t size) {
+    return fsetxattr(fd, name, value, size, 0);
+}
+int clinux_sync_file_system(int fd) { return syncfs(fd); }
 int clinux_is_open_elsewhere(int fd) {
     if (fcntl(fd, F_SETLEASE, F_WRLCK) < 0) return errno == EAGAIN ? 1 : -1;
     return fcntl(fd, F_SETLEASE, F_UNLCK) < 0 ? -1 : 0;

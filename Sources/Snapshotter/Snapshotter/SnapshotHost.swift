@@ -30,8 +30,21 @@ package protocol SnapshotHost: PullHost {
     func fetchLayers(of image: SnapshotRecord.Image, from lowest: Digest) async throws(SnapshotError)
     /// Mounts layers, and returns whether all are complete. Throws `notFound` if some have to be added again.
     func mountLayers(_ ids: [UInt64]) async throws(SnapshotError) -> Bool
+
+    // MARK: Overlays
+
+    /// The path of the skeleton of a layer or a native image, or of its copy that `map` makes for snapshot `id`.
+    func directory(ofSkeleton name: String, mappedFor id: UInt64?) -> String
+    /// Builds the skeletons of mounted layers. Without `mayWait` it takes at most a second or two.
+    func awaitSkeletons(
+        of stack: GateProtocol.Stack, mayWait: Bool
+    ) async throws(SnapshotError) -> GateProtocol.SkeletonState
     /// The lower directories of a snapshot, in a form that containerd can give the owners of a user namespace.
-    func map(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) async throws(SnapshotError) -> [String]
+    func map(
+        _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
+    ) async throws(SnapshotError) -> [String]
+    /// A path at which the node mounts a snapshot's overlay by itself, on demand; nil if it cannot.
+    func show(_ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool) async throws(SnapshotError) -> String?
 
     // MARK: Native images
 

@@ -10,11 +10,10 @@ package struct SnapshotMount: Equatable, Sendable {
     /// - Parameters:
     ///   - directory: the snapshot's own. It is not used for a view that shows only the ancestors.
     ///   - lowers: directories of its ancestors, nearest first. A native image counts as one directory.
-    ///   - hasLayers: whether some of `lowers` are layers, which have file systems of their own.
-    ///   - endsInImage: whether the last of `lowers` is the mount point of a native image.
+    ///   - skeletons: whether `lowers` has them; nil if all of `lowers` are on the file system of `directory`.
     ///   - namespace: the container's, if the files below need other owners than on disk.
     static func of(
-        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], hasLayers: Bool, endsInImage: Bool,
+        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], skeletons: GateProtocol.SkeletonState?,
         in namespace: UserNamespace?
     ) -> SnapshotMount {
         let isWritable = kind == .active
@@ -26,22 +25,38 @@ package struct SnapshotMount: Equatable, Sendable {
             return SnapshotMount(type: "bind", source: nearest, options: ["ro", "rbind"])
         }
         // Without an index, overlayfs allows one lower directory in many mounts, which is needed here.
-        var options = ["index=off"]
-        // Without xino, files and directories of other file systems would report different devices, and directories would
-        // change their inode numbers.
-        if hasLayers || endsInImage { options.append("xino=on") }
-        var lowers: [String] = lowers
-        if let namespace {
-            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes the
-            // mount point itself for the parent of "mount point/.".
-            if endsInImage, lowers.count == 1 { lowers[0] += "/." }
-            // containerd removes these two options and mounts the lower directories with other owners. It does not do
-            // that for read-only bind mounts, so a view is an overlay as well.
-            options += ["uidmap=\(namespace.users)", "gidmap=\(namespace.groups)"]
+        var options: [String] = ["index=off"] + (skeletons?.overlayOptions ?? [])
+        // containerd removes these two options and mounts the lower directories with other owners. It does not do that
+        // for read-only bind mounts, so a view is an overlay as well.
+        if let namespace { options += ["uidmap=\(namespace.users)", "gidmap=\(namespace.groups)"] }
+        // Only the file system of an upper directory keeps its inode numbers, so a view with skeletons needs one too.
+        if isWritable || namespace != nil || skeletons == .ready {
             if !isWritable { options.append("ro") }
+            options += ["workdir=\(directory)/work", "upperdir=\(directory)/fs"]
         }
-        if isWritable || namespace != nil { options += ["workdir=\(directory)/work", "upperdir=\(directory)/fs"] }
         options.append("lowerdir=" + lowers.joined(separator: ":"))
         return SnapshotMount(type: "overlay", source: "overlay", options: options)
+    }
+
+    /// Whether the options of an overlay fit into one page once containerd has removed the common parent of its lower
+    /// directories. For a read-only mount it makes the upper directory one of them.
+    static func fits(_ lowers: [String], below directory: String) -> Bool {
+        let pageSize: Int = 4096
+        let otherOptions: Int = 80
+        var parent: [Substring] = directory.split(separator: "/")
+        for lower in lowers {
+            parent = zip(parent, lower.split(separator: "/")).prefix { $0 == $1 }.map(\.0)
+        }
+        let removed: Int = parent.reduce(1) { $0 + $1.utf8.count + 1 }
+        let shortened: Int = lowers.reduce(0) { $0 + $1.utf8.count - removed + 1 }
+        return shortened + 2 * directory.utf8.count + otherOptions < pageSize
+    }
+}
+
+extension SnapshotMount {
+    /// A bind mount of an overlay that chunkgate mounts. With the type `bind`, BuildKit would work on the path itself,
+    /// and each of its system calls would ask chunkgate.
+    init(showing path: String, isWritable: Bool) {
+        self.init(type: "none", source: path, options: [isWritable ? "rw" : "ro", "rbind"])
     }
 }

@@ -104,9 +104,38 @@ struct SnapshotNode: SnapshotHost {
         return incomplete == 0
     }
 
-    func map(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) async throws(SnapshotError) -> [String] {
-        try await ask(.mapLayers(id: id, lowers: lowers, namespace: namespace), within: Self.slowCall)
-        return lowers.map { "\(stateDirectory)/gate/mapped/\(id)/l/\($0)/fs" }
+    // MARK: - Overlays
+
+    func directory(ofSkeleton name: String, mappedFor id: UInt64?) -> String {
+        (id.map { directory(of: $0) + "/l/s" } ?? "\(stateDirectory)/gate/lower") + "/\(name)s"
+    }
+
+    func awaitSkeletons(
+        of stack: GateProtocol.Stack, mayWait: Bool
+    ) async throws(SnapshotError) -> GateProtocol.SkeletonState {
+        guard
+            case .reply(_, let value, _) = try await ask(
+                .awaitSkeletons(stack, mayWait: mayWait), within: Self.slowCall),
+            let state = GateProtocol.SkeletonState(rawValue: value)
+        else { throw Self.unexpected }
+        return state
+    }
+
+    func map(
+        _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
+    ) async throws(SnapshotError) -> [String] {
+        try await ask(
+            .mapLayers(id: id, lowers: stack.lowers, namespace: namespace, image: stack.image), within: Self.slowCall)
+        let names: [String] = stack.lowers.map { "\($0)/fs" } + (stack.image.map { ["\($0.hex)/mnt"] } ?? [])
+        return names.map { "\(directory(of: id))/l/\($0)" }
+    }
+
+    func show(_ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool) async throws(SnapshotError) -> String? {
+        guard case .reply(_, let isShown, _) = try await ask(.showSnapshot(id: id, stack, isWritable: isWritable))
+        else {
+            throw Self.unexpected
+        }
+        return isShown == 1 ? "\(stateDirectory)/gate/views/images/\(id)/fs" : nil
     }
 
     // MARK: - Native images

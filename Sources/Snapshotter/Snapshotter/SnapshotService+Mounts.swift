@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import Logging
 
 /// What a snapshot consists of: docs/internals/formats/snapshots.md, "Mounts".
 extension SnapshotService {
@@ -25,8 +26,19 @@ extension SnapshotService {
             if isNew { try await names.checkParent(Array(ancestors.dropFirst(stack.records.count)), native) }
             if stack.records.isEmpty { model = .image(native.manifest) }
         }
+        let below = GateProtocol.Stack(lowers: stack.records.map(\.id), image: native?.manifest)
+        // A view of one directory is a bind mount, whose inode numbers are those of a single file system.
+        let isOverlay: Bool = record.kind == .active || namespace != nil || lowers.count > 1
+        let isAboveMounts: Bool = isOverlay && (native != nil || !stack.layers.isEmpty)
+        let client = SnapshotClient(of: record)
+        var skeletons: GateProtocol.SkeletonState? = isAboveMounts ? .unsupported : nil
+        if isAboveMounts, client != .unpacker {
+            // containerd holds a lock during `Prepare` and `View`. BuildKit waits when it uses the mount.
+            skeletons = try await host.awaitSkeletons(of: below, mayWait: !isNew && client != .buildKit)
+        }
+        let isSupported: Bool = skeletons == .ready || skeletons == .missing
         // The directory is made after the image is mounted, since it may have to look like the image's root.
-        if record.kind == .active || lowers.isEmpty || namespace != nil {
+        if record.kind == .active || lowers.isEmpty || namespace != nil || isSupported {
             let made = try await host.makeDirectory(record.id, like: model, in: namespace)
             guard made.isNew || !isNew else {
                 throw SnapshotError(
@@ -34,18 +46,44 @@ extension SnapshotService {
             }
             if made.isShifted { namespace = nil }
         }
-        if let namespace, !stack.layers.isEmpty {
-            lowers = try await host.map(stack.records.map(\.id), for: record.id, in: namespace)
+        if isSupported, client == .buildKit, namespace == nil {
+            if let path: String = try await host.show(record.id, above: below, isWritable: record.kind == .active) {
+                return [SnapshotMount(showing: path, isWritable: record.kind == .active)]
+            }
+            skeletons = .unsupported
         }
-        if idMapsSkipSubmounts, namespace != nil, native != nil, lowers.count > 1 {
+        if let namespace, !stack.layers.isEmpty || isSupported {
+            lowers = try await host.map(below, for: record.id, in: namespace)
+        } else if namespace != nil, native != nil {
             // The container would start without the files of the lower layers.
-            throw SnapshotError(
-                .precondition, "containerd before 2.3 cannot map users on layers that it unpacked above a native image")
+            guard !idMapsSkipSubmounts || lowers.count == 1 else {
+                throw SnapshotError(
+                    .precondition,
+                    "containerd before 2.3 cannot map users on layers that it unpacked above a native image")
+            }
+            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes the
+            // mount point itself for the parent of "mount point/.".
+            if lowers.count == 1 { lowers[0] += "/." }
+        }
+        let directory: String = host.directory(of: record.id)
+        if skeletons == .ready {
+            let names: [String?] = stack.records.map { $0.isLayer ? "\($0.id)" : nil } + [native?.manifest.hex]
+            let all: [String] = zip(names, lowers).flatMap { name, lower in
+                name.map { [host.directory(ofSkeleton: $0, mappedFor: namespace == nil ? nil : record.id), lower] } ?? [
+                    lower
+                ]
+            }
+            if SnapshotMount.fits(all, below: directory) {
+                lowers = all
+            } else {
+                skeletons = .missing
+                logger.warning(
+                    "too many layers for their skeletons: the container sees one device per layer",
+                    metadata: ["key": "\(record.name)", "layers": "\(lowers.count)"])
+            }
         }
         return [
-            SnapshotMount.of(
-                record.kind, directory: host.directory(of: record.id), lowers: lowers, hasLayers: !stack.layers.isEmpty,
-                endsInImage: native != nil, in: namespace)
+            SnapshotMount.of(record.kind, directory: directory, lowers: lowers, skeletons: skeletons, in: namespace)
         ]
     }
 

@@ -130,16 +130,18 @@ package enum Mount {
         return File(owning: try retrying("fsmount", "overlay") { clinux_fsmount(context.descriptor, readOnly) })
     }
 
-    /// Mounts an overlay of directories, the topmost first, on any kernel. Their paths must fit into one page.
-    package static func readOnlyOverlay(
-        of directories: [String], relativeTo base: String, at target: String
+    /// Mounts an overlay on any kernel. E2BIG unless its options fit into one page.
+    package static func overlay(
+        _ options: [String], isWritable: Bool, relativeTo base: String, at target: String
     ) throws(SystemError) {
-        let options: String = "index=off,xino=on,lowerdir=" + directories.joined(separator: ":")
+        let options: String = options.joined(separator: ",")
         guard options.utf8.count < 4096 else { throw SystemError(E2BIG, "mount", target) }
         try Thread.aside { () throws(SystemError) in
             try retrying("unshare", "working directory") { clinux_unshare_directories() }
             try retrying("chdir", base) { chdir(base) }
-            try retrying("mount", target) { mount("overlay", target, "overlay", UInt(MS_RDONLY), options) }
+            try retrying("mount", target) {
+                mount("overlay", target, "overlay", isWritable ? 0 : UInt(MS_RDONLY), options)
+            }
         }
     }
 

@@ -12,6 +12,8 @@ extension GateProtocol {
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
             mapLayers, awaitDeletion, endPull, resumeFile
+        case awaitSkeletons = 48
+        case showSnapshot
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -140,11 +142,21 @@ extension GateProtocol {
         case .mountLayers(let ids):
             out = header(.mountLayers, number)
             out.snapshots(ids)
-        case .mapLayers(let id, let lowers, let namespace):
+        case .mapLayers(let id, let lowers, let namespace, let image):
             out = header(.mapLayers, number)
             out.integer(id)
             out.snapshots(lowers)
             for mapping in [namespace.users, namespace.groups] { out.mapping(mapping) }
+            if let image { out.digest(image) }
+        case .awaitSkeletons(let stack, let mayWait):
+            out = header(.awaitSkeletons, number)
+            out.stack(stack)
+            out.integer(UInt32(mayWait ? 1 : 0))
+        case .showSnapshot(let id, let stack, let isWritable):
+            out = header(.showSnapshot, number)
+            out.integer(id)
+            out.stack(stack)
+            out.integer(UInt32(isWritable ? 1 : 0))
         case .awaitDeletion: out = header(.awaitDeletion, number)
         case .openNamed(let manifest, let mount, let names):
             out = header(.openNamed, number, manifest)
@@ -221,7 +233,11 @@ extension GateProtocol {
         case .mapLayers:
             request = .mapLayers(
                 id: try reader.u64(), lowers: try reader.snapshots(),
-                namespace: .init(users: try reader.mapping(), groups: try reader.mapping()))
+                namespace: .init(users: try reader.mapping(), groups: try reader.mapping()),
+                image: reader.remaining > 0 ? try reader.sha256() : nil)
+        case .awaitSkeletons: request = .awaitSkeletons(try reader.stack(), mayWait: try reader.flag("wait"))
+        case .showSnapshot:
+            request = .showSnapshot(id: try reader.u64(), try reader.stack(), isWritable: try reader.flag("writable"))
         case .awaitDeletion: request = .awaitDeletion
         case .openNamed:
             request = .openNamed(

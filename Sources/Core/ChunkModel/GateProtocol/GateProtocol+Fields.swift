@@ -23,6 +23,12 @@ extension ByteWriter {
         for id in ids { integer(id) }
     }
 
+    mutating func stack(_ value: GateProtocol.Stack) {
+        snapshots(value.lowers)
+        integer(UInt32(value.image == nil ? 0 : 1))
+        if let image: Digest = value.image { digest(image) }
+    }
+
     mutating func mapping(_ value: IDMapping) {
         integer(UInt32(value.ranges.count))
         for range in value.ranges { for number in [range.inside, range.outside, range.count] { integer(number) } }
@@ -83,6 +89,10 @@ extension ByteReader {
         var ids: [UInt64] = []
         for _ in 0..<count { ids.append(try u64()) }
         return ids
+    }
+
+    mutating func stack() throws(GateProtocol.Malformed) -> GateProtocol.Stack {
+        GateProtocol.Stack(lowers: try snapshots(), image: try flag("image") ? try sha256() : nil)
     }
 
     mutating func flag(_ field: String) throws(GateProtocol.Malformed) -> Bool {

@@ -24,9 +24,9 @@ final class ImageMounts: Sendable {
         self.syncer = syncer
     }
 
-    private func users() throws(StoreError) -> ImageUsers {
+    private func users(countsCopies: Bool = true) throws(StoreError) -> ImageUsers {
         try attempt("find the users of images") { () throws(SystemError) in
-            try ImageUsers.find(in: store.directory)
+            try ImageUsers.find(in: store.directory, countsCopies: countsCopies)
         }
     }
 
@@ -56,6 +56,7 @@ final class ImageMounts: Sendable {
                 // raise events (law 1).
                 let marks = try BlobMark.hold(open.map(\.mark))
                 defer { marks.release() }
+                if !Directory.exists(image.mountPath) { try Directory.create(image.mountPath, mode: 0o755) }
                 try engine.mount(image, bootstrap: bootstrap)
             } catch { throw StoreError(error, "mount \(image.digest)") }
             do throws(StoreError) { try prove(image, bootstrap, isNew: true) } catch {
@@ -105,9 +106,12 @@ final class ImageMounts: Sendable {
     }
 
     /// Unmounts an image unless it is in use elsewhere. An image that does not load any more is unmounted as well.
-    func unmount(_ digest: Digest) throws(StoreError) {
+    /// - Parameter despiteCopies: whether mounts that `detachCopies` can remove are no use.
+    func unmount(_ digest: Digest, despiteCopies: Bool = false) throws(StoreError) {
         guard try isMounted(digest) else { return }
-        if let user = try user(of: digest) { throw inUse(digest, user) }
+        if let user = try despiteCopies ? users(countsCopies: false)[digest] : user(of: digest) {
+            throw inUse(digest, user)
+        }
         try detach(digest)
         log.log(.info, "unmounted", ["image": "\(digest)"])
         unmarkUnused(digest)
@@ -127,6 +131,20 @@ final class ImageMounts: Sendable {
         }
         unmarkUnused(digest)
     }
+
+    /// Detaches the copies of a former mount from other mount namespaces, which get no unmounts if they bound a parent
+    /// directory without propagation. Removing the mount point does that. Overlays and open files lose nothing.
+    /// - Returns: whether there may have been any.
+    func detachCopies(of digest: Digest) -> Bool {
+        let target: String = store.directory.mountPoint(digest)
+        guard store.live.isAlive(digest), rmdir(target) == 0 else { return false }
+        // On a full disk, the next mount creates it.
+        try? Directory.create(target, mode: 0o755)
+        return true
+    }
+
+    /// What keeps an unmounted image alive.
+    func holder(of digest: Digest) -> String { (try? user(of: digest)) ?? Self.unnamedUse }
 
     /// Waits briefly for the end of a file system that was just unmounted. The kernel releases loop devices afterwards.
     func awaitEnd(of digest: Digest) {

@@ -35,10 +35,12 @@ struct ImageUsers {
     private var own: [String: Seat] = [:]
     private let images: String
     private let links: LayerLinks
+    private var countsCopies: Bool = true
 
     /// A mount's place: the peer groups of the mount it stands on, and its path in that file system.
     private struct Seat {
         var groups: [Int]
+        var device: String
         var path: String
     }
 
@@ -46,8 +48,10 @@ struct ImageUsers {
     private var others: (directories: Set<String>, superblocks: Set<String>) = ([], [])
 
     /// Looks through the mount tables of all processes.
-    static func find(in directory: StoreDirectory) throws(SystemError) -> ImageUsers {
+    /// - Parameter countsCopies: whether a copy of the gate's mount that an unmount would not reach is a use.
+    static func find(in directory: StoreDirectory, countsCopies: Bool) throws(SystemError) -> ImageUsers {
         var found = ImageUsers(directory)
+        found.countsCopies = countsCopies
         let table = try readProcFile("/proc/self/mountinfo")
         found.findOwn(table)
         var sights = found.look(through: table, of: nil)
@@ -100,7 +104,7 @@ struct ImageUsers {
         guard let parent = entries.first(where: { $0.id == entry.parent }) else { return nil }
         func inside(_ path: String) -> String { path == "/" ? "" : path }
         let below = entry.mountPoint.dropFirst(inside(parent.mountPoint).count)
-        return Seat(groups: parent.peerGroups, path: inside(parent.root) + below)
+        return Seat(groups: parent.peerGroups, device: parent.device, path: inside(parent.root) + below)
     }
 
     /// The mounts of images in one table, without those that are the gate's own.
@@ -154,7 +158,8 @@ struct ImageUsers {
     /// the unmount is propagated: in another namespace, or where the state directory is mounted a second time.
     private func isUnmounted(with hex: String, _ entry: MountEntry, in entries: [MountEntry]) -> Bool {
         guard let own = own[hex], let seat = Self.seat(of: entry, in: entries) else { return false }
-        return seat.path == own.path && seat.groups.contains { own.groups.contains($0) }
+        guard seat.path == own.path else { return false }
+        return seat.groups.contains { own.groups.contains($0) } || (!countsCopies && seat.device == own.device)
     }
 
     private static func words(for pid: pid_t?) -> String {

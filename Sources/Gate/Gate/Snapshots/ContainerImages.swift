@@ -93,12 +93,16 @@ final class ContainerImages: Sendable {
             outbox.send(.image(info))
         }
         held.withLock { _ = $0.insert(digest) }
+        layers.skeletons.note(image, as: .image(digest))
+        layers.skeletons.begin(.image(digest))
         return info
     }
 
     private func close(_ digest: Digest) throws(StoreError) {
         held.withLock { _ = $0.remove(digest) }
-        try images.mounts.unmount(digest)
+        defer { layers.skeletons.release(.image(digest)) }
+        try images.mounts.unmount(digest, despiteCopies: true)
+        _ = images.mounts.detachCopies(of: digest)
         images.mounts.awaitEnd(of: digest)
         images.pulls.discard(digest)
         outbox.send(.image(images.reports.state(of: digest)))

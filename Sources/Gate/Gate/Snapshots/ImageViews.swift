@@ -5,115 +5,212 @@ import LinuxSystem
 import PreContent
 import Synchronization
 
-/// The files of an image that containers use layer by layer, at the one path that chunkd reports for it:
-/// docs/internals/formats/snapshots.md, "Views of images". An overlay is mounted when that path is used, and only for a while.
-///
-/// The caller holds `ImageAdmin.turn`, unless a call says otherwise.
+/// Overlays that chunkgate mounts when their paths are used, and only for a while: docs/internals/formats/snapshots.md,
+/// "Views". One shows an image that containers use layer by layer, or a snapshot of BuildKit. Thread-safe.
 final class ImageViews: Sendable {
+    /// Mounts the layers of a stack, and waits for their skeletons.
+    typealias Preparation = @Sendable (GateProtocol.Stack) throws(StoreError) -> GateProtocol.SkeletonState
+
+    private struct View {
+        let id: UInt64
+        let stack: GateProtocol.Stack
+        /// The directory with `fs` and `work`; nil for an image, which has no use for them.
+        var directory: String?
+        var isWritable: Bool = false
+    }
+
     private struct State {
         /// By the file system of a layer: its snapshot and those below, nearest first.
         var stacks: [Digest: [UInt64]] = [:]
         /// By snapshot: the last use of its view.
         var mounted: [UInt64: Monotonic] = [:]
-        var hasBegun: Bool = false
     }
 
     private static let idleMilliseconds: Int = 60_000
 
-    private let images: ImageAdmin
+    private let store: Store
     private let links: LayerLinks
     private let log: GateLog
     private let root: String
     private let state: Mutex<State> = Mutex(State())
+    /// Whether lookups are answered; nil before the first attempt.
+    private let isServing: Mutex<Bool?> = Mutex(nil)
+    /// Held during a mount or an unmount. Unmounting a writable overlay syncs its file system, so this is not the turn.
+    private let changing: Mutex<Void> = Mutex(())
+    private let unmounts = WorkerPool("view-unmounts", threads: 0...1, capacity: 256)
 
-    init(_ images: ImageAdmin, log: GateLog) {
-        (self.images, self.log) = (images, log)
-        (links, root) = (LayerLinks(images.store.directory), images.store.directory.views)
+    init(_ store: Store, log: GateLog) {
+        self.store = store
+        self.log = log
+        links = LayerLinks(store.directory)
+        root = store.directory.views
     }
 
-    /// Takes a layer as a possible top of an image. `mount` mounts layers, and is called with the turn.
-    func note(
-        _ layer: GateProtocol.SnapshotLayer, mount: @escaping @Sendable ([UInt64]) throws(StoreError) -> Void
-    ) {
-        let hasBegun: Bool = state.withLock { state in
-            state.stacks[LayerLinks.image(for: layer)] = [layer.id] + layer.below
-            defer { state.hasBegun = true }
-            return state.hasBegun
+    /// Begins to answer lookups, unless it has. False if this node cannot.
+    func begin(_ prepare: @escaping Preparation) -> Bool {
+        isServing.withLock { isServing in
+            if isServing == true { return true }
+            do throws(SystemError) {
+                for path in [root, root + "/images"] { try Directory.create(path, mode: 0o700) }
+                let directory = try LinkDirectory(at: root + "/images", source: "chunkd-views")
+                try Thread.start("views") { [self] in
+                    directory.serve { name throws(SystemError) in try show(name, prepare) }
+                }.detach()
+                isServing = true
+            } catch {
+                if isServing == nil {
+                    log.log(.info, "no views: images have no files at their mountPath", ["error": "\(error)"])
+                }
+                isServing = false
+            }
+            return isServing == true
         }
-        guard !hasBegun else { return }
-        do throws(SystemError) {
-            for path in [root, root + "/empty", root + "/images"] { try Directory.create(path, mode: 0o700) }
-            let directory = try LinkDirectory(at: root + "/images", source: "chunkd-views")
-            try Thread.start("views") { [self] in
-                directory.serve { name throws(SystemError) in try show(name, mount) }
-            }.detach()
-        } catch { log.log(.info, "images of containers have no files at their mountPath", ["error": "\(error)"]) }
     }
 
-    /// The snapshot whose view shows an image. It takes the turn itself.
-    private func show(_ name: String, _ mount: ([UInt64]) throws(StoreError) -> Void) throws(SystemError) -> UInt64? {
-        try images.turn.withLock { isStopping throws(SystemError) in
-            guard !isStopping, let ids: [UInt64] = Digest(hex: name).flatMap(stack) else { return nil }
-            if state.withLock({ $0.mounted[ids[0]] == nil }) {
-                do throws(StoreError) {
-                    try mount(ids.filter { links.image(of: $0) != nil })
-                    try attempt("mount a view") { () throws(SystemError) in try mountOverlay(ids) }
-                } catch {
-                    log.log(.warning, "an image's files cannot be shown", ["image": name, "error": "\(error)"])
-                    throw SystemError(EIO, "mount a view")
+    /// Takes a layer as a possible top of an image.
+    func note(_ layer: GateProtocol.SnapshotLayer) {
+        state.withLock { $0.stacks[LayerLinks.image(for: layer)] = [layer.id] + layer.below }
+    }
+
+    /// Stores a `showSnapshot` request with its snapshot, since BuildKit keeps the path for longer than a worker lives.
+    func record(_ request: GateProtocol.Request, for id: UInt64) throws(SystemError) {
+        let path: String = directory(of: id) + "/view"
+        let frame: [UInt8] = GateProtocol.encode(request, number: 0)
+        guard (try? StoreFiles.read(path, limit: GateProtocol.maxFrameSize)) != frame else { return }
+        try File(path: path, flags: O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW).writeAll(frame, at: 0)
+    }
+
+    func isMounted(_ id: UInt64) -> Bool { state.withLock { $0.mounted[id] != nil } }
+
+    // MARK: Mounting
+
+    /// The snapshot whose view has a name.
+    private func show(_ name: String, _ prepare: Preparation) throws(SystemError) -> UInt64? {
+        guard let view: View = Digest(hex: name).map(view(ofImage:)) ?? UInt64(name).flatMap(view(ofSnapshot:)) else {
+            return nil
+        }
+        if state.withLock({ $0.mounted[view.id] != nil && $0.mounted.updateValue(.now, forKey: view.id) != nil }) {
+            return view.id
+        }
+        // A parent that was just committed is still the upper directory of its own view.
+        unmountUnused(view.stack.lowers.filter { isMounted($0) && links.image(of: $0) == nil })
+        do throws(StoreError) {
+            let skeletons: GateProtocol.SkeletonState = try prepare(view.stack)
+            try attempt("mount a view") { () throws(SystemError) in
+                try changing.withLock { _ throws(SystemError) in
+                    // An unmount that failed has left it.
+                    if !Mount.isMountPoint(place(view.id)) { try mount(view, skeletons) }
+                    state.withLock { $0.mounted[view.id] = .now }
                 }
             }
-            state.withLock { $0.mounted[ids[0]] = .now }
-            return ids[0]
+        } catch {
+            log.log(.warning, "an image's files cannot be shown", ["image": name, "error": "\(error)"])
+            throw SystemError(EIO, "mount a view")
         }
+        return view.id
     }
 
-    private func stack(of manifest: Digest) -> [UInt64]? {
-        let tops: Set<Digest> = images.store.pulls.table.withLock { table in
+    private func view(ofImage manifest: Digest) -> View? {
+        let tops: Set<Digest> = store.pulls.table.withLock { table in
             table[manifest]?.last.map { table.fileSystems(of: $0.chain) } ?? []
         }
-        return state.withLock { state in tops.sorted().compactMap { state.stacks[$0] }.first }
+        let ids: [UInt64]? = state.withLock { state in tops.sorted().compactMap { state.stacks[$0] }.first }
+        return ids.map { View(id: $0[0], stack: GateProtocol.Stack(lowers: $0)) }
     }
 
+    private func view(ofSnapshot id: UInt64) -> View? {
+        guard let frame = try? StoreFiles.read(directory(of: id) + "/view", limit: GateProtocol.maxFrameSize),
+            case .showSnapshot(id, let stack, let isWritable)? = try? GateProtocol.decodeRequest(frame).request
+        else { return nil }
+        return View(id: id, stack: stack, directory: directory(of: id), isWritable: isWritable)
+    }
+
+    private func directory(of id: UInt64) -> String { "\(store.directory.root)/snapshots/\(id)" }
     private func place(_ id: UInt64) -> String { "\(root)/\(id)/\(LayerTree.directoryName)" }
 
-    private func mountOverlay(_ ids: [UInt64]) throws(SystemError) {
-        let target: String = place(ids[0])
-        for path in ["\(root)/\(ids[0])", target] { try Directory.create(path, mode: 0o700) }
-        // An overlay needs two directories. The absolute path also marks it as ours for `LayerLinks`.
-        let lower: [String] =
-            ids.map { "\(links.image(of: $0) == nil ? "snapshots" : "lower")/\($0)/\(LayerTree.directoryName)" }
-            + [root + "/empty"]
-        try Mount.readOnlyOverlay(of: lower, relativeTo: images.store.directory.root, at: target)
+    private func mount(_ view: View, _ skeletons: GateProtocol.SkeletonState) throws(SystemError) {
+        let base: String = "\(root)/\(view.id)"
+        for path in [base, place(view.id)] { try Directory.create(path, mode: 0o700) }
+        // Only the file system of an upper directory keeps its inode numbers. The absolute path also marks the overlay as
+        // ours for `LayerLinks`.
+        let upper: String = view.directory.map { $0 + "/fs" } ?? base + "/upper"
+        let work: String = (view.directory ?? base) + "/work"
+        if view.directory == nil { for path in [upper, work] { try Directory.create(path, mode: 0o755) } }
+        var lowers: [String] = []
+        func add(_ path: String, below name: SkeletonName) {
+            lowers += skeletons == .ready ? ["lower/\(name)", path] : [path]
+        }
+        for id in view.stack.lowers {
+            if links.image(of: id) == nil {
+                lowers.append("snapshots/\(id)/fs")
+            } else {
+                add("lower/\(id)/\(LayerTree.directoryName)", below: .layer(id))
+            }
+        }
+        if let image: Digest = view.stack.image { add("images/\(image.hex)/mnt", below: .image(image)) }
+        let paths: [String] = ["upperdir=" + upper, "workdir=" + work, "lowerdir=" + lowers.joined(separator: ":")]
+        do throws(SystemError) {
+            try Mount.overlay(
+                ["index=off"] + skeletons.overlayOptions + paths, isWritable: view.isWritable,
+                relativeTo: store.directory.root, at: place(view.id))
+        } catch  where error.errno == E2BIG && skeletons == .ready { try mount(view, .missing) }
     }
 
     // MARK: Removing
 
     func forget(_ image: Digest, of id: UInt64) {
         state.withLock { $0.stacks[image] = nil }
-        if state.withLock({ $0.mounted[id] != nil }) { unmount(id, lazily: true) }
+        if isMounted(id) { unmount(id, lazily: true) }
     }
 
-    /// Unmounts the views in which no file is open, and whose paths were not used for a while unless `isUrgent`.
+    /// Unmounts a view unless it is in use, and then calls `resume` on another thread. False when too many wait.
+    func afterUnmount(of id: UInt64, _ resume: @escaping @Sendable () -> Void) -> Bool {
+        unmounts.add { [self] _ in
+            unmountUnused([id])
+            resume()
+        }
+    }
+
+    /// Unmounts the views that are not in use, and whose paths were not used for a while unless `isUrgent`.
     func unmountIdle(isUrgent: Bool = false) {
-        let expired: Monotonic = .now.subtracting(milliseconds: Self.idleMilliseconds)
-        for (id, use) in state.withLock({ $0.mounted }) where isUrgent || use < expired { unmount(id, lazily: false) }
+        let expired: Monotonic = .now.subtracting(milliseconds: isUrgent ? 0 : Self.idleMilliseconds)
+        unmountUnused(state.withLock { $0.mounted.filter { $0.value < expired }.map(\.key) }, since: expired)
     }
 
-    /// Detaches all views, also those of an earlier process. Open files stay readable. It needs no turn before the first
-    /// request, or when this process is about to end.
+    /// A snapshot's view stays while it is bound elsewhere, since the next lookup would mount a second overlay on its
+    /// upper directory.
+    private func unmountUnused(_ ids: [UInt64], since: Monotonic = .now) {
+        guard !ids.isEmpty, let table = try? MountEntry.all() else { return }
+        for id in ids {
+            let device: String? = table.first { $0.mountPoint == place(id) }?.device
+            let isBound: Bool = table.contains { $0.device == device && !$0.mountPoint.hasSuffix("/views/\(id)/fs") }
+            if !isBound || links.image(of: id) != nil { unmount(id, lazily: false, unlessUsedAfter: since) }
+        }
+    }
+
+    /// Detaches all views, also those of an earlier process. Open files and bind mounts stay usable. Only for the time
+    /// before the first request, or when this process is about to end.
     func detachAll() {
         while (try? Mount.unmount(root + "/images", lazily: true)) != nil {}
         for id in ((try? Directory.names(root)) ?? []).compactMap({ UInt64($0) }) { unmount(id, lazily: true) }
     }
 
-    private func unmount(_ id: UInt64, lazily: Bool) {
-        let target: String = place(id)
-        if Mount.isMountPoint(target) {
-            let done: Void? = try? Thread.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
-            guard done != nil else { return }
+    private func unmount(_ id: UInt64, lazily: Bool, unlessUsedAfter limit: Monotonic? = nil) {
+        changing.withLock { _ in
+            let target: String = place(id)
+            // From now on, a lookup waits for the outcome.
+            let lastUse: Monotonic? = state.withLock { $0.mounted.removeValue(forKey: id) }
+            if let limit, let lastUse, limit < lastUse { return state.withLock { $0.mounted[id] = lastUse } }
+            if Mount.isMountPoint(target) {
+                let done: Void? = try? Thread.aside { () throws(SystemError) in
+                    try Mount.unmount(target, lazily: lazily)
+                }
+                guard done != nil else { return state.withLock { $0.mounted[id] = lastUse } }
+            }
+            // Without its mount point, the overlay also leaves other mount namespaces.
+            rmdir(target)
+            try? Directory.removeFlat("\(root)/\(id)/work")
+            try? Directory.removeFlat("\(root)/\(id)")
         }
-        state.withLock { $0.mounted[id] = nil }
-        try? Directory.removeFlat("\(root)/\(id)")
     }
 }

@@ -31,6 +31,11 @@ struct LayerLinks {
         return try Directory.names(root + "/lower").compactMap { UInt64($0) }
     }
 
+    /// The skeletons that an overlay of a stack needs.
+    func skeletons(of stack: GateProtocol.Stack) -> [SkeletonName] {
+        stack.lowers.filter { image(of: $0) != nil }.map(SkeletonName.layer) + (stack.image.map { [.image($0)] } ?? [])
+    }
+
     func link(_ id: UInt64, to image: Digest) throws(SystemError) {
         try Directory.create(root + "/lower", mode: 0o700)
         try Directory.link(path(id), to: "../images/\(image.hex)/mnt")

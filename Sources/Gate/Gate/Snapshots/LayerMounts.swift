@@ -22,9 +22,14 @@ final class LayerMounts: Sendable {
 
     private let images: ImageAdmin
     private let links: LayerLinks
+    private let skeletons: Skeletons
     private let mounted: Mutex<[UInt64: Mounted]> = Mutex([:])
 
-    init(_ images: ImageAdmin) { (self.images, links) = (images, LayerLinks(images.store.directory)) }
+    init(_ images: ImageAdmin, skeletons: Skeletons) {
+        self.images = images
+        self.skeletons = skeletons
+        links = LayerLinks(images.store.directory)
+    }
 
     /// The layers of these snapshots; nil unless all are mounted and may be used. It needs no turn, so that the start of
     /// a container does not wait for other images.
@@ -55,6 +60,7 @@ final class LayerMounts: Sendable {
     func mount(_ id: UInt64, _ digest: Digest) throws(StoreError) {
         let image: StoredImage = try images.blobs.load(digest)
         try images.mounts.mount(image)
+        skeletons.note(image, as: .layer(id))
         mounted.withLock { $0[id] = Mounted(image: image, since: .now, lastUse: .now, promised: $0[id]?.promised) }
     }
 

@@ -6,9 +6,10 @@ import Synchronization
 
 /// The lower directories of a container in a user namespace: docs/internals/formats/snapshots.md, "User namespaces".
 ///
-/// `mapped/ID/l/LOWER/fs` has the right owners however containerd maps it. A bind mount at `l/LOWER` shows the
+/// `snapshots/ID/l/LOWER/fs` has the right owners however containerd maps it. A bind mount at `l/LOWER` shows the
 /// unmapped layer. Versions that map only the common parent do not see that mount. They find a symbolic link beneath it,
-/// to a mapped copy at `m/LOWER`. An overlay needs neither once it is mounted, so both are removed soon.
+/// to a mapped copy at `mapped/ID/m/LOWER`. An overlay needs neither once it is mounted, so both are removed soon.
+/// `l` is beside the upper directory, because containerd shortens paths by their common parent.
 final class MappedLayers: Sendable {
     private let root: String
     private let links: LayerLinks
@@ -21,23 +22,42 @@ final class MappedLayers: Sendable {
         promised = Mutex(Dictionary(earlier.map { ($0, Monotonic.now) }) { first, _ in first })
     }
 
-    func show(_ lowers: [UInt64], for id: UInt64, in namespace: UserNamespace) throws(SystemError) {
+    func show(_ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace) throws(SystemError) {
         try promised.withLock { promised throws(SystemError) in
             let base: String = "\(root)/mapped/\(id)"
+            let plain: String = "\(root)/snapshots/\(id)/l"
             promised[id] = .now
             // containerd asks several times for one start, and may be using the directories now.
-            if let last: UInt64 = lowers.last, Mount.isMountPoint("\(base)/l/\(last)") { return }
+            if Mount.isMountPoint(plain + "/s") { return }
             try clear(base)
             let users: File = try Self.open(namespace)
-            for path in [root + "/mapped", base, base + "/l", base + "/m"] { try Directory.create(path, mode: 0o700) }
-            for lower in lowers {
-                let source: String = links.image(of: lower) == nil ? "\(root)/snapshots/\(lower)" : links.path(lower)
-                let (mapped, plain): (String, String) = ("\(base)/m/\(lower)", "\(base)/l/\(lower)")
-                for path in [mapped, plain] { try Directory.create(path, mode: 0o700) }
-                try Directory.link("\(plain)/\(LayerTree.directoryName)", to: "\(mapped)/\(LayerTree.directoryName)")
-                try Mount.show(source, at: mapped, in: users)
-                try Mount.show(source, at: plain)
+            for path in [root + "/lower", root + "/mapped", base, base + "/m", plain] {
+                try Directory.create(path, mode: 0o700)
             }
+            // Earlier versions of chunksnap use this path.
+            try Directory.link(base + "/l", to: plain)
+            /// Shows `source` at `l/NAME`, above links to these entries of its mapped copy.
+            func show(_ source: String, as name: String, entries: [String]) throws(SystemError) {
+                let mapped: String = "\(base)/m/\(name)"
+                for path in [mapped, "\(plain)/\(name)"] { try Directory.create(path, mode: 0o700) }
+                for entry in entries { try Directory.link("\(plain)/\(name)/\(entry)", to: "\(mapped)/\(entry)") }
+                try Mount.show(source, at: mapped, in: users)
+                try Mount.show(source, at: "\(plain)/\(name)")
+            }
+            for lower in stack.lowers {
+                let source: String = links.image(of: lower) == nil ? "\(root)/snapshots/\(lower)" : links.path(lower)
+                try show(source, as: "\(lower)", entries: [LayerTree.directoryName])
+            }
+            if let image: Digest = stack.image {
+                // A native image has its files in its root, so both the hidden and the visible entry are links.
+                let cover: String = base + "/m/cover"
+                try show("\(root)/images/\(image.hex)/mnt", as: "image", entries: [])
+                for path in [cover, "\(plain)/\(image.hex)"] { try Directory.create(path, mode: 0o700) }
+                try Directory.link("\(plain)/\(image.hex)/mnt", to: base + "/m/image")
+                try Directory.link(cover + "/mnt", to: "../image")
+                try Mount.show(cover, at: "\(plain)/\(image.hex)")
+            }
+            try show(root + "/lower", as: "s", entries: links.skeletons(of: stack).map(\.description))
         }
     }
 

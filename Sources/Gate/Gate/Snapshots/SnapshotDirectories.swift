@@ -12,7 +12,7 @@ typealias SnapshotAnswer = @Sendable (GateProtocol.Event) -> Void
 final class SnapshotDirectories: Sendable {
     private let path: String
     let mapped: MappedLayers
-    private let trash: SnapshotTrash
+    let trash: SnapshotTrash
     private let store: Store
     private let counters: GateCounters
     private let log: GateLog
@@ -87,9 +87,9 @@ final class SnapshotDirectories: Sendable {
                 if found { counters.add(.snapshotsRemoved) }
                 return .done(found ? 1 : 0)
             }
-        case .mapLayers(let id, let lowers, let namespace):
+        case .mapLayers(let id, let lowers, let namespace, let image):
             attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in
-                try mapped.show(lowers, for: id, in: namespace)
+                try mapped.show(GateProtocol.Stack(lowers: lowers, image: image), for: id, in: namespace)
                 return .done()
             }
         case .listSnapshots(let after):

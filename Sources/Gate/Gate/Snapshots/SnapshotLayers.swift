@@ -11,6 +11,7 @@ import Synchronization
 final class SnapshotLayers: Sendable {
     let links: LayerLinks
     let views: ImageViews
+    let skeletons: Skeletons
     private let images: ImageAdmin
     private let mounts: LayerMounts
     private let log: GateLog
@@ -22,16 +23,20 @@ final class SnapshotLayers: Sendable {
 
     private var store: Store { images.store }
 
-    init(images: ImageAdmin, log: GateLog) {
-        (self.images, self.log) = (images, log)
-        (links, mounts) = (LayerLinks(images.store.directory), LayerMounts(images))
-        views = ImageViews(images, log: log)
+    init(images: ImageAdmin, skeletons: Skeletons, log: GateLog) {
+        self.images = images
+        self.skeletons = skeletons
+        self.log = log
+        links = LayerLinks(images.store.directory)
+        mounts = LayerMounts(images, skeletons: skeletons)
+        views = ImageViews(images.store, log: log)
     }
 
     /// Takes over what an earlier process has left.
     func load() {
         views.detachAll()
         store.pulls.load()
+        skeletons.load()
         do {
             var layers: [Digest: Digest] = try store.index.read { $0.parts.compactMapValues(\.chain) }
             store.pulls.table.withLock { for (image, chain) in layers { $0.add(fileSystem: image, of: chain) } }
@@ -61,7 +66,34 @@ final class SnapshotLayers: Sendable {
 
     func add(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
         try addFileSystem(layer)
-        views.note(layer) { [self] ids throws(StoreError) in _ = try mount(ids) }
+        if !layer.isRestored { skeletons.begin(.layer(layer.id)) }
+        views.note(layer)
+        _ = views.begin(prepareView)
+    }
+
+    /// Records a `showSnapshot` request; false if there are no views. It needs no turn.
+    func show(_ id: UInt64, _ request: GateProtocol.Request) throws(SystemError) -> Bool {
+        guard views.begin(prepareView) else { return false }
+        try views.record(request, for: id)
+        return true
+    }
+
+    /// Mounts the layers of a view and waits for their skeletons. It takes the turn itself.
+    private func prepareView(_ stack: GateProtocol.Stack) throws(StoreError) -> GateProtocol.SkeletonState {
+        let ids: [UInt64] = stack.lowers.filter { links.image(of: $0) != nil }
+        if promise(ids) == nil {
+            try images.turn.withLock { isStopping throws(StoreError) in
+                guard !isStopping else { throw StoreError(.busy, "chunkgate is stopping", errno: EAGAIN) }
+                _ = try mount(ids)
+            }
+        }
+        // Its mount point would pass for an empty image.
+        if let image: Digest = stack.image, !Mount.isMountPoint(store.directory.mountPoint(image)) {
+            throw StoreError(.notFound, "image \(image) is not mounted", errno: ENOENT)
+        }
+        let outcome = Monitor<GateProtocol.SkeletonState?>(nil)
+        skeletons.require(links.skeletons(of: stack), mayWait: true) { state in outcome.update { $0 = state } }
+        return outcome.wait { $0 } ?? .missing
     }
 
     private func addFileSystem(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
@@ -153,15 +185,20 @@ final class SnapshotLayers: Sendable {
         views.forget(image, of: id)
         mounts.forget(id)
         let chain: Digest? = store.chain(of: image) ?? store.pulls.table.withLock { $0.chain(ofFileSystem: image) }
-        if !discard(image, of: chain) { unwanted.withLock { $0[image] = (chain, .now) } }
+        if !discard(image, of: chain) {
+            unwanted.withLock { $0[image] = (chain, .now) }
+            log.log(
+                .info, "a removed layer keeps its space while it is in use",
+                ["snapshot": "\(id)", "user": images.mounts.holder(of: image)])
+        }
+        skeletons.release(.layer(id))
     }
 
     private func discard(_ image: Digest, of chain: Digest?) -> Bool {
         do throws(StoreError) {
-            if try images.mounts.isMounted(image) {
-                try images.mounts.unmountLayer(image)
-                images.mounts.awaitEnd(of: image)
-            }
+            let wasMounted: Bool = try images.mounts.isMounted(image)
+            try images.mounts.unmountLayer(image)
+            if images.mounts.detachCopies(of: image) || wasMounted { images.mounts.awaitEnd(of: image) }
             if store.live.isAlive(image), (try? store.records.path(of: image)) != nil { return false }
             try images.pulls.remove(image, of: chain)
             return true
@@ -172,25 +209,24 @@ final class SnapshotLayers: Sendable {
     func usage(of id: UInt64) -> GateProtocol.Event? {
         guard let digest: Digest = links.image(of: id) else { return nil }
         guard let image = try? store.images.image(digest) else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
-        let inodeCountOffset: UInt64 = 1024 + 16
-        var field = ByteReader(
-            (try? store.records.bootstrapFile(digest).bytes(at: inodeCountOffset, count: 8)) ?? [])
+        let metadata: UInt64 = image.bootstrapSize + skeletons.bytes(of: .layer(id))
         return .snapshotUsage(
-            id: id, bytes: image.blobs.reduce(image.bootstrapSize) { $0 + $1.boundaries.rawSize },
-            inodes: field.integer() ?? 0)
+            id: id, bytes: image.blobs.reduce(metadata) { $0 + $1.boundaries.rawSize },
+            inodes: skeletons.inodeCount(of: digest))
     }
 
     /// Does what no request triggers. It takes the turn itself.
     func maintain() {
         mounts.dropCopies()
+        views.unmountIdle()
         images.turn.withLock { isStopping in
             guard !isStopping else { return }
             images.pulls.endDue()
-            views.unmountIdle()
             for (image, entry) in unwanted.withLock({ $0 }) where entry.due < .now && discard(image, of: entry.chain) {
                 unwanted.withLock { $0[image] = nil }
             }
             mounts.unmountIdle()
+            skeletons.maintain()
         }
     }
 }

@@ -109,14 +109,34 @@ final class SnapshotterServer: Sendable {
         case .removeSnapshot(let id) where layers.links.image(of: id) != nil:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
         case .snapshotUsage(let id) where layers.links.image(of: id) != nil:
-            isQueued = gate.admin.add { answer(layers.usage(of: id) ?? .refused(ENOENT, "no snapshot \(id)")) }
+            // containerd asks only once, so the skeleton must be in the answer.
+            return layers.skeletons.afterBuild(of: .layer(id)) { [gate] in
+                let isQueued: Bool = gate.admin.add {
+                    answer(layers.usage(of: id) ?? .refused(ENOENT, "no snapshot \(id)"))
+                }
+                if !isQueued { answer(Self.busy) }
+            }
+        case .removeSnapshot(let id) where layers.views.isMounted(id):
+            isQueued = layers.views.afterUnmount(of: id) { [gate] in
+                if !gate.snapshots.take(request, answer) { answer(Self.busy) }
+            }
+        case .awaitSkeletons(let stack, let mayWait):
+            return layers.skeletons.require(layers.links.skeletons(of: stack), mayWait: mayWait) {
+                answer(.done($0.rawValue))
+            }
+        case .showSnapshot(let id, _, _):
+            do throws(SystemError) { return answer(.done(try layers.show(id, request) ? 1 : 0)) } catch {
+                return answer(.refused(error.errno, "\(error)"))
+            }
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
         default:
             return answer(.refused(EPERM, "only chunkd may request this"))
         }
-        if !isQueued { answer(.refused(EAGAIN, "too many pending requests")) }
+        if !isQueued { answer(Self.busy) }
     }
+
+    private static let busy: GateProtocol.Event = .refused(EAGAIN, "too many pending requests")
 }
 
 extension SnapshotterServer {

@@ -9,9 +9,10 @@ import LinuxSystem
 ///     blobs/KEY/{data,map,index.caibx}
 ///     images/DIGEST/{manifest,bootstrap.erofs,mnt/}
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
+///     lower/{SNAPSHOT,DIGEST}s/       skeletons
 ///     pulls/MANIFEST
 ///     unfinished/LAYER-RIGHT
-///     views/{images,empty,SNAPSHOT/fs}
+///     views/{images,SNAPSHOT/fs}
 ///
 /// Immutable files (manifest, bootstrap, index) are checked against their digests whenever they are loaded. So they
 /// need no fsync: a file that a power cut tore is refused and fetched again.

@@ -65,7 +65,8 @@ final class GateCore: Sendable {
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         layers = LayerAdmin(images: images, syncer: syncer, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(keeper: keeper)
-        snapshotLayers = SnapshotLayers(images: images, log: log)
+        let skeletons = Skeletons(store: store, trash: snapshots.trash, counters: counters, log: log)
+        snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
         containerImages = ContainerImages(
             images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
     }
@@ -164,7 +165,7 @@ final class GateCore: Sendable {
     func prepareToStop() -> String? {
         syncer.syncAll()
         snapshots.mapped.removeAll()
-        images.turn.withLock { _ in snapshotLayers.views.unmountIdle(isUrgent: true) }
+        snapshotLayers.views.unmountIdle(isUrgent: true)
         if let reason: String = images.stop() { return reason }
         snapshotLayers.views.detachAll()
         return nil

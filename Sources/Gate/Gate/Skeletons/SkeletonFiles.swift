@@ -1,0 +1,114 @@
+import ChunkModel
+import Glibc
+import ImageFormat
+import Integrity
+import LinuxSystem
+
+/// The skeletons on disk. One is written under a temporary name, and appears complete and with its record. Work that
+/// waits for the disk runs aside, so that a frozen disk cannot keep a killed worker's descriptors open.
+struct SkeletonFiles: Sendable {
+    /// What a skeleton is made from.
+    struct Source: Sendable {
+        let image: Digest
+        let bootstrap: Digest
+        let bootstrapSize: UInt64
+        let devices: [UInt64]
+    }
+
+    let records: ImageRecords
+    let trash: SnapshotTrash
+    /// Differs after every boot, and so after every power cut.
+    let boot: [UInt8] =
+        (try? readProcFile("/proc/sys/kernel/random/boot_id")) ?? Array("\(WallClock.nanoseconds)".utf8)
+
+    private static let testName: String = StoreFiles.newPrefix + "test"
+
+    private var directory: String { records.directory.root + "/lower" }
+
+    func record(of name: SkeletonName) -> SkeletonRecord? { SkeletonRecord.read(at: "\(directory)/\(name)") }
+
+    /// Removes what an earlier process has left unfinished, and lists the rest.
+    func sweep() -> [SkeletonName] {
+        let names: [String] = (try? Directory.names(directory)) ?? []
+        if names.contains(Self.testName) { SkeletonTest.unmount(in: "\(directory)/\(Self.testName)") }
+        for name in names where name.hasPrefix(StoreFiles.newPrefix) { try? remove(name) }
+        return names.compactMap(SkeletonName.init)
+    }
+
+    func remove(_ name: some CustomStringConvertible) throws(SystemError) {
+        guard Directory.exists("\(directory)/\(name)") else { return }
+        _ = try trash.take("\(name)", from: Directory.open(directory))
+    }
+
+    /// Runs `body` with the path of a new directory, and removes that afterwards.
+    private func withTemporary<Value>(_ name: String, _ body: (String) throws -> Value) throws -> Value {
+        try Directory.create(directory, mode: 0o700)
+        try remove(name)
+        try Directory.create("\(directory)/\(name)", mode: 0o700)
+        defer { try? remove(name) }
+        return try body("\(directory)/\(name)")
+    }
+
+    /// Returns the reason if this node cannot use skeletons.
+    func test() throws -> String? { try withTemporary(Self.testName, SkeletonTest.run) }
+
+    /// The number of inodes in a bootstrap, from its superblock.
+    func inodeCount(of image: Digest) -> UInt64 {
+        let offset: UInt64 = 1024 + 16
+        var field = ByteReader((try? records.bootstrapFile(image).bytes(at: offset, count: 8)) ?? [])
+        return field.integer() ?? 0
+    }
+
+    /// Replaces a skeleton. Returns the number of entries that it lacks, and the reason for the first.
+    func build(
+        _ name: SkeletonName, from source: Source, isWanted: @escaping @Sendable () -> Bool
+    ) throws -> (omitted: UInt64, reason: SystemError?) {
+        let bytes: [UInt8] = try records.bootstrap(of: source.image).contents(limit: Limits.maxBootstrapSize)
+        try requireDigest(SHA256.hash(bytes), source.bootstrap, of: "the bootstrap")
+        let tree = try BootstrapTree(bytes, devices: source.devices)
+        var found: UInt64? = tree.root
+        if case .layer = name { found = try tree.child(Array(LayerTree.directoryName.utf8), of: tree.root) }
+        guard let root: UInt64 = found else { throw SystemError(ENOENT, "find the files of the layer") }
+        try remove(name)
+        let target: String = "\(directory)/\(name)"
+        return try withTemporary(StoreFiles.newPrefix + "\(name)") { temporary in
+            try Thread.aside { [boot] in
+                Result {
+                    try Thread.clearUmask()
+                    try Directory.create(temporary + "/fs", mode: 0o755)
+                    try Directory.give(temporary + "/fs", uid: geteuid(), gid: getegid())
+                    let top: File = try Directory.open(temporary + "/fs")
+                    var writer = SkeletonWriter(tree, links: try Directory.open(temporary))
+                    try writer.write(root, into: top) {
+                        guard isWanted() else { throw SystemError(ECANCELED, "build") }
+                        try DiskFloor.check(top, target, for: 0)
+                    }
+                    try SkeletonRecord(
+                        image: source.image, bootstrap: source.bootstrap, bytes: writer.bytes, boot: boot
+                    )
+                    .write(to: top)
+                    try Directory.rename(temporary + "/fs", to: target)
+                    return (omitted: writer.omitted, reason: writer.firstRefusal)
+                }
+            }.get()
+        }
+    }
+
+    /// Makes skeletons durable, and then records that they are.
+    func sync(_ names: [SkeletonName]) throws(SystemError) {
+        try Thread.aside { () throws(SystemError) in
+            // They are opened first, since one may be replaced during the sync.
+            let found: [(root: File, record: SkeletonRecord)] = names.compactMap { name in
+                guard let root = try? Directory.open("\(directory)/\(name)"), let record = record(of: name) else {
+                    return nil
+                }
+                return (root, record)
+            }
+            try found.first?.root.syncFileSystem()
+            for (root, var record) in found {
+                record.boot = []
+                try record.write(to: root)
+            }
+        }
+    }
+}

@@ -1,0 +1,241 @@
+import ChunkModel
+import Glibc
+import LinuxSystem
+import Synchronization
+
+/// Builds, syncs and removes the skeletons that give containers small inode numbers on one device:
+/// docs/internals/formats/snapshots.md, "Skeletons". Thread-safe.
+final class Skeletons: Sendable {
+    private enum Job: Hashable {
+        case test
+        case build(SkeletonName)
+    }
+
+    private struct Waiter {
+        var jobs: Set<Job>
+        let resume: @Sendable () -> Void
+    }
+
+    private struct State {
+        /// Of the layers and images that containerd has.
+        var sources: [SkeletonName: SkeletonFiles.Source] = [:]
+        var running: Set<Job> = []
+        var waiters: [Waiter] = []
+        /// Nil until a test has given an answer.
+        var isSupported: Bool?
+        /// Complete skeletons that a power cut could still damage, and since when. Only these are used without a sync.
+        var unsynced: [SkeletonName: Monotonic] = [:]
+        var isSyncing: Bool = false
+        /// Skeletons to be removed as soon as no overlay can have them, with their file systems.
+        var released: [SkeletonName: Digest] = [:]
+    }
+
+    /// Limit of inodes that a caller who must not wait does wait for: 50,000 × 30 µs = 1.5 s.
+    private static let maxUrgentInodes: UInt64 = 50_000
+    /// Limit of a bootstrap that is held in memory beside others: 16 threads × 16 MiB, and one of up to 1 GiB.
+    private static let maxSharedBytes: UInt64 = 16 << 20
+    /// Time before a sync. Linux has written most of a skeleton by then, and the container has started.
+    private static let syncMilliseconds: Int = 60_000
+
+    private let store: Store
+    private let files: SkeletonFiles
+    private let counters: GateCounters
+    private let log: GateLog
+    /// There are many threads, so that the huge layers of one image do not delay another's.
+    private let pool = WorkerPool("skeletons", threads: 0...16, capacity: .max)
+    private let state = Monitor(State())
+    private let largeBuild = Mutex(())
+
+    init(store: Store, trash: SnapshotTrash, counters: GateCounters, log: GateLog) {
+        self.store = store
+        self.counters = counters
+        self.log = log
+        files = SkeletonFiles(records: store.records, trash: trash)
+    }
+
+    /// Takes over what an earlier process has left. It must precede the first mount.
+    func load() {
+        let links = LayerLinks(store.directory)
+        for name in files.sweep() {
+            // If its layer is still in the kernel, the disk was not lost since the skeleton was written.
+            guard let record: SkeletonRecord = files.record(of: name),
+                record.isSynced || (record.boot == files.boot && store.live.isAlive(record.image))
+            else {
+                try? files.remove(name)
+                continue
+            }
+            var isNeeded: Bool = Directory.exists(store.directory.image(record.image))
+            if case .layer(let id) = name { isNeeded = links.image(of: id) == record.image }
+            state.withLock { state in
+                if !record.isSynced { state.unsynced[name] = .now }
+                if !isNeeded { state.released[name] = record.image }
+            }
+        }
+    }
+
+    // MARK: Building
+
+    /// Notes a file system that is mounted for containerd.
+    func note(_ image: StoredImage, as name: SkeletonName) {
+        let source = SkeletonFiles.Source(
+            image: image.digest, bootstrap: image.digests.bootstrap, bootstrapSize: image.bootstrapSize,
+            devices: image.blobs.map(\.boundaries.rawSize))
+        state.withLock { state in
+            state.sources[name] = source
+            state.released[name] = nil
+        }
+    }
+
+    /// Begins to build a skeleton, unless it exists.
+    func begin(_ name: SkeletonName) { require([name], mayWait: false) { _ in } }
+
+    /// Builds the skeletons that do not exist, and then calls `answer`, on any thread.
+    func require(
+        _ names: [SkeletonName], mayWait: Bool, _ answer: @escaping @Sendable (GateProtocol.SkeletonState) -> Void
+    ) {
+        let isSupported: Bool? = state.withLock { $0.isSupported }
+        guard isSupported != false else { return answer(.unsupported) }
+        let missing: [SkeletonName] = names.filter { record(of: $0) == nil }
+        let sources: [SkeletonFiles.Source] = state.withLock { state in missing.compactMap { state.sources[$0] } }
+        // Each term is limited, since the count of a native image is its maker's.
+        let inodes: UInt64 = sources.reduce(0) { $0 + min(files.inodeCount(of: $1.image), 1 << 32) }
+        let tests: [Job] = isSupported == nil ? [.test] : []
+        let builds: [Job] = missing.map(Job.build)
+        (tests + builds).forEach(start)
+        after(mayWait || inodes <= Self.maxUrgentInodes ? tests + builds : tests) { [self] in
+            switch state.withLock({ $0.isSupported }) {
+            case false?: answer(.unsupported)
+            case true? where missing.allSatisfy({ record(of: $0) != nil }): answer(.ready)
+            default: answer(.missing)
+            }
+        }
+    }
+
+    /// Calls `resume`, on any thread, when a skeleton is not being built.
+    func afterBuild(of name: SkeletonName, _ resume: @escaping @Sendable () -> Void) { after([.build(name)], resume) }
+
+    /// The disk space of a skeleton; 0 if there is none.
+    func bytes(of name: SkeletonName) -> UInt64 { record(of: name)?.bytes ?? 0 }
+
+    func inodeCount(of image: Digest) -> UInt64 { files.inodeCount(of: image) }
+
+    /// Nil unless the skeleton may be used.
+    private func record(of name: SkeletonName) -> SkeletonRecord? {
+        // In this order, since a sync changes the record first.
+        let known = state.withLock { (source: $0.sources[name], isUnsynced: $0.unsynced[name] != nil) }
+        guard let record: SkeletonRecord = files.record(of: name), record.isSynced || known.isUnsynced else {
+            return nil
+        }
+        return record.bootstrap == known.source?.bootstrap && record.image == known.source?.image ? record : nil
+    }
+
+    private func after(_ jobs: [Job], _ resume: @escaping @Sendable () -> Void) {
+        let waits: Bool = state.withLock { state in
+            let running: Set<Job> = state.running.intersection(jobs)
+            if !running.isEmpty { state.waiters.append(Waiter(jobs: running, resume: resume)) }
+            return !running.isEmpty
+        }
+        if !waits { resume() }
+    }
+
+    private func start(_ job: Job) {
+        guard state.withLock({ $0.running.insert(job).inserted }) else { return }
+        pool.add { [self] _ in
+            switch job {
+            case .test: test()
+            case .build(let name): build(name)
+            }
+            let done: [Waiter] = state.withLock { state in
+                state.running.remove(job)
+                for index in state.waiters.indices { state.waiters[index].jobs.remove(job) }
+                defer { state.waiters.removeAll(where: \.jobs.isEmpty) }
+                return state.waiters.filter(\.jobs.isEmpty)
+            }
+            for waiter in done { waiter.resume() }
+        }
+    }
+
+    private func test() {
+        guard state.withLock({ $0.isSupported == nil }) else { return }
+        do {
+            let reason: String? = try files.test()
+            state.withLock { $0.isSupported = reason == nil }
+            if let reason {
+                counters.add(.skeletonsUnsupported)
+                return log.log(.warning, "no skeletons: containers see one device per layer", ["reason": reason])
+            }
+        } catch { return log.log(.warning, "skeletons cannot be tested now", ["error": "\(error)"]) }
+        do throws(SystemError) { try SkeletonTest.allowLongRedirects() } catch {
+            log.log(.info, "containers cannot rename or link files with very long paths", ["error": "\(error)"])
+        }
+    }
+
+    private func build(_ name: SkeletonName) {
+        guard record(of: name) == nil, let source = state.withLock({ $0.sources[name] }) else { return }
+        let isWanted: @Sendable () -> Bool = { [state] in
+            state.withLock { $0.sources[name] != nil && $0.isSupported != false }
+        }
+        let began: Monotonic = .now
+        do {
+            let run = { [files] in try files.build(name, from: source, isWanted: isWanted) }
+            let gaps = try source.bootstrapSize > Self.maxSharedBytes ? largeBuild.withLock { _ in try run() } : run()
+            state.withLock { $0.unsynced[name] = .now }
+            var fields: KeyValuePairs<String, String> = [
+                "name": "\(name)", "milliseconds": "\(Monotonic.now.milliseconds(since: began))",
+            ]
+            if let reason: SystemError = gaps.reason {
+                counters.add(.skeletonOmissions, gaps.omitted)
+                fields = ["name": "\(name)", "omitted": "\(gaps.omitted)", "reason": "\(reason)"]
+            }
+            log.log(.info, "skeleton built", fields)
+        } catch {
+            guard isWanted() else { return }
+            counters.add(.skeletonErrors)
+            log.log(.warning, "skeleton not built", ["name": "\(name)", "error": "\(error)"])
+        }
+    }
+
+    // MARK: Syncing and removing
+
+    /// Removes a skeleton that containerd no longer needs, now or when its file system has ended.
+    func release(_ name: SkeletonName) {
+        state.withLock { $0.sources[name] = nil }
+        // A build ends within one batch. One that hangs on a frozen disk is removed at the next start.
+        let ended = Monitor(false)
+        afterBuild(of: name) { ended.update { $0 = true } }
+        _ = ended.wait(until: Monotonic.now.adding(milliseconds: 5000)) { $0 ? true : nil }
+        guard let image: Digest = files.record(of: name)?.image else { return }
+        state.withLock { $0.released[name] = image }
+        removeIfUnused(name, of: image)
+    }
+
+    private func removeIfUnused(_ name: SkeletonName, of image: Digest) {
+        let isAlive: Bool = Directory.exists(store.directory.image(image)) && store.live.isAlive(image)
+        guard !isAlive, (try? files.remove(name)) != nil else { return }
+        state.withLock { state in
+            state.released[name] = nil
+            state.unsynced[name] = nil
+        }
+    }
+
+    /// Does what no request triggers. Like `note` and `release`, it needs `ImageAdmin.turn`.
+    func maintain() {
+        for (name, image) in state.withLock({ $0.released }) { removeIfUnused(name, of: image) }
+        let settled: Monotonic = .now.subtracting(milliseconds: Self.syncMilliseconds)
+        let due: [SkeletonName: Monotonic] = state.withLock { state in
+            guard !state.isSyncing, state.unsynced.values.contains(where: { $0 < settled }) else { return [:] }
+            state.isSyncing = true
+            return state.unsynced
+        }
+        guard !due.isEmpty else { return }
+        pool.add { [self] _ in
+            let isSynced: Bool = (try? files.sync(Array(due.keys))) != nil
+            state.withLock { state in
+                state.isSyncing = false
+                for (name, time) in due where state.unsynced[name] == time {
+                    state.unsynced[name] = isSynced ? nil : .now
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+import ChunkModel
+import ContainerTestSupport
+import Containerd
+import Glibc
+import Integrity
+import LinuxSystem
+import SwiftProtobuf
+import TestSupport
+import Testing
+
+/// The skeletons of native images, whose makers choose every name and attribute. Tests/Layers has those of OCI images.
+@Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"), .timeLimit(.minutes(2)))
+struct SkeletonTests {
+    private let scratch: ScratchDirectory
+    private let tree: String
+    private let image: GateImage
+    private let node: HostileAgentTests.Victim
+    private let layer: String
+
+    init() async throws {
+        scratch = try ScratchDirectory("skeleton")
+        tree = try scratch.makeDirectory("tree")
+        let script = """
+            import os, sys
+            os.chdir(sys.argv[1])
+            os.makedirs("d/e"), os.mkdir("marked"), os.mkfifo("pipe"), os.mknod("null", 0o20666, os.makedev(1, 3))
+            for name in "d/one", "d/e/two", "marked/three", "redirected":
+                open(name, "w").write(name * 1000)
+            os.link("d/one", "same"), os.symlink(sys.argv[2], "outside"), os.link("outside", "again", follow_symlinks=False)
+            os.lchown("outside", 5, 6), os.chown("d/one", 7, 8), os.chmod("d/one", 0o6755), os.setxattr("d/one", "user.a", b"1")
+            os.setxattr("marked", "trusted.overlay.opaque", b"y")
+            os.setxattr("redirected", "trusted.overlay.redirect", b"/d/one")
+            """
+        try Command.run("python3", "-c", script, tree, try scratch.makeDirectory("outside"))
+        image = try GateImage(tree: tree, in: scratch)
+        node = try HostileAgentTests.Victim(scratch, answers: "")
+        _ = try node.agent.open(image, mount: false)
+        layer = try await node.pull(image)
+    }
+
+    private var skeleton: String { "\(node.gate.state)/gate/lower/\(image.digest.hex)s" }
+
+    private func mount(_ answer: WireMount) throws -> String {
+        let root = try scratch.makeDirectory("root")
+        try Command.run("mount", "-t", answer.type, answer.source, "-o", answer.options.joined(separator: ","), root)
+        return root
+    }
+
+    @Test func filesHaveSmallNumbersOnOneDeviceAndTheirOwnData() async throws {
+        let root = try mount(try await node.prepare("container", parent: layer))
+        defer { try? Mount.unmount(root) }
+        func find(_ directory: String, _ format: String) throws -> [Substring] {
+            try Command("find", [directory, "-mindepth", "1", "-printf", format + "\\n"]).run().text
+                .split(separator: "\n").sorted()
+        }
+        #expect(try find(root, "%P %M %U:%G %l") == find(tree, "%P %M %U:%G %l"))
+        #expect(try Set(find(root, "%D")).count == 1)
+        let numbers = try find(root, "%i").compactMap { UInt32($0) }
+        #expect(numbers.count == 12 && Set(numbers).count == 10, "\(numbers)")
+        #expect(try Directory.owner(scratch.appending("outside")) == (0, 0))
+        #expect(node.agent.accesses().isEmpty, "the skeleton was made by reading files")
+        let reader = try ProcessFixture(
+            ["diff", "-r", "--no-dereference", "-x", "pipe", "-x", "null", tree, root],
+            logFile: scratch.appending("diff.log"))
+        try node.agent.serve(image) { reader.poll() != nil }
+        #expect(reader.wait(atMost: .zero) == 0, "\(reader.log)")
+    }
+
+    @Test func aSkeletonWithoutItsImageGivesErrors() async throws {
+        let answer = try await node.prepare("container", parent: layer)
+        try Mount.unmount("\(node.gate.state)/gate/images/\(image.digest.hex)/mnt")
+        let root = try mount(answer)
+        defer { try? Mount.unmount(root) }
+        #expect(Directory.exists(root + "/d/e"))
+        #expect(throws: SystemError.self) { try File(path: root + "/d/one", flags: O_RDONLY).bytes(at: 0, count: 1) }
+    }
+
+    @Test func aRemovedImageGoesWithItsSkeletonDespiteACopyOfItsMount() async throws {
+        _ = try await node.prepare("container", parent: layer)
+        #expect(Directory.exists(skeleton))
+        let ready = scratch.appending("ready")
+        let monitor = try ProcessFixture(
+            ["unshare", "--mount", "--propagation", "private", "sh", "-c", "touch \(ready); exec sleep 600"],
+            logFile: scratch.appending("monitor.log"))
+        try #require(await Wait.eventually(.seconds(20)) { Directory.exists(ready) })
+        let names = ChainID.all(of: [image.bootstrap, image.blob, image.indexFile].map { SHA256.hash($0) })
+        for key in ["container"] + names.reversed().map(\.description) {
+            _ = try await node.call { try await $0.remove(.with { $0.key = key }) }
+        }
+        guard case .reply(let errno, _, let message) = try node.agent.ask(.removeImage(manifest: image.digest)) else {
+            throw FixtureError("no reply")
+        }
+        #expect(errno == 0, "\(message)")
+        #expect(!Directory.exists(skeleton) && monitor.poll() == nil)
+    }
+}

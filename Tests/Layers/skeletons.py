@@ -1,0 +1,173 @@
+"""Skeletons give containers the inode numbers of overlayfs, and change nothing else."""
+
+import contextlib
+import io
+import os
+import shutil
+import tarfile
+from pathlib import Path
+
+import rig
+from listing import differences, listing
+from rig import cri
+from rig.memory_registry import Layer
+
+# More than the 256 bytes that overlayfs records by default for a renamed file.
+DEEP = "/".join(["n" * 100] * 4)
+NAMES = ["d/mode", "d/owner", "d/moved", "d/linked", "d/written", "d/gone", "d/kept", "tree/sub/file", f"{DEEP}/moved", f"{DEEP}/linked"]
+
+
+def pull(scene, host, *more):
+    files = Layer.of_files({name: scene.random.randbytes(5000) for name in NAMES})
+    image = scene.image(scene.base(), files, *more, is_indexed=True)
+    for containerd in (host.containerd, scene.baseline):
+        containerd.pull(image)
+    return image
+
+
+def require_same(ours, theirs):
+    found = list(differences(ours, theirs))
+    assert not found, "\n".join(found[:20])
+
+
+def change(root):
+    """Most of these copy no data with `metacopy`."""
+    os.chmod(root / "d/mode", 0o600)
+    os.chown(root / "d/owner", 5, 6)
+    for number, directory in enumerate(("d", DEEP)):
+        os.rename(root / directory / "moved", root / f"moved-{number}")
+        os.link(root / directory / "linked", root / f"linked-{number}")
+    with (root / "d/written").open("r+b") as file:
+        file.write(b"new")
+    os.utime(root / "d/written", (7, 7))
+    os.unlink(root / "d/gone")
+    # On overlayfs this copies the directory: `directory-rename` in docs/use/limits.md.
+    shutil.move(root / "tree", root / "d/tree")
+
+
+def without_new_numbers(found):
+    """overlayfs lists a copied-up file with the number of its copy once that is in a lower directory."""
+    return {path: entry | {"inode is as listed": None} for path, entry in found.items()}
+
+
+@contextlib.contextmanager
+def mounted_by(client, containerd, found, is_writable):
+    if client == "BuildKit" and found.type == "overlay":
+        found.options.append("redirect_dir=off")
+    with containerd.mounted(found, is_writable) as root:
+        yield root
+
+
+def key_of(client, scene):
+    return "".join(scene.random.choices("0123456789abcxyz", k=25 if client == "BuildKit" else 64))
+
+
+def ctr(containerd, *arguments):
+    return ["ctr", "-a", containerd.directory / "sock", "-n", "k8s.io", "snapshots", "--snapshotter", containerd.snapshotter, *arguments]
+
+
+def layer_of(containerd, key):
+    """What containerd's diff service makes of a snapshot."""
+    path = containerd.directory / "diff.tar"
+    rig.run("sh", "-c", '"$@" >"$0"', path, *ctr(containerd, "diff", "--media-type", "application/vnd.oci.image.layer.v1.tar", key))
+    with tarfile.open(fileobj=io.BytesIO(path.read_bytes())) as tar:
+        return [(entry.name, entry.type, entry.mode, entry.uid, entry.gid, entry.linkname, entry.isreg() and tar.extractfile(entry).read())
+                for entry in tar]
+
+
+def check_commits(scene, host):
+    """A snapshot is changed, compared with its parent, committed, and used as a parent."""
+    def history(containerd, client):
+        key, name = key_of(client, scene), key_of(client, scene)
+        labels = {"containerd.io/gc.root": "test"}
+        response = containerd.snapshots("Prepare", "PrepareRequest", key=key, parent=image.chains[-1], labels=labels)
+        with mounted_by(client, containerd, cri.messages()["MountsResponse"].FromString(response).mounts[0], True) as root:
+            change(root)
+            seen = [listing(root)]
+        layer = layer_of(containerd, key)
+        rig.run(*ctr(containerd, "commit", name, key))
+        for method, child in (("Prepare", key_of(client, scene)), ("View", name + ("-view" if client == "BuildKit" else "-1"))):
+            with containerd.snapshot(name, child, method) as found, mounted_by(client, containerd, found, False) as root:
+                seen.append(without_new_numbers(listing(root)))
+        containerd.snapshots("Remove", "KeyRequest", key=name)
+        return seen, layer
+
+    image = pull(scene, host)
+    for client in ("containerd", "BuildKit"):
+        (ours, our_layer), (theirs, their_layer) = history(host.containerd, client), history(scene.baseline, client)
+        for pair in zip(ours, theirs, strict=True):
+            require_same(*pair)
+        assert our_layer == their_layer, f"{client}: {[entry[:6] for entry in set(our_layer) ^ set(their_layer)]}"
+
+
+def check_mount_of_buildkit_outlives_the_worker(scene, host):
+    """BuildKit asks once for a snapshot's mount, and keeps the answer."""
+    image = pull(scene, host)
+    with host.containerd.snapshot(image.chains[-1], key_of("BuildKit", scene)) as found:
+        with mounted_by("BuildKit", host.containerd, found, True) as root:
+            host.replace_worker(upgrade=True)
+            change(root)
+            before = listing(root)
+        rig.until(cri.TIMEOUT, "the path is back", lambda: os.path.exists(found.source))
+        with mounted_by("BuildKit", host.containerd, found, True) as root:
+            assert listing(root) == before
+    host.await_agent()
+
+
+def check_attributes_of_overlayfs(scene, host):
+    """An image cannot make a file or a directory show another one."""
+    entries = [(tarfile.TarInfo(name), content) for name, content in (("redirected", b""), ("stub", b"x" * 5000), ("d", b""))]
+    entries[2][0].type = tarfile.DIRTYPE
+    for (entry, _), target in zip(entries, ("/d/kept", "/d/kept", f"/{DEEP[:100]}"), strict=True):
+        marks = {"metacopy": "", "redirect": target, "opaque": "y", "whiteout": "y"}
+        entry.pax_headers = {f"SCHILY.xattr.trusted.overlay.{name}": value for name, value in marks.items()}
+    chain = pull(scene, host, Layer.of_entries(entries)).chains[-1]
+    with host.containerd.files(chain) as ours, scene.baseline.files(chain) as theirs:
+        require_same(listing(ours), listing(theirs))
+
+
+def check_file_that_no_skeleton_can_hold(scene, host):
+    """ext4 has one block for the attributes of a file."""
+    entry = tarfile.TarInfo("large")
+    entry.pax_headers = {"SCHILY.xattr.user.large": "x" * 20_000}
+    image = scene.image(scene.base(), Layer.of_entries([(entry, b"content")]))
+    host.containerd.pull(image)
+    with host.containerd.files(image.chains[-1]) as root:
+        assert (root / "large").read_bytes() == b"content" and os.getxattr(root / "large", "user.large") == b"x" * 20_000
+        assert (root / "base").stat().st_ino < 1 << 32
+    report = rig.run("sh", "-c", '"$@" || :', "-", *host.command("chunkctl", "doctor", "--config", host.config))
+    assert "inode numbers" in report, report
+
+
+def skeleton_of(host, image):
+    with host.containerd.snapshot(image.chains[-1]) as found:
+        return Path(cri.lower_directories(found, with_skeletons=True)[0])
+
+
+def check_unsynced_skeletons(scene, host):
+    """A power cut can keep a file's size and lose its mark. A new worker alone loses nothing, and a container may use them."""
+    image = pull(scene, host)
+    host.await_complete(image)
+    with scene.baseline.files(image.chains[-1]) as root:
+        expected = listing(root)
+    with host.containerd.files(image.chains[-1]) as root:
+        skeleton = skeleton_of(host, image)
+        built = skeleton.stat().st_ctime_ns
+        host.replace_worker()
+        assert host.containerd.retry(lambda: skeleton_of(host, image)).stat().st_ino == skeleton.stat().st_ino
+        require_same(listing(root), expected)
+    host.power_off()
+    # On a slow machine it may have been synced meanwhile, and then no power cut damages it.
+    if skeleton.stat().st_ctime_ns == built:
+        os.removexattr(skeleton / "d/kept", "trusted.overlay.metacopy")
+    host.power_on()
+    with host.containerd.files(image.chains[-1]) as root:
+        require_same(listing(root), expected)
+    # As after an upgrade from a release without skeletons.
+    shutil.rmtree(skeleton)
+    with host.containerd.files(image.chains[-1]) as root:
+        require_same(listing(root), expected)
+
+
+HEALTHY = [check_commits, check_attributes_of_overlayfs]
+CHECKS = [*HEALTHY, check_mount_of_buildkit_outlives_the_worker, check_file_that_no_skeleton_can_hold, check_unsynced_skeletons]
