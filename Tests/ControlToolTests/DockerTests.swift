@@ -144,6 +144,31 @@ import Testing
     }
 
     @Test(arguments: [
+        ("/v1.51/images/r.example:5000/a:1/tag?repo=local%2Fbase&tag=ci", ["local/base:ci"]),
+        ("/images/abab/tag?repo=r.example:5000/base", ["r.example:5000/base:latest"]),
+        ("/images/a/tag?repo=b:1&tag=", ["b:1"]), ("/images/a/tag?repo=b:1&tag=2", ["b:2"]),
+        ("/images/nginx:1/tag?repo=docker.io/library/nginx&tag=current", []),
+        ("/v1.51/commit?container=c&repo=saved&tag=1", ["saved:1"]), ("/commit?container=c&repo=", []),
+        ("/v1.51/build?t=a&t=b%3A2", ["a:latest", "b:2"]), ("/images/a/push?repo=b", []), ("", []),
+    ])
+    func aNameInAnotherRepositoryNeedsTheLayers(target: String, names: [String]) {
+        let json = #"{"RequestMethod": "POST", "RequestUri": "\#(target)"}"#
+        #expect(DockerRequest(json: Array(json.utf8))?.newNames == names)
+    }
+
+    @Test(arguments: [
+        ("27.5.1", false), ("28.0.0-rc.1", true), ("28.5.2+dfsg3", true), ("v29.0.4", true), ("29.1.1", true),
+        ("29.1.2", false), ("29.1.10", false), ("29.2.0", false), ("30.0.0", false), ("dev", false),
+    ])
+    func releasesWithAnEmptyInspectionAreKnown(version: String, isAffected: Bool) throws {
+        let json = """
+            {"ServerVersion": "\(version)", "Driver": "", "DockerRootDir": "", "Images": 0, "Containers": 0,
+             "ContainersStopped": 0}
+            """
+        #expect((try DockerInfo(json: Array(json.utf8)).inspectionDefect != nil) == isAffected)
+    }
+
+    @Test(arguments: [
         ("nginx", true), ("nginx:1", true), ("index.docker.io/library/nginx:1", true), ("abab", true),
         ("sha256:ababab", true), ("other@sha256:" + String(repeating: "ab", count: 32), true), ("nginx:2", false),
         ("r.example/nginx:1", false), ("abac", false), ("", false),

@@ -26,6 +26,10 @@ def driver():
     return docker("info", "--format", "{{.Driver}}")
 
 
+def doctor():
+    return {check["name"]: check for check in json.loads(host.attempt("chunkctl", "doctor", "-o", "json").stdout)["checks"]}
+
+
 def pull_lazily(image, root="/var/lib/containerd"):
     docker("pull", image.name)
     assert image.stored(root) == 0 and image.sent() < image.size / 10, (image.stored(root), image.sent())
@@ -61,8 +65,8 @@ def daily_use():
     succeeds(*SETUP, "--yes")
     assert driver() == "chunkd" and DAEMON.read_text().startswith("{\n" + host.NO_NETWORK)
     assert "already" in succeeds(*SETUP)
-    checks = {check["name"]: check["status"] for check in json.loads(host.attempt("chunkctl", "doctor", "-o", "json").stdout)["checks"]}
-    assert checks["docker"] == "ok" and "containerd" not in checks, checks
+    checks = doctor()
+    assert "uses chunkd" in checks["docker"]["found"] and "containerd" not in checks, checks
     fails("docker undo first", "/usr/share/chunkd/setup", "uninstall")
 
     step("a pull is lazy, and save has the layers until the image is removed")
@@ -74,11 +78,11 @@ def daily_use():
     docker("rmi", app.name)
     assert app.stored() == 0
 
-    step("save fails without the registry, and a push under another name has the layers")
+    step("without the registry a tag succeeds and save fails, and a push under another name has the layers")
     docker("pull", app.name)
+    systemctl("stop", "public")
     docker("tag", app.name, f"{PRIVATE}/copy:1")
     docker("rmi", app.name)
-    systemctl("stop", "public")
     fails("cannot download layer", "docker", "save", "-o", "/t/none.tar", f"{PRIVATE}/copy:1")
     assert not os.path.exists("/t/none.tar")
     host.start_registries()
@@ -92,6 +96,72 @@ def daily_use():
     docker("rmi", f"{PRIVATE}/copy:1")
     succeeds(*UNDO)
     is_as_before()
+
+
+def local_names(images, pull):
+    """Builds on each way to name an image locally. Returns what containers of the results read."""
+
+    def build(base, name, builder="1"):
+        host.write(Path("/t/context/Dockerfile"), f'FROM {base}\nRUN ["/busybox", "touch", "/built-{builder}"]\n')
+        succeeds("docker", "build", "--network", "none", "-t", name, "/t/context", env={**os.environ, "DOCKER_BUILDKIT": builder})
+
+    def commit(image, *name):
+        docker("run", "--name", "changed", "--network", "none", image.name, "/busybox", "touch", "/committed")
+        committed = docker("commit", "changed", *name)
+        docker("rm", "changed")
+        return committed
+
+    # No registry has these names, but none is on another host.
+    ways = {
+        f"{PUBLIC}/local/tagged:ci": lambda image, name: docker("tag", image.name, name),
+        f"{PUBLIC}/local/committed": commit,
+        f"{PUBLIC}/local/by-id:1": lambda image, name: docker("tag", commit(image), name),
+        f"{PUBLIC}/local/classic": lambda image, name: build(image.name, name, builder="0"),
+        f"{PUBLIC}/named:current": lambda image, name: docker("tag", image.name, name),
+    }
+    found = {}
+    for image, (name, give) in zip(images, ways.items(), strict=True):
+        pull(image)
+        give(image, name)
+        if name.startswith(f"{PUBLIC}/named:") and driver() == "chunkd":
+            assert image.stored() == 0, "a tag in the same repository downloaded the layers"
+        build(name, f"{PUBLIC}/local/built")
+        script = "/busybox sha256sum /data /unique /built-*; /busybox ls /"
+        found[name] = docker("run", "--rm", "--network", "none", f"{PUBLIC}/local/built", "/busybox", "sh", "-c", script)
+        assert image.data.partition(":")[2] in found[name]
+    return found
+
+
+def settings(image):
+    found = json.loads(docker("image", "inspect", image.name))[0]
+    return [found.get(key) for key in ("Architecture", "Os", "Created", "Config", "RootFS")]
+
+
+def as_without_chunkd():
+    """The same commands on Docker with the containerd image store and overlayfs, and then with chunkd."""
+    store = ',\n\t"features": {"containerd-snapshotter": true}'
+    inspected, *images = (publish(f"{PUBLIC}/named:{number}") for number in range(6))
+    step("builds from local names, and an inspection, without chunkd")
+    host.new_docker(more=store)
+    built = local_names(images, lambda image: docker("pull", image.name))
+    docker("pull", inspected.name)
+    expected = settings(inspected)
+
+    step("the builds give the same files with chunkd")
+    host.new_docker(more=store)
+    said = succeeds(*SETUP)
+    os.truncate("/t/access", 0)
+    assert local_names(images, pull_lazily) == built
+
+    step("the setup and doctor warn if and only if the inspection differs, and the manual's command repairs it")
+    pull_lazily(inspected)
+    differs, check = settings(inspected) != expected, doctor()["docker"]
+    assert ("29.1.2" in said) == ("29.1.2" in check.get("advice", "")) == differs, (said, check)
+    assert check["status"] == ("warn" if differs else "ok"), check
+    command = re.search("^chunkctl layers fetch .*", Path("/source/docs/install/docker.md").read_text(), re.MULTILINE)[0]
+    succeeds(*command.replace("IMAGE", inspected.name).split())
+    assert settings(inspected) == expected
+    succeeds(*UNDO, "--yes")
 
 
 def failures():
@@ -373,7 +443,7 @@ def podman():
 try:
     host.start()
     for name in sys.argv[1:]:
-        {function.__name__: function for function in (daily_use, failures, own_containerd, exports, podman)}[name]()
+        {function.__name__: function for function in (daily_use, as_without_chunkd, failures, own_containerd, exports, podman)}[name]()
     step("done")
 except BaseException:
     print(host.attempt("journalctl", "-n", "40", "-u", "docker", "-u", "containerd", "-u", "chunk*").stdout)

@@ -21,8 +21,11 @@ let dockerFuzzTargets = [
 
 /// What dockerd sends to the plugin, and its answer to `/info`.
 @Sendable private func fuzzDockerAPI(_ bytes: [UInt8]) {
-    for name in DockerRequest(json: bytes)?.imagesToRead ?? [] {
+    for name in DockerRequest(json: bytes).map({ $0.imagesToRead + $0.newNames }) ?? [] {
         require(ImageSelector(name).matches(name: name, target: SHA256.hash(bytes)), "\(name) does not select itself")
     }
-    if let info = try? DockerInfo(json: bytes) { _ = DockerPlan.hidden(info, keepsImages: false) }
+    if let info = try? DockerInfo(json: bytes) {
+        _ = DockerPlan.hidden(info, keepsImages: false)
+        _ = info.inspectionDefect
+    }
 }

@@ -13,6 +13,9 @@ enum DockerCheck {
             guard info.usesPlugin else {
                 return check(.warn, "lacks the plugin chunkd: docker save writes archives without layers", again)
             }
+            if let defect = info.inspectionDefect {
+                return check(.warn, "\(info.version) uses chunkd, but \(defect.found)", defect.advice)
+            }
             return check(.ok, "\(info.version) uses chunkd")
         } catch let error as SystemError {
             return check(.warn, "not checked: \(error)", "run chunkctl doctor as root")

@@ -60,8 +60,8 @@ struct DockerSetupCommand: AsyncParsableCommand {
               chunkctl docker setup --dry-run
               chunkctl docker setup --yes
 
-            Changes daemon.json and containerd's configuration, and adds a plugin that downloads layers for docker save
-            and docker push. If Docker does not start, everything is changed back.
+            Changes daemon.json and containerd's configuration, and adds a plugin that downloads layers for docker save,
+            push, tag and commit. If Docker does not start, everything is changed back.
             """)
 
     @OptionGroup var options: DockerSwitchOptions
@@ -94,6 +94,9 @@ struct DockerSetupCommand: AsyncParsableCommand {
             return change
         }
         if options.dryRun { try Console.write(change.plan.summary) }
+        if let defect = info.inspectionDefect {
+            Console.note("chunkctl: warning: \(defect.found). This is \(info.version): \(defect.advice)")
+        }
         let hidden = info.usesChunkd ? nil : DockerPlan.hidden(info, keepsImages: info.usesContainerdStore)
         try options.confirm(
             hidden.map { $0 + " `chunkctl docker undo` shows it again." }, active: info.activeContainers)
@@ -172,7 +175,7 @@ struct DockerUndoCommand: AsyncParsableCommand {
 
 struct DockerPluginCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "plugin", abstract: "Run the plugin that downloads layers for docker save and docker push.",
+        commandName: "plugin", abstract: "Run the plugin that downloads layers for docker save, push, tag and commit.",
         discussion: """
             EXAMPLES:
               chunkctl docker plugin --namespace moby

@@ -43,6 +43,19 @@ package struct DockerInfo: Decodable, Sendable {
     var usesChunkd: Bool { driver == DaemonFile.name }
     var usesPlugin: Bool { plugins?["Authorization"]??.contains(DaemonFile.name) == true }
 
+    /// The releases whose `docker image inspect` skips a manifest without its layers, and what to do; nil for others.
+    package var inspectionDefect: (found: String, advice: String)? {
+        let numbers = version.drop { $0 == "v" }.prefix { $0.isASCII && $0.isNumber || $0 == "." }.split(separator: ".")
+            .compactMap { Int($0) }
+        guard !numbers.lexicographicallyPrecedes([28]), numbers.lexicographicallyPrecedes([29, 1, 2]) else {
+            return nil
+        }
+        return (
+            "in Docker 28.0 to 29.1.1, docker image inspect shows empty fields for the images that chunkd pulls",
+            "upgrade Docker to 29.1.2 or later, or download an image's layers first: see docs/install/docker.md"
+        )
+    }
+
     package init(json: [UInt8]) throws { self = try OCIJSON.decode(Self.self, from: json) }
 
     package static func read(socket: String) async throws -> DockerInfo {

@@ -9,6 +9,7 @@ import RegistryClient
 
 /// An authorization plugin for dockerd, which is its only hook before a request. It holds `docker save` and `docker push`
 /// until containerd has the layers, since Docker would otherwise write an archive without them and report success.
+/// It also holds the response that gives an image a new name, under which BuildKit would not find those layers.
 final class DockerPlugin: Sendable {
     /// Downloads the missing layers of the named images, and returns a message for each failure.
     typealias Complete = @Sendable ([String]) async throws -> [String]
@@ -22,6 +23,7 @@ final class DockerPlugin: Sendable {
 
     static let socket = "/run/docker/plugins/\(DaemonFile.name).sock"
     fileprivate static let requestPath = "/AuthZPlugin.AuthZReq"
+    fileprivate static let responsePath = "/AuthZPlugin.AuthZRes"
     /// Limit of connections: one for each request that Docker is authorizing.
     private static let maxConnections = 512
 
@@ -58,19 +60,27 @@ final class DockerPlugin: Sendable {
         if path == "/Plugin.Activate" { return Array(#"{"Implements":["authz"]}"#.utf8) }
         var verdict = Verdict(isAllowed: true)
         if path == Self.requestPath, let body { verdict = await self.verdict(on: DockerRequest(json: body)) }
+        // The name exists by now, and serves all but a build without the layers. So a failure denies nothing.
+        if path == Self.responsePath, let body { _ = await download(DockerRequest(json: body)?.newNames ?? []) }
         return (try? OCIJSON.encode(verdict)) ?? []
     }
 
     private func verdict(on request: DockerRequest?) async -> Verdict {
         // dockerd repeats a call that broke off, but without its body.
         guard let names = request?.imagesToRead else { return Verdict(message: "the plugin was restarted: try again") }
-        if names.isEmpty { return Verdict(isAllowed: true) }
+        let failures = await download(names)
+        return Verdict(isAllowed: failures.isEmpty, message: failures.joined(separator: "; "))
+    }
+
+    /// Logs and returns the failures.
+    private func download(_ names: [String]) async -> [String] {
+        if names.isEmpty { return [] }
         let failures: [String]
         do { failures = try await downloads.run(names) { [complete] in try await complete(names) } } catch {
             failures = [ToolError(error).message]
         }
         for failure in failures { Console.note("chunkctl: \(failure)") }
-        return Verdict(isAllowed: failures.isEmpty, message: failures.joined(separator: "; "))
+        return failures
     }
 }
 
@@ -88,7 +98,9 @@ private final class PluginHandler: ChannelInboundHandler {
 
     func channelRead(context: ChannelHandlerContext, data: NIOAny) {
         switch unwrapInboundIn(data) {
-        case .head(let head): (path, body) = (head.uri, head.uri == DockerPlugin.requestPath ? [] : nil)
+        case .head(let head):
+            path = head.uri
+            body = [DockerPlugin.requestPath, DockerPlugin.responsePath].contains(path) ? [] : nil
         case .body(let part):
             if (body?.count ?? 0) + part.readableBytes > DockerRequest.maxBytes { body = nil }
             body?.append(contentsOf: part.readableBytesView)
