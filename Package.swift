@@ -130,6 +130,7 @@ let package = Package(
 
         // Core: values, codecs and state machines. No Foundation, no clock, no I/O.
         ours("ChunkModel", []),
+        ours("PEMText"),
         ours("OCISpec", ["ChunkModel"]),
         ours("ImageFormat", ["ChunkModel"]),
         ours("Gossip", ["ChunkModel"]),
@@ -139,11 +140,11 @@ let package = Package(
         // System: one external interface each.
         ours("LinuxSystem", ["CLinux"]),
         ours("Concurrency", ["LinuxSystem", deque]),
-        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkModel"]),
+        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkModel", "PEMText"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
         ours("TOMLReading", ["NodePlan", toml]),
-        ours("HTTPTransfer", ["CCurl", "LinuxSystem", deque]),
+        ours("HTTPTransfer", ["CCurl", "LinuxSystem", "PEMText", deque]),
         ours("MirrorPort", ["CLinux", "CSockets", "LinuxSystem"]),
         ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
@@ -156,7 +157,7 @@ let package = Package(
         ours("Catalogue", ["ChunkModel", "LinuxSystem", grdb]),
         ours(
             "RegistryClient",
-            ["ChunkModel", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", toml, yams]),
+            ["ChunkModel", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PEMText", toml, yams]),
         ours("Settings", ["ChunkModel", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
         ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(
@@ -171,15 +172,14 @@ let package = Package(
             "PeerNetwork",
             [
                 "CLinux", "CTLS", "ChunkModel", "Concurrency", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem",
-                "Zstandard", http1, nioCore,
-                nioPosix, nioSSL, nioTLS, protobuf,
+                "PEMText", "Zstandard", http1, nioCore, nioPosix, nioSSL, nioTLS, protobuf,
             ], exclude: ["GossipWire/Protos"]),
         ours("Kubernetes", ["Concurrency", "HTTPTransfer", "LinuxSystem"]),
         ours(
             "PKI",
             [
                 "CTLS", "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes", "LinuxSystem",
-                "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
+                "PEMText", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
             ]),
         ours(
             "ChartPrograms",
@@ -232,7 +232,8 @@ let package = Package(
 
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
         ours(
-            "Installer", ["CLinux", "Containerd", "LinuxSystem", "NodePlan", "TOMLReading", nioCore, protobuf],
+            "Installer",
+            ["CLinux", "Containerd", "LinuxSystem", "NodePlan", "PEMText", "TOMLReading", nioCore, protobuf],
             exclude: ["Protos"]),
         ours(
             "Snapshotter",
@@ -259,8 +260,8 @@ let package = Package(
             [
                 "CLinux", "CWebPage", "ChunkModel", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
                 "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
-                "NodePlan", "OCISpec", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings", "TOMLReading",
-                "Zstandard", argumentParser, http1, nioCore, nioPosix,
+                "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings",
+                "TOMLReading", "Zstandard", argumentParser, http1, nioCore, nioPosix,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
@@ -324,8 +325,8 @@ let package = Package(
                 "AgentTelemetry", "ChartPrograms", "ChunkModel", "Cluster", "Concurrency", "Containerd", "ControlTool",
                 "Deflate", "Fetching",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
-                "NodePlan", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter", "TOMLReading",
-                "Zstandard",
+                "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
+                "TOMLReading", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
@@ -337,7 +338,7 @@ let package = Package(
                 "TestSupport",
             ]),
         tests("InstallerTests", ["Installer", "NodePlan", "TOMLReading"]),
-        tests("IntegrityTests", ["ChunkModel", "Integrity"]),
+        tests("IntegrityTests", ["ChunkModel", "Integrity", "PEMText"]),
         tests(
             "IssuerTests",
             [

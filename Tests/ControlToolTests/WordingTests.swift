@@ -29,7 +29,7 @@ import Testing
     @Test func doctorReportsAnUnusableFileOfIndexerAuthorities() throws {
         let files = try TemporaryDirectory()
         try files.write("empty", "")
-        try files.write("valid", "-----BEGIN CERTIFICATE-----\n")
+        try files.write("valid", "-----BEGIN CERTIFICATE-----\r-----END CERTIFICATE-----")
         try files.write("key", "-----BEGIN PRIVATE KEY-----\n")
         for name in ["missing", "empty", "valid"] {
             #expect(NodeChecks.indexerAuthorities(in: "\(files.path)/\(name)") == nil)

@@ -41,7 +41,7 @@ struct ImportTests {
     func gateStaysSmall() throws {
         let permitted: Set<String> = [
             "chunkgate", "Gate", "PreContent", "ChunkModel", "ImageFormat", "Integrity", "LinuxSystem", "Zstandard",
-            "CHashLanes", "CLinux", "COpenSSL", "CZstd",
+            "PEMText", "CHashLanes", "CLinux", "COpenSSL", "CZstd",
         ]
         let linked = try Imports.targets.get().filter { permitted.contains($0.name) }
         #expect(linked.count == permitted.count)

@@ -6,7 +6,7 @@ struct CertificateAuthority: Sendable {
     /// Twenty years: replacing the CA interrupts peer traffic unless the operator overlaps the old and the new one.
     static let lifetimeSeconds: Int64 = 20 * 365 * 86_400
 
-    /// One or more CA certificates in PEM, exactly as they are stored and published.
+    /// One or more CA certificates in PEM, as they are stored and published.
     let bundle: String
     let keyPEM: String
     /// The certificate of the bundle that belongs to the key.

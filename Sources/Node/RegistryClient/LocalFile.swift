@@ -1,5 +1,6 @@
 import Glibc
 import LinuxSystem
+import PEMText
 
 /// Small local files, and a thread for calls that block.
 package enum LocalFile {
@@ -44,7 +45,8 @@ package enum LocalFile {
         guard let bytes = try? File(path: path, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxSize) else {
             return nil
         }
-        return bytes.firstRange(of: "CERTIFICATE-----".utf8) == nil ? "\(path) contains no PEM certificate" : nil
+        let pem = PEMText(bytes).bytes
+        return pem.firstRange(of: "CERTIFICATE-----".utf8) == nil ? "\(path) contains no PEM certificate" : nil
     }
 
     /// Why this user cannot read any file in a directory; nil if it can, or if there is no such directory.

@@ -1,21 +1,38 @@
 import COpenSSL
 import ChunkModel
+import PEMText
 
 /// The signing keys that the file of indexer CAs excludes, with lines `distrust sha256:HEX` outside its certificates.
 package struct DistrustedKeys: Sendable {
     /// Nil if the list cannot be known. It then excludes every key.
     package let keys: Set<Digest>?
+    /// Names the line that makes the list unknown.
+    package let problem: String?
 
     package static let unknown = DistrustedKeys(keys: nil)
-    package static let malformedLine = "a line that begins with distrust is not `distrust sha256:HEX`"
 
-    private init(keys: Set<Digest>?) { self.keys = keys }
+    private init(keys: Set<Digest>?) {
+        self.keys = keys
+        problem = nil
+    }
 
     /// A mistyped line makes the list unknown, so that the key that it meant does not stay trusted.
     package init(pem: [UInt8]) {
-        let lines = TextFile(pem).lines.map(\.words).filter { $0[0].lowercased().hasPrefix("distrust") }
-        let found = lines.compactMap { $0.count == 2 && $0[0] == "distrust" ? Digest($0[1]) : nil }
-        keys = found.count == lines.count ? Set(found) : nil
+        func key(_ words: [String]) -> Digest? { words.count == 2 && words[0] == "distrust" ? Digest(words[1]) : nil }
+        let lines = TextFile(PEMText(pem).bytes).lines.map(\.words).filter { $0.contains(where: Self.concernsKey) }
+        let mistyped = lines.first { key($0) == nil }?.joined(separator: " ")
+        problem = mistyped.map { "the line \(String($0.prefix(100)).debugDescription) is not `distrust sha256:HEX`" }
+        keys = mistyped == nil ? Set(lines.compactMap(key)) : nil
+    }
+
+    /// Whether a word is any part of a `distrust` line. Other text is allowed, since tools describe certificates in it.
+    private static func concernsKey(_ word: String) -> Bool {
+        let lowercase = word.utf8.map { (0x41...0x5A).contains($0) ? $0 | 0x20 : $0 }
+        let start = lowercase.drop { !(0x61...0x7A).contains($0) }
+        if start.starts(with: "distrust".utf8) || start.starts(with: "sha256:".utf8) && start.count > 7 { return true }
+        // A serial number has at most 40 digits, and the Base64 of repeated bytes has few different ones.
+        return lowercase.split { !(0x30...0x39).contains($0) && !(0x61...0x66).contains($0) }
+            .contains { $0.count >= 48 && Set($0).count > 8 }
     }
 
     /// - Parameter key: a `LayerVoucher.keyID`. Nil stands for a key that is not known, and may be any of the list.

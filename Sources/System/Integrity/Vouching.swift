@@ -1,13 +1,24 @@
 import COpenSSL
 import ChunkModel
+import PEMText
 
 /// The authorities whose indexers may vouch for layers.
 package struct VoucherAuthorities: Sendable {
     private let pem: [UInt8]
     private let distrusted: DistrustedKeys
+    package let count: Int
+    /// Why the file cannot be used. Nil for an empty one, which is how an operator trusts no indexer.
+    package let problem: String?
 
     /// Certificates in PEM, and the lines of `DistrustedKeys`.
-    package init(pem: [UInt8]) { (self.pem, distrusted) = (pem, DistrustedKeys(pem: pem)) }
+    package init(pem: [UInt8]) {
+        let text = PEMText(pem)
+        self.pem = text.bytes
+        distrusted = DistrustedKeys(pem: pem)
+        let isMissing = text.certificates.isEmpty && text.bytes.contains { $0 > 32 }
+        problem = distrusted.problem ?? (isMissing ? "it has no PEM certificate" : nil)
+        count = problem == nil ? text.certificates.count : 0
+    }
 
     /// The part of an indexer's identity behind the trust domain. Certificates of nodes do not have it, so no node can
     /// vouch.
@@ -36,6 +47,7 @@ extension LayerVoucher {
 
     /// The first certificate of a PEM text and its intermediates, in DER; nil when there is none, or they are too long.
     package static func certificate(inPEM pem: [UInt8]) -> [UInt8]? {
+        let pem = PEMText(pem).bytes
         var der = [UInt8](repeating: 0, count: maxCertificate)
         let count = chunkd_chain(pem, pem.count, &der, der.count)
         return count > 0 ? Array(der[..<count]) : nil
@@ -57,6 +69,7 @@ extension LayerVoucher {
 
     /// The voucher with a signature by a PEM key; nil when the key cannot sign.
     package func signed(by certificate: [UInt8], key pem: [UInt8]) -> LayerVoucher? {
+        let pem = PEMText(pem).bytes
         let statement = statement
         var signature = [UInt8](repeating: 0, count: 1024)
         let count = chunkd_sign(pem, pem.count, statement, statement.count, &signature, signature.count)

@@ -1,6 +1,7 @@
 import ChunkModel
 import Integrity
 import OCISpec
+import PEMText
 
 let textFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "text-file", run: fuzzTextFile), FuzzTarget(name: "setting-value", run: fuzzSettingValue),
@@ -17,8 +18,12 @@ let textFuzzTargets: [FuzzTarget] = [
     }
     require(file.value.utf8.last != 10 && file.value.utf8.last != 13, "a value with its line end")
     require(file.trimmedValue.utf8.count <= file.value.utf8.count, "trimming adds bytes")
+    let pem = PEMText(bytes)
+    require(!pem.bytes.contains(13) && PEMText(pem.bytes).certificates.count >= pem.certificates.count, "PEM is lost")
     let distrusted = DistrustedKeys(pem: bytes)
-    for line in file.lines where line.words[0] == "distrust" {
+    // Outside ASCII, the two types may read different lines.
+    for line in (bytes.allSatisfy { $0 > 0 && $0 < 128 } ? file : TextFile(pem.bytes)).lines
+    where line.words[0] == "distrust" {
         require(distrusted.excludes(line.words.last.flatMap { Digest($0) }), "the key of \(line) stays trusted")
     }
     if let trace = try? AccessTrace(file: bytes) {

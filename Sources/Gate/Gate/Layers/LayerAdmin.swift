@@ -206,10 +206,9 @@ final class LayerAdmin: Sendable {
         var (count, problem): (Int, String?) = (0, nil)
         do throws(SystemError) {
             let pem = try File(path: authorities, flags: O_RDONLY).contents(limit: LayerTrust.maxAuthorities)
-            let lines: [Substring] = String(decoding: pem, as: UTF8.self).split(whereSeparator: \.isNewline)
-            count = lines.count { $0.hasPrefix("-----BEGIN CERT") }
-            if count == 0, !lines.isEmpty { problem = "it has no PEM certificate" }
-            if DistrustedKeys(pem: pem).keys == nil { (count, problem) = (0, DistrustedKeys.malformedLine) }
+            let found = VoucherAuthorities(pem: pem)
+            count = found.count
+            problem = found.problem
         } catch { problem = error.errno == ENOENT ? nil : "\(error)" }
         let isUnusable: Bool = problem != nil
         if !areAuthoritiesUnusable.exchange(isUnusable, ordering: .relaxed), let problem {

@@ -143,7 +143,7 @@ package struct DevelopmentAuthority: Sendable {
 
     private func load() throws(IssuerError) -> CertificateAuthority {
         try CertificateAuthority(
-            bundle: String(decoding: SmallFile.read(bundle), as: UTF8.self),
-            keyPEM: String(decoding: SmallFile.read(key), as: UTF8.self))
+            bundle: PEM.text(of: SmallFile.read(bundle)),
+            keyPEM: PEM.text(of: SmallFile.read(key)))
     }
 }

@@ -28,7 +28,7 @@ package struct JoinBundle: Codable, Equatable, Sendable {
         let place: Workplace = try Workplace(in: authority.directory)
         defer { place.remove() }
         let files: DevelopmentAuthority.Files = try authority.issue(name, validity: validity, output: place.path)
-        func text(_ path: String) throws -> String { String(decoding: try readProcFile(path), as: UTF8.self) }
+        func text(_ path: String) throws -> String { PEM.text(of: try readProcFile(path)) }
         certificate = try text(files.certificate)
         key = try text(files.key)
         ca = try text(authority.bundle)

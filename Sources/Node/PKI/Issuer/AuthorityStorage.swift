@@ -50,7 +50,7 @@ struct AuthorityStorage: Sendable {
     private func authority(in object: KubernetesAPI.Object) throws(IssuerError) -> CertificateAuthority? {
         let encoded: [String] = [Self.certificateKey, Self.privateKeyKey].map { object.data?[$0] ?? "" }
         if encoded.allSatisfy(\.isEmpty) { return nil }
-        let texts: [String] = encoded.map { String(decoding: Data(base64Encoded: $0) ?? Data(), as: UTF8.self) }
+        let texts: [String] = encoded.map { PEM.text(of: Array(Data(base64Encoded: $0) ?? Data())) }
         do throws(IssuerError) { return try CertificateAuthority(bundle: texts[0], keyPEM: texts[1]) } catch {
             throw IssuerError(.malformed, "the Secret \(secret) is unusable; correct or empty it: \(error.message)")
         }

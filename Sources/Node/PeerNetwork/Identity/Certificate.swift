@@ -1,4 +1,5 @@
 import CTLS
+import PEMText
 
 /// One X.509 certificate, parsed by libcrypto.
 ///
@@ -53,7 +54,7 @@ package final class Certificate: @unchecked Sendable {
 
     /// All certificates of a PEM text, in order; at most `limit`.
     static func all(pem: [UInt8], limit: Int) throws(IdentityError) -> [Certificate] {
-        try pem.withUnsafeBufferPointer { (bytes) throws(IdentityError) in
+        try PEMText(pem).bytes.withUnsafeBufferPointer { (bytes) throws(IdentityError) in
             // BIO_new_mem_buf(3) does not copy the text, so this closure reads it to its end.
             guard let text = BIO_new_mem_buf(bytes.baseAddress, Int32(clamping: bytes.count)) else {
                 throw IdentityError(.malformedFile, "no certificate")
@@ -131,7 +132,7 @@ package final class PrivateKey: @unchecked Sendable {
 
     /// Reads one unencrypted PEM key.
     package init(pem: [UInt8]) throws(IdentityError) {
-        let key = pem.withUnsafeBytes {
+        let key = PEMText(pem).bytes.withUnsafeBytes {
             ctls_private_key($0.bindMemory(to: CChar.self).baseAddress, Int32(clamping: $0.count))
         }
         guard let key else { throw IdentityError(.malformedFile, "no unencrypted private key in PEM") }

@@ -94,7 +94,7 @@ package struct IdentityFiles: Sendable, Equatable {
         } catch {
             throw IdentityError(.unreadableFile, "\(path): \(error)", file: path)
         }
-        do throws(IdentityError) { return try body(TextFile(bytes).bytes) } catch {
+        do throws(IdentityError) { return try body(bytes) } catch {
             throw IdentityError(error.reason, "\(path): \(error.message)", file: path)
         }
     }

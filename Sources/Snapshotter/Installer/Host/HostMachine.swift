@@ -2,6 +2,7 @@ internal import Containerd
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
+internal import PEMText
 
 /// The real node: it is read, and the steps of plans are performed on it.
 final class HostMachine: Machine {
@@ -272,7 +273,7 @@ final class HostMachine: Machine {
 
     /// The node's own list, and the chart's distrusted keys and CA. The gate reads the file at each use.
     private func trustIndexers() throws {
-        let own = files.read("/etc/chunkd/indexers.pem").map { $0 + [UInt8(ascii: "\n")] } ?? []
+        let own = files.read("/etc/chunkd/indexers.pem").map { PEMText($0).bytes } ?? []
         let chart = [Self.distrustedKeys, Self.indexerAuthority].flatMap { NodeFiles(root: "").read($0) ?? [] }
         try files.update(desired.paths.indexers, own + chart)
     }

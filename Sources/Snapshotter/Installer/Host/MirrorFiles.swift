@@ -1,6 +1,7 @@
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
+internal import PEMText
 
 /// The `hosts.toml` files that `chunkctl mirror install` writes into the node's own directory:
 /// docs/internals/formats/mirror.md, "hosts.toml".
@@ -36,7 +37,7 @@ struct MirrorFiles {
                     "\(authority), caFile of a registry, is not in this container: containerd cannot pull from there")
                 continue
             }
-            try files.update(paths.authorities + authority, bytes)
+            try files.update(paths.authorities + authority, PEMText(bytes).bytes)
         }
     }
 

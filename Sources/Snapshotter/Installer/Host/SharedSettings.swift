@@ -2,6 +2,7 @@ internal import Containerd
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
+internal import PEMText
 
 /// Copies what decides how containerd reaches registries to HOST_DIR/node, which the agent's container mounts read-only.
 struct SharedSettings {
@@ -59,24 +60,19 @@ struct SharedSettings {
                 "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem",
                 "/etc/ssl/cert.pem",
             ]
-        var texts = Array(bundles.lazy.compactMap { [files] in files.text($0) }.filter { !$0.isEmpty }.prefix(1))
+        var texts = Array(bundles.lazy.compactMap { [files] in files.read($0) }.filter { !$0.isEmpty }.prefix(1))
         for directory in (given["SSL_CERT_DIR"] ?? "/etc/ssl/certs:/etc/pki/tls/certs").split(separator: ":") {
             // The links there lead to certificates that the bundle has.
             let local = files.local(String(directory))
             for name in files.names(String(directory))
             where FileMode(path: "\(local)/\(name)").map({ $0.mode & S_IFMT }) == S_IFREG {
-                texts.append(files.text("\(directory)/\(name)", limit: 1 << 20) ?? "")
+                texts.append(files.read("\(directory)/\(name)", limit: 1 << 20) ?? [])
             }
         }
-        texts.append(NodeFiles(root: "").text("/etc/ssl/certs/ca-certificates.crt") ?? "")
-        var (seen, bundle, block) = (Set<String>(), "", String?.none)
-        for line in texts.flatMap(\.lines).map({ $0.hasSuffix("\r") ? String($0.dropLast()) : $0 }) {
-            if line.hasPrefix("-----BEGIN CERTIFICATE-----") { block = "" }
-            block? += line + "\n"
-            guard line.hasPrefix("-----END CERTIFICATE-----"), let whole = block.take() else { continue }
-            if seen.insert(whole).inserted { bundle += whole }
-        }
-        try share("ca-certificates.crt", bundle.utf8)
+        texts.append(NodeFiles(root: "").read("/etc/ssl/certs/ca-certificates.crt") ?? [])
+        var seen: Set<ArraySlice<UInt8>> = []
+        let certificates = texts.flatMap { PEMText($0).certificates }.filter { seen.insert($0).inserted }
+        try share("ca-certificates.crt", certificates.joined())
     }
 
     private func shareProxy(_ variables: [String]) throws {

@@ -1,6 +1,7 @@
 import ChunkModel
 import Glibc
 import LinuxSystem
+import PEMText
 import PKI
 import PeerNetwork
 import Settings
@@ -72,7 +73,9 @@ struct HostMembership: Sendable {
         let user: (uid: uid_t, gid: gid_t) = try agentUser()
         try Self.makeDirectory(directory)
         let report: CertificateReport = try bundle.verify(in: directory)
-        if let present = try EditedFile(caFile).read(limit: JoinBundle.maxBytes), present != Array(bundle.ca.utf8) {
+        if let present = try EditedFile(caFile).read(limit: JoinBundle.maxBytes),
+            PEMText(present).bytes != PEMText(Array(bundle.ca.utf8)).bytes
+        {
             throw ToolError(
                 "conflict", "this host belongs to a cluster with another CA",
                 hint: "to leave that cluster, remove \(identityDirectory) and cluster.seeds in \(configFile)")

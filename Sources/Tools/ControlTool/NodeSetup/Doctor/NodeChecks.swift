@@ -135,15 +135,11 @@ package enum NodeChecks {
     /// Reports a file of indexer CAs that chunkgate cannot use. Nil if it can, or if the file is missing or empty, which
     /// is how an operator trusts no indexer.
     static func indexerAuthorities(in path: String) -> DoctorCheck? {
-        var problem = "it has no PEM certificate"
+        let problem: String
         do throws(SystemError) {
             let pem = try File(path: path, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxAuthorityBytes)
-            let lines = String(decoding: pem, as: UTF8.self).split(whereSeparator: \.isNewline)
-            if DistrustedKeys(pem: pem).keys == nil {
-                problem = DistrustedKeys.malformedLine
-            } else if lines.isEmpty || lines.contains(where: { $0.hasPrefix("-----BEGIN CERT") }) {
-                return nil
-            }
+            guard let found = VoucherAuthorities(pem: pem).problem else { return nil }
+            problem = found
         } catch {
             if error.errno == ENOENT { return nil }
             problem = "\(error)"
