@@ -86,6 +86,14 @@ struct SnapshotterGateTests {
         #expect(errno(try agent.ask(.removeImage(manifest: image.digest))) == 0)
     }
 
+    @Test func aFileInThePlaceOfContainerdsSocketIsKept() throws {
+        let path = try scratch.makeDirectory("etc") + "/config.toml"
+        try Directory.replaceFile(path, [1])
+        let gate = try RunningGate(scratch, arguments: ["--snapshotter-socket", path])
+        #expect(throws: (any Error).self) { try gate.connectSnapshotter().containerdSocket() }
+        #expect(try File(path: path, flags: O_RDONLY).contents(limit: 1) == [1])
+    }
+
     @Test func containerdsCallsWaitWhileChunksnapAndTheWorkerAreReplaced() throws {
         let gate = try RunningGate(scratch)
         let path = scratch.appending("run/snapshotter.sock")

@@ -133,10 +133,13 @@ struct LayoutWriter {
     /// Makes the directory and the files that it must have. An existing layout keeps its images.
     init(path: String) throws {
         self.path = path
+        // A directory with some other index.json is left as it is.
+        _ = try LayoutNames.index(path)
         for directory in [path, path + "/blobs", path + "/blobs/sha256"] where !Directory.exists(directory) {
             try Directory.create(directory, mode: 0o755)
         }
-        try Directory.replaceFile(path + "/oci-layout", LayoutNames.version, mode: 0o644)
+        let marker = try EditedFile(path + "/oci-layout")
+        if !Directory.exists(marker.path) { try marker.write(LayoutNames.version, mode: 0o644) }
     }
 
     func put(_ bytes: [UInt8]) throws -> Digest {
@@ -164,6 +167,6 @@ struct LayoutWriter {
         var entry = manifest
         entry.annotations[LayoutNames.reference] = tag
         index.manifests.append(entry)
-        try Directory.replaceFile(path + "/index.json", try OCIJSON.encode(index), mode: 0o644)
+        try EditedFile(path + "/index.json").write(try OCIJSON.encode(index), mode: 0o644)
     }
 }

@@ -36,6 +36,9 @@ enum ContainerdSocket {
                 "\(path): users other than root can write to \(parent) and could answer containerd; "
                     + "use another snapshotter.socket")
         }
+        if !isShared, let present = FileMode(path: path), present.mode & S_IFMT != S_IFSOCK {
+            throw SystemError(EEXIST, "make socket", "\(path) is not a socket; use another snapshotter.socket")
+        }
         if isShared { try retrying("fchmod", parent) { fchmod(directory.descriptor, 0o700) } }
         defer { if isShared { fchmod(directory.descriptor, status.st_mode & 0o7777) } }
         if unlink(path) != 0, errno != ENOENT { throw SystemError(errno, "unlink", path) }

@@ -72,6 +72,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
 
     func run() async throws {
         let path = try file ?? Self.fileName(Reference(reference))
+        let destination = try OutputFile(path)
         let client = try common.client()
         let progress = ProgressLine(command.isEmpty ? common.output : .json)
         defer { progress.end() }
@@ -95,7 +96,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
         }
         let reply = try await recording.value
         progress.end()
-        try Self.write(reply.trace, to: path)
+        try destination.write(reply.trace)
         try show(reply, path, status)
         if let status, status != 0 {
             throw ToolError("command", "\(command[0]) exited with status \(status); the trace was written")
@@ -136,11 +137,6 @@ struct TraceRecordCommand: AsyncParsableCommand {
     /// `registry.example/team/app:1` → `app.trace`.
     static func fileName(_ reference: Reference) -> String {
         (reference.repository.split(separator: "/").last.map(String.init) ?? "image") + ".trace"
-    }
-
-    private static func write(_ trace: String, to path: String) throws {
-        if path == "-" { return Console.put(trace, to: STDOUT_FILENO) }
-        try Directory.replaceFile(path, Array(trace.utf8), mode: 0o644)
     }
 
     private func show(_ reply: TraceReply, _ path: String, _ status: Int32?) throws {

@@ -1,6 +1,7 @@
 import ArgumentParser
 import ChunkModel
 import LinuxSystem
+import PEMText
 import PKI
 import PeerNetwork
 
@@ -100,7 +101,12 @@ struct PKIIssueCommand: AsyncParsableCommand {
 
     @OptionGroup var options: PKIOptions
 
-    func validate() throws { try validateDays(days) }
+    func validate() throws {
+        try validateDays(days)
+        guard name != "ca" else {
+            throw ValidationError("NAME: ca.crt and ca.key are the files of the CA; choose another name")
+        }
+    }
 
     func run() async throws {
         let node: NodeName = try parseNodeName(name, label: "NAME")
@@ -108,13 +114,20 @@ struct PKIIssueCommand: AsyncParsableCommand {
         let result = try await onPKIThread { [directory, days, force, out, isIndexer = indexer] in
             let authority = try DevelopmentAuthority(directory: directory, trustDomain: domain)
             if let out, !Directory.exists(out) { try Directory.create(out, mode: 0o755) }
+            let bundle = try readProcFile(authority.bundle)
+            let copy = try out.flatMap {
+                Directory.resolved($0) == Directory.resolved(directory) ? nil : try EditedFile($0 + "/ca.crt")
+            }
+            if let copy, let present = try copy.read(limit: 1 << 20), !force,
+                PEMText(present).bytes != PEMText(bundle).bytes
+            {
+                throw ToolError("conflict", "\(copy.path) is not the certificate of this CA; --force replaces it")
+            }
             let files =
                 isIndexer
                 ? try authority.issue(indexer: node, validity: .days(days), output: out, force: force)
                 : try authority.issue(node, validity: .days(days), output: out, force: force)
-            if let out, Directory.resolved(out) != Directory.resolved(directory) {
-                try EditedFile(out + "/ca.crt").write(try readProcFile(authority.bundle), mode: 0o644)
-            }
+            try copy?.write(bundle, mode: 0o644)
             let report = try CertificateReport.read(files.certificate, bundle: authority.bundle)[0]
             return PKIResult(certificate: files.certificate, key: files.key, report: report)
         }

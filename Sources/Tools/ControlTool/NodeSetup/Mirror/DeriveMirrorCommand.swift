@@ -10,8 +10,8 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
               chunkctl mirror derive --for-containerd /opt/certs.d --for-agent /opt/agent.d --group 990
 
             containerd's directory has the mirror in front of the node's hosts, for every registry. chunkd's directory \
-            is a self-contained copy for the setting hostsDir. Everything else in these two directories is removed. \
-            The directories of --from are never modified.
+            is a self-contained copy for the setting hostsDir. Both must be new, empty or generated earlier, since \
+            everything else in them is removed. The directories of --from are never modified.
             """)
 
     @Option(help: ArgumentHelp("Mount point of the node's root. All other paths are below it.", valueName: "path"))
@@ -45,6 +45,11 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
         let agent: GeneratedDirectory = GeneratedDirectory(path: try node.resolve(forAgent), group: group)
         try Self.checkSeparate(containerd.path, from: [agent.path] + (try sources.map { try node.resolve($0) }))
         try Self.checkSeparate(agent.path, from: try sources.map { try node.resolve($0) })
+        if let foreign = [containerd, agent].first(where: \.isForeign) {
+            throw ToolError(
+                "conflict", "\(foreign.path) has files that this command did not generate, and would delete",
+                hint: "choose a new or empty directory")
+        }
         let settings: AgentSettings = try common.settings()
         let derived: DerivedHosts = try DerivedHosts(root: node, sources: sources, mirror: settings.mirror.listen)
         for warning in derived.warnings { Console.note("chunkctl: warning: \(warning)") }

@@ -45,6 +45,9 @@ struct SupportBundleCommand: AsyncParsableCommand {
         let stem = "chunkd-support-\(node)-" + UTCTime.text(unixSeconds: time).filter { $0 != ":" && $0 != "-" }
         let target = file ?? stem + ".tar.gz"
         if !force, Directory.exists(target) { throw Self.isThere(target) }
+        guard case .regular(let destination) = try OutputFile(target == "-" ? "./-" : target) else {
+            throw ToolError("conflict", "\(target) is not a regular file", hint: "choose another path")
+        }
         // All files made on the way are readable for their owner only.
         umask(0o077)
         let folder = try TemporaryFolder()
@@ -57,7 +60,7 @@ struct SupportBundleCommand: AsyncParsableCommand {
             SupportManifest(
                 node: node, createdUnixSeconds: time, version: chunkdVersion, isAgentReached: isReached))
         let bytes = try await OwnThread.run { [force] in
-            try Self.pack(stem, in: folder.path, time: time, into: target, force: force)
+            try Self.pack(stem, in: folder.path, time: time, into: destination, force: force)
         }
         let missing = collector.items.filter { $0.error != nil }
         if !isReached {
