@@ -72,7 +72,7 @@ TEST = [
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 90, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
     Job("host-upgrade", 50, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
-    Job("docker", 45, "Tests/Docker/run daily_use", FANOTIFY),
+    Job("docker", 80, "Tests/Docker/run daily_use as_without_chunkd", FANOTIFY),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
     Job("chart", 90, "scripts/check-chart"),
     Job("install", 15, "scripts/check-install"),
