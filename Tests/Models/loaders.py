@@ -2,7 +2,8 @@
 
 import rig
 from rig.hub_cluster import TIMEOUT
-from support import MINILM, SERVICE, WEIGHTS, Testbed, expect_equal, expect_files, scenario_with
+from service import downloaded_bytes
+from support import MINILM, SERVICE, TOKEN, WEIGHTS, Testbed, expect_equal, expect_files, scenario_with
 
 scenario = scenario_with(SERVICE)
 
@@ -24,7 +25,7 @@ def from_pretrained(bed: Testbed) -> None:
     rig.run(*bed.node.client(python, "-c", EMBED, MINILM, bed.minilm), timeout=TIMEOUT)
     cache = bed.nodes[1].mount(f"hf://{MINILM}", "--layout", "hub-cache")
     rig.run(*bed.nodes[1].client(python, "-c", EMBED, MINILM, bed.minilm, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1"), timeout=TIMEOUT)
-    expect_equal(bed.origin_bytes(file=WEIGHTS), (bed.minilm / WEIGHTS).stat().st_size)
+    expect_equal(downloaded_bytes(bed), (bed.minilm / WEIGHTS).stat().st_size)
 
 
 @scenario
@@ -42,3 +43,12 @@ def cold_proxy(bed: Testbed) -> None:
     bed.publish(files)
     bed.hub.options.redirect, bed.hub.options.cold = False, 48
     expect_files(bed.node.mount(bed.reference), files)
+
+
+@scenario
+def cold_proxy_and_token(bed: Testbed) -> None:
+    """the same with a token, which makes the node ask for a byte of the file before it downloads it"""
+    files = bed.model(5)
+    bed.publish(files)
+    bed.hub.options.redirect, bed.hub.options.cold = False, 48
+    expect_files(bed.node.mount(bed.reference, HF_TOKEN=TOKEN), files)

@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import re
 import subprocess
 from contextlib import closing
 from pathlib import Path
@@ -28,6 +29,15 @@ def weights(bed: Testbed, suffix: str = "") -> str:
     return f"/{bed.repository}{suffix}/resolve/main/{WEIGHTS}"
 
 
+def downloaded_bytes(bed: Testbed) -> int:
+    """The weights that the origin has sent, without the first 1,024 bytes, with which a node keeps a client waiting."""
+    return bed.origin_bytes(file=WEIGHTS) - bed.origin_bytes(file=WEIGHTS, range="bytes=0-1023")
+
+
+def bearer(token: str) -> dict[str, str]:
+    return {"Authorization": f"Bearer {token}"}
+
+
 @scenario
 def standard_clients(bed: Testbed) -> None:
     """versions 2 and 1 download a real model and a dataset through paged listings, and the second node's come from the first"""
@@ -39,7 +49,7 @@ def standard_clients(bed: Testbed) -> None:
         rig.run("diff", "-rq", download(bed, node, MINILM, **version), bed.minilm)
         script = Path(__file__).with_name("standard_client.py")
         rig.run(*node.client(bed.tools / "venv/bin/python3", script, "dataset", bed.repository, source, **version), timeout=TIMEOUT)
-    expect_equal(bed.origin_bytes(file=WEIGHTS), (bed.minilm / WEIGHTS).stat().st_size)
+    expect_equal(downloaded_bytes(bed), (bed.minilm / WEIGHTS).stat().st_size)
     expect_equal([entry for entry in bed.hub.log if "chunkd" not in entry["agent"]], [])
     expect_files(bed.nodes[2].mount(f"hf://datasets/{bed.repository}", "--include", "README.md"), {"README.md": b"# Rows\n"})
 
@@ -94,7 +104,7 @@ def requests_in_a_row(bed: Testbed) -> None:
 
 @scenario
 def cold_file(bed: Testbed) -> None:
-    """a file is streamed while it arrives, bytes keep coming in an outage, and ranges wait for its verification"""
+    """a file is streamed while it arrives, bytes keep coming in an outage, and a range does not wait for it"""
     files = bed.model(13)
     bed.publish(files)
     bed.hub.options.outage_from = 8 * MIB
@@ -102,8 +112,8 @@ def cold_file(bed: Testbed) -> None:
     # The last of these come only as signs of life.
     received = reply.read(8 * MIB - 1023)
     assert bed.node.control("images")["downloads"][0]["reference"].endswith(f"?include={WEIGHTS}")
-    bed.hub.options.outage_from = None
     expect_equal(bed.node.request("GET", weights(bed), Range="bytes=7-16").read(), files[WEIGHTS][7:17])
+    bed.hub.options.outage_from = None
     expect_equal(sha256(received + reply.read()), sha256(files[WEIGHTS]))
 
 
@@ -120,6 +130,104 @@ def slow_first_piece(bed: Testbed) -> None:
 
 
 @scenario
+def slow_small_file(bed: Testbed) -> None:
+    """a response begins although a file that git stores has not arrived"""
+    bed.publish({"tokenizer.json": (content := bed.weights(5))})
+    bed.hub.options.rate = 50_000
+    reply = bed.node.request("GET", f"/{bed.repository}/resolve/main/tokenizer.json")
+    first = reply.read(1)
+    bed.hub.options.rate = 0
+    expect_equal(sha256(first + reply.read()), sha256(content))
+
+
+@scenario
+def ranges_and_conditions(bed: Testbed) -> None:
+    """cold and stored files, large and small, answer as RFC 9110 says"""
+    files = bed.model(5) | {"empty": b""}
+    bed.publish(files)
+    for name in (WEIGHTS, WEIGHTS, "config.json"):
+        target, content, size = f"/{bed.repository}/resolve/main/{name}", files[name], len(files[name])
+        link = bed.node.request("HEAD", target).headers["Location"]
+        head = bed.node.request("HEAD", link, Range="bytes=1-2")
+        expect_equal((head.status, head.headers["Content-Length"], head.headers["Accept-Ranges"]), (200, str(size), "bytes"))
+        etag = head.headers["ETag"]
+        for headers, status, first, end in [
+            ({"Range": "bytes=3-8"}, 206, 3, 9), ({"Range": "bytes=-4"}, 206, size - 4, size), ({"Range": f"bytes={size}-"}, 416, 0, 0),
+            ({"Range": "bytes=5-"}, 206, 5, size), ({"Range": f"bytes={size - 1}-", "If-Range": etag}, 206, size - 1, size),
+            ({"Range": "bytes=5-", "If-Range": '"old"'}, 200, 0, size), ({"Range": "bytes=0-1,4-5"}, 200, 0, size),
+            ({"If-None-Match": etag}, 304, 0, 0), ({"If-Match": '"old"'}, 412, 0, 0),
+        ]:
+            reply = bed.node.request("GET", target, **headers)
+            described = {206: f"bytes {first}-{end - 1}/{size}", 416: f"bytes */{size}"}.get(status)
+            expect_equal((reply.status, reply.headers["Content-Range"]), (status, described))
+            expect_equal(sha256(reply.read()), sha256(content[first:end]))
+    expect_equal([bed.node.request("GET", f"/{bed.repository}/resolve/main/empty", Range=wanted).status
+                  for wanted in ("bytes=0-", "bytes=-1")], [416, 200])
+
+
+@scenario
+def cold_header(bed: Testbed) -> None:
+    """a header and a footer come while no piece can, and cause no download"""
+    files = bed.model(13)
+    bed.publish(files, "gated")
+    bed.hub.options.hold_from = 0
+    expect_equal(bed.node.request("GET", weights(bed), Range="bytes=0-99999", **bearer(TOKEN)).read(), files[WEIGHTS][:100_000])
+    expect_equal(bed.node.request("GET", weights(bed), Range="bytes=-8", **bearer(TOKEN)).read(), files[WEIGHTS][-8:])
+    assert not bed.hub.is_holding.is_set() and not bed.node.control("images").get("downloads")
+
+
+@scenario
+def one_call_per_download(bed: Testbed) -> None:
+    """a link costs one call to the Hub, with the caller's token, and serves no other caller"""
+    bed.hub.options.limits_anonymous = True
+    for access in ("public", "gated"):
+        bed.publish(files := bed.model(9), access)
+        for _ in ("cold", "stored"):
+            bed.hub.log.clear()
+            link = bed.node.request("HEAD", weights(bed), **bearer(TOKEN)).headers["Location"]
+            parts = [bed.node.request("GET", link, Range=f"bytes={start}-{start + MIB - 1}", **bearer(TOKEN)).read()
+                     for start in range(0, len(files[WEIGHTS]), MIB)]
+            expect_equal(sha256(b"".join(parts)), sha256(files[WEIGHTS]))
+            expect_equal([entry["authorization"] for entry in bed.hub.log if entry["kind"] != "cdn"], [f"Bearer {TOKEN}"])
+    bed.hub.options.limits_anonymous = False
+    expect_equal([bed.node.request("GET", link, **headers).status for headers in ({}, bearer(OTHER_TOKEN))], [401, 403])
+    bed.hub.restrict(bed.repository, "gated", [])
+    expect_equal(bed.node.request("GET", re.sub("[0-9a-f]{32}", "0" * 32, link, count=1), **bearer(TOKEN)).status, 403)
+
+
+@scenario
+def damaged_copy(bed: Testbed) -> None:
+    """ranges of a damaged copy are right, and repair it; a peer that serves its damage costs a client nothing"""
+    files, (first, second, _) = bed.model(13), bed.nodes
+    content = files[WEIGHTS]
+    bed.publish(files, "gated")
+    expect_equal(sha256(first.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
+    copy, = first.blobs(len(content))
+    invert_bytes(copy, 5 * MIB)
+    expect_equal(first.request("GET", weights(bed), Range=f"bytes={5 * MIB}-{5 * MIB}", **bearer(TOKEN)).read(), content[5 * MIB:][:1])
+    rig.until(TIMEOUT, "the copy is repaired", lambda: copy.read_bytes().startswith(content))
+    invert_bytes(copy, MIB)
+    expect_equal(sha256(second.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
+
+
+@scenario
+def wrong_bytes_are_not_resumed(bed: Testbed) -> None:
+    """a client that may have kept the origin's wrong byte cannot resume after it, whether or not it was there for the end"""
+    files = bed.model(25)
+    bed.publish(files)
+    bed.hub.options.corrupt, bed.hub.options.hold_from = [WEIGHTS], 24 * MIB
+    stays, leaves = (bed.node.request("GET", weights(bed), **{"User-Agent": name}) for name in ("stays", "leaves"))
+    assert stays.read(20 * MIB) == leaves.read(20 * MIB) != files[WEIGHTS][:20 * MIB]
+    leaves.close()
+    bed.hub.options.corrupt, bed.hub.options.hold_from = [], None
+    with TestCase().assertRaises(http.client.IncompleteRead):
+        stays.read()
+    for name, start, status in (("stays", 20, 409), ("leaves", 20, 409), ("leaves", 10, 206), ("other", 20, 206)):
+        expect_equal(bed.node.request("GET", weights(bed), Range=f"bytes={start * MIB}-", **{"User-Agent": name}).status, status)
+    expect_equal(sha256(bed.node.request("GET", weights(bed), **{"User-Agent": "stays"}).read()), sha256(files[WEIGHTS]))
+
+
+@scenario
 def no_wrong_byte(bed: Testbed) -> None:
     """a client that was sent corrupt bytes starts over, and fails if no source has the right ones"""
     for node, version in zip(bed.nodes, bed.versions(), strict=False):
@@ -132,10 +240,6 @@ def no_wrong_byte(bed: Testbed) -> None:
             bed.hub.options.corrupt, bed.hub.options.outage_from = [], None
             expect_equal(client.wait(TIMEOUT), 0)
         expect_equal([sha256(path.read_bytes()) for path in home.rglob(WEIGHTS)], [sha256(files[WEIGHTS])])
-    invert_bytes(node.blobs(len(files[WEIGHTS]))[0], MIB)
-    with TestCase().assertRaises(http.client.IncompleteRead):
-        node.request("GET", weights(bed)).read()
-    assert "chunkctl verify" in node.request("GET", weights(bed), Range="bytes=100-").headers["X-Error-Message"]
     bed.publish(bed.model(9))
     bed.hub.options.corrupt = [WEIGHTS]
     result = subprocess.run(hf_download(bed, bed.nodes[2], bed.repository, WEIGHTS), capture_output=True, timeout=TIMEOUT, check=False)

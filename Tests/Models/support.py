@@ -122,6 +122,7 @@ class Testbed(Cluster):
         self.hub.options = Options()
         self.hub.accounts.add(OTHER_TOKEN)
         self.hub.log.clear()
+        self.hub.is_holding.clear()
 
     def finish(self) -> None:
         """Checks what must hold after every scenario, and empties the nodes."""

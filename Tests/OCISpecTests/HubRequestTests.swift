@@ -35,10 +35,37 @@ import Testing
     @Test(arguments: [
         ("bytes=2-4", HubRange.part(2..<5)), ("bytes=2-18446744073709551615", .part(2..<10)),
         ("bytes=-3", .part(7..<10)),
-        ("bytes=-30", .part(0..<10)), ("bytes=10-12", .beyondEnd), ("bytes=-0", .beyondEnd), ("bytes=5-", .whole),
-        ("bytes=4-2", .whole), ("bytes=0-1,3-4", .whole), ("lines=1-2", .whole),
+        ("bytes=-30", .part(0..<10)), ("bytes=10-12", .beyondEnd), ("bytes=-0", .beyondEnd),
+        ("bytes=5-", .rest(5..<10)), ("bytes=0-", .rest(0..<10)), ("bytes=10-", .beyondEnd),
+        ("Bytes=2-4", .part(2..<5)), ("bytes=, 2-4 ,", .part(2..<5)), ("bytes=2-99999999999999999999", .part(2..<10)),
+        ("bytes=99999999999999999999-", .beyondEnd), ("bytes=20-,2-4", .part(2..<5)), ("bytes=20-,30-", .beyondEnd),
+        ("bytes=4-2", .whole), ("bytes=0-1,3-4", .whole), ("lines=1-2", .whole), ("bytes=+2-4", .whole),
+        ("bytes=-", .whole), ("bytes=", .whole), ("bytes=x,2-4", .whole),
     ])
     func ranges(field: String, expected: HubRange) { #expect(HubRange(field, size: 10) == expected) }
+
+    @Test func anEmptyFileHasNoPart() {
+        #expect(HubRange("bytes=0-", size: 0) == .beyondEnd && HubRange("bytes=-1", size: 0) == .whole)
+    }
+
+    @Test(arguments: [
+        (["if-range": #""a""#], 0, true), (["if-range": #"W/"a""#], 0, false), (["if-range": #""b""#], 0, false),
+        (["if-range": "Wed, 21 Oct 2015 07:28:00 GMT"], 0, false), (["if-match": #""b", "a""#], 0, true),
+        (["if-match": #"W/"a""#], 412, true), (["if-none-match": #"W/"a""#], 304, true),
+        (["if-none-match": #""b""#], 0, true), (["if-none-match": "*", "if-match": #""b""#], 412, true),
+    ])
+    func conditions(fields: [String: String], status: Int, allowsRange: Bool) {
+        let found = HubConditions(etag: #""a""#) { fields[$0] }
+        #expect(found.status ?? 0 == status && found.allowsRange == allowsRange)
+    }
+
+    @Test func aLinkHasATicketInItsPath() {
+        let link = HubLink(ticket: Array(1...16), target: "/o/m/resolve/main/a?b")
+        #expect(HubLink(link.description) == link)
+        for text in [link.target, "/api/grants/", "/api/grants/12/o/m", String(link.description.prefix(44))] {
+            #expect(HubLink(text) == nil)
+        }
+    }
 
     @Test(arguments: [
         (#"[{"a":1,"xetHash":"f0","b":2}]"#, #"[{"a":1,"b":2}]"#), (#"{"a": 1, "xetHash": "f0" }"#, #"{"a": 1}"#),

@@ -197,7 +197,10 @@ extension RegistryClient {
                     throw failure(call, error)
                 }
                 (authorization, hasAnswered) = (renewed, true)
-            case 300..<400 where call.endsAtLink && result.head.first("X-Linked-Size") != nil: return done
+            case 300..<400
+            where call.endsAtLink
+                && ["X-Linked-Size", "X-Linked-ETag"].contains(where: { result.head.first($0) != nil }):
+                return done
             case 301, 302, 303, 307, 308:
                 // Only 307 and 308 keep the method and the body (RFC 9110 section 15.4).
                 guard call.isAuthenticated, call.method == .get || call.method == .head || done.status >= 307 else {

@@ -51,7 +51,9 @@ import OCISpec
         let again: HubRequest? = HubRequest(method: "GET", target: target)
         require(again == nil || again == .file(reference, path: path), "a redirect leads to another file")
     }
-    if case .part(let range) = HubRange(text, size: 1000) {
+    if let link = HubLink(text) { require(HubLink(link.description) == link, "a link changes") }
+    _ = HubConditions(etag: "\"a\"") { _ in text }
+    if let range = HubRange(text, size: 1000).bytes {
         require(!range.isEmpty && range.upperBound <= 1000, "a range outside the file")
     }
     _ = HubFile(path: "a") { $0 == "ETag" ? text : $0 == "Content-Length" ? "1" : nil }

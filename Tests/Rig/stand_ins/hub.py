@@ -56,11 +56,14 @@ class Options:
     window: int = 300  # seconds
     api_limit: int = 1_000_000  # requests per window, for each token or anonymous address
     resolve_limit: int = 1_000_000
+    limits_anonymous: bool = False  # every address has used up its anonymous requests
     reject_api: int = 0  # this many further requests get a 429 that lasts one second
     reject_resolve: int = 0
     outage_from: int | None = None  # the CDN answers 503 for ranges that start at this offset or later
     corrupt: Sequence[str] = ()  # paths of files whose middle byte is served inverted
     stall_after: int | None = None  # the CDN sends about this many further bytes, then waits until this is None again
+    hold_from: int | None = None  # responses of more than 1 MiB wait at about this offset of their file, until this is None again
+    cdn_ignores_token: bool = False  # otherwise it refuses a request with a token
     mask_sha256: bool = False  # hides a gated model's LFS digests from callers without access
     bound: bool = False  # a URL that was requested with a Range is valid for that Range only
     cdn_status: int | None = None  # the CDN answers everything with this status
@@ -139,6 +142,8 @@ class Hub:
         self.windows: dict[tuple[str, str], tuple[float, int]] = {}
         self.log: list[Json] = []
         self.first_asked: dict[str, float] = {}
+        self.cdn_by_host: dict[str, str] = {}  # other addresses of the CDN, by the Host that a client has asked
+        self.is_holding = threading.Event()  # set when a response reaches hold_from
         self.log_file = log_file
         self.lock = threading.Lock()
         self.tls = tls
@@ -262,7 +267,8 @@ class Handler(BaseHTTPRequestHandler):
     def send_file(self, path: str, file: File, etag: str) -> None:
         headers = {"Accept-Ranges": "bytes", "ETag": f'"{etag}"', "Content-Type": "application/octet-stream"}
         status, start, end = 200, 0, file.size
-        if match := re.fullmatch(r"bytes=(?:(\d+)-(\d*)|-(\d+))", self.headers.get("Range", "")):
+        is_current = self.headers.get("If-Range", headers["ETag"]) == headers["ETag"]
+        if self.command == "GET" and is_current and (match := re.fullmatch(r"bytes=(?:(\d+)-(\d*)|-(\d+))", self.headers.get("Range", ""))):
             start = int(match[1]) if match[1] else max(0, end - int(match[3]))
             end = min(end, int(match[2]) + 1) if match[2] else end
             if start >= end:
@@ -281,7 +287,7 @@ class Handler(BaseHTTPRequestHandler):
         with file.source.open("rb") as stream:
             for offset in range(start, end, step):
                 count = min(step, end - offset)
-                while not self.may_send(count):
+                while end - start > 1 << 20 and self.is_held(offset) or not self.may_send(count):
                     time.sleep(0.02)
                 if rate and self.hub.options.rate:
                     time.sleep(max(0, began + (offset + count - start) / rate - time.monotonic()))
@@ -294,6 +300,12 @@ class Handler(BaseHTTPRequestHandler):
                 else:
                     self.connection.sendfile(stream, offset, count)
 
+    def is_held(self, offset: int) -> bool:
+        limit = self.hub.options.hold_from
+        if is_held := limit is not None and offset >= limit:
+            self.hub.is_holding.set()
+        return is_held
+
     def may_send(self, count: int) -> bool:
         return True
 
@@ -303,7 +315,7 @@ class CDNHandler(Handler):
         self.begin("cdn")
         sha256, expires = self.url.path.rpartition("/")[2], self.query.get("Expires", "0")
         start, outage = re.match(r"bytes=(\d+)", self.headers.get("Range", "")), self.hub.options.outage_from
-        if "Authorization" in self.headers:
+        if "Authorization" in self.headers and not self.hub.options.cdn_ignores_token:
             self.reply(400, "A signed URL takes no Authorization header")
         elif self.query.get("Signature") != self.hub.signature(sha256, expires) or int(expires) < time.time():
             self.reply(403, "Access denied")
@@ -388,7 +400,7 @@ class HubHandler(Handler):
             if now >= began + options.window:
                 began, used = now, 0
             self.hub.windows[key] = began, used + 1
-            limit = getattr(options, f"{kind}_limit")
+            limit = 0 if options.limits_anonymous and not self.token else getattr(options, f"{kind}_limit")
             remaining, reset = limit - used - 1, math.ceil(began + options.window - now)
             if rejections := getattr(options, f"reject_{kind}"):
                 setattr(options, f"reject_{kind}", rejections - 1)
@@ -488,7 +500,8 @@ class HubHandler(Handler):
             query = urlencode({"file": path, "Expires": expires, "Signature": self.hub.signature(file.sha256, expires)} | bound)
             self.common_headers |= {"X-Linked-ETag": f'"{file.sha256}"', "X-Linked-Size": file.size, "Accept-Ranges": "bytes"}
             self.common_headers |= {"X-Xet-Hash": file.sha256[::-1], "X-Xet-Refresh-Route": f"{self.hub.endpoint}/xet-read-token"}
-            self.redirect(302, f"{self.hub.cdn}/objects/{file.sha256}?{query}")
+            cdn = self.hub.cdn_by_host.get(self.headers["Host"], self.hub.cdn)
+            self.redirect(302, f"{cdn}/objects/{file.sha256}?{query}")
         elif options.redirect and self.repository.access == "public" and not self.url.path.startswith("/api/"):
             self.common_headers["X-Linked-ETag"] = f'"{file.oid}"'
             name = self.name if self.name.startswith("datasets/") else f"models/{self.name}"

@@ -54,24 +54,109 @@ package enum HubRequest: Equatable, Sendable {
     }
 }
 
-/// The part of a file that a request's `Range` asks for. Value type.
+/// The target of a request for a file, with a ticket under which the service remembers the Hub's consent. It stands in
+/// for the Hub's signed URL. Value type.
+package struct HubLink: Equatable, Sendable, CustomStringConvertible {
+    /// The ticket is in the path, since huggingface_hub 0.3x drops the query of a redirect.
+    private static let prefix: String = "/api/grants/"
+    package static let ticketBytes: Int = 16
+
+    package let ticket: [UInt8]
+    /// The target without the ticket.
+    package let target: String
+
+    package init(ticket: [UInt8], target: String) {
+        self.ticket = ticket
+        self.target = target
+    }
+
+    /// Nil for a target without a ticket.
+    package init?(_ text: String) {
+        guard text.utf8.starts(with: Self.prefix.utf8) else { return nil }
+        let rest: [UInt8] = Array(text.utf8.dropFirst(Self.prefix.utf8.count))
+        let digits: Int = 2 * Self.ticketBytes
+        guard rest.dropFirst(digits).first == UInt8(ascii: "/"),
+            let ticket: [UInt8] = Hex.bytes(String(decoding: rest[..<digits], as: UTF8.self))
+        else { return nil }
+        self.init(ticket: ticket, target: String(decoding: rest[digits...], as: UTF8.self))
+    }
+
+    package var description: String { Self.prefix + Hex.text(ticket) + target }
+}
+
+/// The part of a file that a request's `Range` asks for: RFC 9110, section 14. Value type.
 package enum HubRange: Equatable, Sendable {
     case whole
     case part(Range<UInt64>)
+    /// A range without an end, with which clients resume a download.
+    case rest(Range<UInt64>)
     case beyondEnd
 
-    /// A range without an end resumes a download. Nothing shows that the client's bytes are right, so it gets them all.
+    private static let maxRanges: Int = 64
+
+    /// A field that is invalid, or has several satisfiable ranges, is ignored, as section 14.2 allows.
     package init(_ field: String?, size: UInt64) {
-        let bounds: [Substring] = (field ?? "").dropFirst(6).split(separator: "-", omittingEmptySubsequences: false)
-        guard field?.hasPrefix("bytes=") == true, bounds.count == 2, let last = UInt64(bounds[1]),
-            let first: UInt64 = bounds[0].isEmpty ? size - min(size, last) : UInt64(bounds[0]),
-            bounds[0].isEmpty || first <= last
-        else {
-            self = .whole
-            return
-        }
-        self = first >= size ? .beyondEnd : .part(first..<(bounds[0].isEmpty ? size : min(size - 1, last) + 1))
+        let halves: [Substring] = (field ?? "").split(separator: "=", omittingEmptySubsequences: false)
+        self = .whole
+        guard halves.count == 2, halves[0].lowercased() == "bytes" else { return }
+        let specs: [Substring] = listElements(halves[1])
+        guard (1...Self.maxRanges).contains(specs.count) else { return }
+        let satisfiable: [HubRange] = specs.map { Self.one($0, size: size) }.filter { $0 != .beyondEnd }
+        if satisfiable.count <= 1 { self = satisfiable.first ?? .beyondEnd }
     }
+
+    private static func one(_ spec: Substring, size: UInt64) -> HubRange {
+        let texts: [Substring] = spec.split(separator: "-", omittingEmptySubsequences: false)
+        guard texts.count == 2, texts.joined().utf8.allSatisfy({ (48...57).contains($0) }) else { return .whole }
+        let bounds: [UInt64?] = texts.map { $0.isEmpty ? nil : UInt64($0) ?? .max }
+        switch (bounds[0], bounds[1]) {
+        case (nil, nil): return .whole
+        case (nil, 0?): return .beyondEnd
+        // No Content-Range can describe the suffix of an empty file.
+        case (nil, let count?): return size == 0 ? .whole : .part(size - min(size, count)..<size)
+        case (let first?, nil): return first < size ? .rest(first..<size) : .beyondEnd
+        case (let first?, let last?):
+            return last < first ? .whole : first < size ? .part(first..<min(size - 1, last) + 1) : .beyondEnd
+        }
+    }
+
+    /// Nil unless the answer is a 206.
+    package var bytes: Range<UInt64>? {
+        switch self {
+        case .part(let range), .rest(let range): range
+        case .whole, .beyondEnd: nil
+        }
+    }
+}
+
+/// The conditions of a request for a file that has a strong ETag and no date: RFC 9110, section 13. Value type.
+package struct HubConditions: Equatable, Sendable {
+    /// The status that replaces the answer, if any.
+    package private(set) var status: Int?
+    /// False if the request's `Range` must be ignored.
+    package let allowsRange: Bool
+
+    /// - Parameter field: gets names in lower case.
+    package init(etag: String, field: (String) -> String?) {
+        func names(_ list: String, _ tags: [String]) -> Bool {
+            listElements(list[...]).contains { $0 == "*" || tags.contains(String($0)) }
+        }
+        allowsRange = field("if-range").map { $0 == etag } ?? true
+        if let list: String = field("if-match"), !names(list, [etag]) {
+            status = 412
+        } else if let list: String = field("if-none-match"), names(list, [etag, "W/" + etag]) {
+            status = 304
+        }
+    }
+}
+
+/// The elements of a field's list, without empty ones: RFC 9110, section 5.6.1.
+private func listElements(_ text: Substring) -> [Substring] {
+    text.split(separator: ",").map { element in
+        var rest: Substring = element.drop { $0 == " " || $0 == "\t" }
+        while rest.last == " " || rest.last == "\t" { rest.removeLast() }
+        return rest
+    }.filter { !$0.isEmpty }
 }
 
 extension HubFile {

@@ -12,10 +12,15 @@ import RegistryClient
 struct HubResponder: MirrorResponder {
     private typealias Headers = [(name: String, value: String)]
 
+    /// How long a small range waits for the node's copy before it is relayed.
+    private static let nodePatience: Duration = .seconds(3)
+
     private let images: ImageService
     private let clients: LocalClients
     /// For the listings and small files that clients have not taken yet.
     private let memory = SharedAllowance(Int(HubListing.maxGitBytes))
+    /// For the ranges that are being relayed. Further ones wait for the download.
+    private let relayed = SharedAllowance(128 << 20)
 
     init(_ images: ImageService) { (self.images, clients) = (images, LocalClients(disk: images.parts.disk)) }
 
@@ -24,7 +29,8 @@ struct HubResponder: MirrorResponder {
             return Self.refusal(
                 403, "only its own node's pods are served, and \(call.addresses.client ?? "this") is none")
         }
-        guard let request = HubRequest(method: call.method, target: call.target) else {
+        let link = HubLink(call.target)
+        guard let request = HubRequest(method: call.method, target: link?.target ?? call.target) else {
             let isRead: Bool = ["GET", "HEAD"].contains(call.method)
             return Self.refusal(isRead ? 404 : 405, "this endpoint only downloads files of models and datasets")
         }
@@ -36,12 +42,13 @@ struct HubResponder: MirrorResponder {
                 let body: (String, [UInt8])? =
                     call.method == "POST" ? (call.field("content-type") ?? "application/json", call.body) : nil
                 let relay = HubRelay(images.parts.registry, for: reference, token: token)
-                return answer(try await relay.ask(call.target, body: body), to: call)
+                return answer(try await relay.ask(link?.target ?? call.target, body: body), to: call)
             case .file(let reference, let path):
                 let relay = HubRelay(images.parts.registry, for: reference, token: token)
-                switch try await relay.authorize(path) {
+                switch try await relay.authorize(path, link: link, isHead: call.method == "HEAD") {
                 case .refused(let reply): return answer(reply, to: call)
-                case .granted(let grant): return try await answer(grant, relay, to: call)
+                case .granted(let grant):
+                    return try await answer(FileCall(call, grant: grant, relay: relay, isLinked: link != nil))
                 }
             }
         } catch {
@@ -59,64 +66,76 @@ struct HubResponder: MirrorResponder {
             }
             headers.append(("Link", "<\(next)>; rel=\"next\""))
         }
-        return answer(reply.status, headers, reply.body)
+        guard let body = MemoryBody(reply.body, memory) else { return Self.busy }
+        return MirrorAnswer(reply.status, headers: headers, body: .stream(body, length: UInt64(reply.body.count)))
     }
 
-    private func answer(_ status: Int, _ headers: Headers, _ bytes: [UInt8]) -> MirrorAnswer {
-        guard let body = MemoryBody(bytes, memory) else { return Self.refusal(429, "too many responses are waiting") }
-        return MirrorAnswer(status, headers: headers, body: .stream(body, length: UInt64(bytes.count)))
+    private func answer(_ request: FileCall) async throws -> MirrorAnswer {
+        let file: HubFile = request.grant.file
+        if request.needsLink {
+            let target: String = request.relay.link(to: request.grant).description
+            return MirrorAnswer(307, headers: request.identity + [("Location", target)])
+        }
+        if let status: Int = request.conditions.status { return MirrorAnswer(status, headers: request.identity) }
+        if request.isHead {
+            return MirrorAnswer(200, headers: request.headers + [("Content-Length", "\(file.size)")])
+        }
+        if request.range == .beyondEnd {
+            return MirrorAnswer(416, headers: request.identity + [("Content-Range", "bytes */\(file.size)")])
+        }
+        if file.size == 0 { return MirrorAnswer(200, headers: request.headers) }
+        do {
+            guard let body: any MirrorBody = try await body(request) else { return Self.busy }
+            return MirrorAnswer(
+                request.status, headers: request.headers, body: .stream(body, length: UInt64(request.bytes.count)))
+        } catch let error as WrongBytesSent {
+            log(error, request.call)
+            guard let whole: FileCall = request.startingOver else { return Self.refusal(409, error.description) }
+            return try await answer(whole)
+        }
     }
 
-    private func answer(_ grant: HubGrant, _ relay: HubRelay, to call: MirrorCall) async throws -> MirrorAnswer {
-        let file: HubFile = grant.file
-        var headers: Headers = [
-            ("X-Repo-Commit", grant.commit), ("ETag", "\"\(file.gitID ?? file.digest?.hex ?? "")\""),
-        ]
-        if call.method == "HEAD" {
-            // The client downloads from where this leads. A branch could move in between.
-            guard relay.reference.tag == grant.commit else {
-                let target: String = HubRequest.target(of: file.path, at: grant.commit, in: relay.reference)
-                return MirrorAnswer(307, headers: headers + [("Location", target)])
-            }
-            return MirrorAnswer(200, headers: headers + [("Content-Length", "\(file.size)")])
-        }
-        headers.append(("Content-Type", "application/octet-stream"))
-        var (status, range): (Int, Range<UInt64>) = (200, 0..<file.size)
-        switch HubRange(call.field("range"), size: file.size) {
-        case .whole: break
-        case .beyondEnd: return MirrorAnswer(416, headers: [("Content-Range", "bytes */\(file.size)")])
-        case .part(let part):
-            (status, range) = (206, part)
-            headers.append(("Content-Range", "bytes \(part.lowerBound)-\(part.upperBound - 1)/\(file.size)"))
-        }
-        guard let digest: Digest = file.digest, file.size > 0 else {
-            let bytes: [UInt8] = try await relay.smallFile(grant)
-            guard bytes.count == file.size else {
-                throw RegistryError(.sizeMismatch, "the file has not its stated size")
-            }
-            return answer(
-                status, headers, status == 200 ? bytes : Array(bytes[Int(range.lowerBound)..<Int(range.upperBound)]))
+    /// Nil if too much is waiting in memory.
+    private func body(_ request: FileCall) async throws -> (any MirrorBody)? {
+        let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
+        guard request.grant.file.digest != nil else {
+            guard let small = SmallDelivery(request.bytes, of: request.grant, request.relay, memory) else { return nil }
+            return try await FileBody(small, onFailure: onFailure)
         }
         try await images.sync.waitUntilSynced()
-        let delivery: FileDelivery = try await images.deliveries.begin(grant, range: range, for: relay)
-        let body = try await FileBody(delivery, range: range, digest: status == 200 ? digest : nil) { first in
-            try? await images.parts.registry.acting(for: relay.requester).blob(
-                Descriptor(mediaType: "", digest: digest, size: file.size), range: first, of: relay.reference,
-                bypassingCaches: false)
-        } onFailure: {
-            log($0, call)
+        let model: FileDeliveries.Model = try await images.deliveries.model(of: request.grant, for: request.relay)
+        func begin() -> FileDelivery {
+            images.deliveries.begin(model, range: request.bytes, client: request.client, isResumed: request.isResumed)
         }
-        return MirrorAnswer(status, headers: headers, body: .stream(body, length: UInt64(range.count)))
+        if request.mayBeRelayed {
+            if model.isOnNode {
+                let delivery: FileDelivery = begin()
+                if let first: [UInt8] = try? await delivery.read(within: Self.nodePatience) {
+                    return try await FileBody(delivery, first: first, onFailure: onFailure)
+                }
+            } else if request.startsDownload {
+                // The download goes on for a while without its delivery.
+                _ = begin()
+            }
+            if let body = RelayedBody(request.bytes, of: request.grant, request.relay, relayed, onFailure: onFailure) {
+                try await body.awaitBytes()
+                return body
+            }
+        }
+        return try await FileBody(begin(), onFailure: onFailure)
     }
 
     private func log(_ error: any Error, _ call: MirrorCall) {
+        let target: String = HubLink(call.target)?.target ?? call.target
         images.parts.logger.warning(
             "a request to the Hub service failed",
             metadata: [
-                "client": "\(call.addresses.client ?? "")", "path": "\(call.target.prefix { $0 != "?" }.prefix(512))",
+                "client": "\(call.addresses.client ?? "")", "path": "\(target.prefix { $0 != "?" }.prefix(512))",
                 "error": "\(error)",
             ])
     }
+
+    private static var busy: MirrorAnswer { refusal(429, "too many responses are waiting") }
 
     private static func failure(_ error: any Error) -> MirrorAnswer {
         if let error = error as? RegistryError, error.code == .rateLimited {

@@ -31,6 +31,8 @@ final class FilePuller: Sendable {
         let file: File
         let repository: String
         var size: UInt64
+        /// The bytes that this attempt has from the origin itself, and not from a peer or an earlier download.
+        var fromOrigin: Range<UInt64>
     }
 
     /// Files at once. Four of the gate's 16 drafts are left to the layers of containers.
@@ -237,7 +239,8 @@ final class FilePuller: Sendable {
         let (layer, download): (Digest, PieceDownload) = (store.file.layer, store.download)
         store.enter(.running)
         let first = Int(try draft.size() / LayerPieces.size)
-        let begun = Draft(file: draft, repository: store.source.origin.name, size: UInt64(first) * LayerPieces.size)
+        let start: UInt64 = UInt64(first) * LayerPieces.size
+        let begun = Draft(file: draft, repository: store.source.origin.name, size: start, fromOrigin: start..<start)
         drafts.withLock { $0[layer] = begun }
         for number in 0..<first {
             let place = PieceTable.Place(file: draft, offset: download.table.range(of: number).lowerBound)
@@ -257,7 +260,13 @@ final class FilePuller: Sendable {
             try await layers.gate.appendLayer(layer, piece.value, count: range.count)
             download.table.move(piece.number, from: nil, to: PieceTable.Place(file: draft, offset: range.lowerBound))
             download.table.recycle(piece.value, of: piece.number)
-            drafts.withLock { $0[layer]?.size = range.upperBound }
+            let isFromPeers: Bool = download.table.isFromPeers
+            drafts.withLock { drafts in
+                drafts[layer]?.size = range.upperBound
+                if !isFromPeers, drafts[layer]?.fromOrigin.upperBound == range.lowerBound {
+                    drafts[layer]?.fromOrigin = start..<range.upperBound
+                }
+            }
         }
     }
 }

@@ -1,3 +1,4 @@
+import ChunkModel
 import Concurrency
 import HTTPTransfer
 import LinuxSystem
@@ -11,12 +12,24 @@ final class HubState: Sendable {
     /// Verified contents by repository and git id, for the mount that follows and for peers.
     let smallFiles: ExpiringCache<[UInt8]> = ExpiringCache(
         maxBytes: Int(HubListing.maxGitBytes), lifetime: .seconds(600))
+    /// Their sizes, which the Hub's redirects lack.
+    let smallSizes: ExpiringCache<Int> = ExpiringCache(maxBytes: 1 << 20, lifetime: .seconds(86400))
     /// By file, for at most 64 of them.
     let spans: ExpiringCache<HubSpans> = ExpiringCache(maxBytes: 64, lifetime: .seconds(30))
-    /// What the Hub has said of files at a commit, by URL.
-    let grants: ExpiringCache<HubGrant> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(30))
+    /// What the Hub has told anonymous callers of files at a commit, by URL.
+    let publicGrants: ExpiringCache<HubGrant> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(30))
+    /// The grants of links, by ticket, token and URL. They last as long as the Hub's signed URLs.
+    let linkedGrants: ExpiringCache<HubGrant> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(3600))
+    /// Links that the Hub is being asked about again, which parallel ranges wait for together.
+    let renewals: SingleFlight<String, HubRelay.Verdict> = SingleFlight()
+    /// The access hashes of single files, by URL. Only callers with a grant get one.
+    let secrets: ExpiringCache<Digest> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(3600))
     /// Bounds the requests of the Hub service's clients, which share transfers with readers.
     let relays = Turns(each: 8, all: 16)
+    /// The same for the ranges that are relayed to them.
+    let streams = Turns(each: 16, all: 32)
+    /// The same for the few bytes that keep them waiting, which must not queue behind slow ranges.
+    let samples = Turns(each: 16, all: 16)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let turns: Turns = Turns(each: 1, all: 4)
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
@@ -51,6 +64,8 @@ struct HubAccess: Sendable {
     var isExclusive: Bool = false
     /// False for a caller that has retries and other sources of its own.
     var waitsForRateLimit: Bool = true
+    /// Whether the Hub has granted the file to this caller, so that reads have nothing to prove.
+    var isGranted: Bool = false
 
     func call(_ url: HTTPURL, _ operation: RegistryEvent.Operation) -> RegistryCall {
         let origin: HTTPURL.Origin = endpoint.origin

@@ -38,7 +38,7 @@ struct HubRead: Sendable {
         return try await client.readRange(call, target, progress, attempts: client.configuration.retry.maxAttempts)
     }
 
-    /// Reads a range into memory, unverified. The Hub itself is always asked, so that success proves access.
+    /// Reads a range into memory, unverified. Unless `isGranted`, the Hub itself is asked, so that success proves access.
     func bytes(_ range: Range<UInt64>, _ client: RegistryClient) async throws(RegistryError) -> [UInt8] {
         if range.isEmpty { return [] }
         let bytes: Mutex<[UInt8]> = Mutex([])
@@ -47,12 +47,30 @@ struct HubRead: Sendable {
             return .continue
         }
         var call: RegistryCall = call
-        call.reusesRedirect = false
+        call.reusesRedirect = call.hub?.isGranted == true && call.headers.isEmpty
         // No temporary copy is ever stored under this key.
         let direct: RedirectCache.Key = RedirectCache.Key(endpoint: key.endpoint, target: key.target + " direct")
         let target: BlobTarget = BlobTarget(key: direct, spooledSize: nil, bypassesCaches: false)
-        _ = try await client.readRange(call, target, progress, attempts: client.configuration.retry.maxAttempts)
+        _ = try await awaitingCache(client) { () throws(RegistryError) in
+            try await client.readRange(call, target, progress, attempts: client.configuration.retry.maxAttempts)
+        }
         return bytes.withLock { $0 }
+    }
+
+    /// Repeats a read for as long as a proxy is filling its cache, if the caller has the time.
+    func awaitingCache(
+        _ client: RegistryClient, _ read: () async throws(RegistryError) -> RangeResult
+    ) async throws(RegistryError) -> RangeResult {
+        let end: ContinuousClock.Instant = .now + client.longWait
+        while true {
+            let warmed: Int = client.blobs.withLock { $0.warmed }
+            do throws(RegistryError) { return try await read() } catch {
+                guard call.hub?.waitsForRateLimit == true, [.unreachable, .circuitOpen].contains(error.code),
+                    RegistryClient.retriesEnd == nil, ContinuousClock.now < end,
+                    await client.waitForCache(at: [call.endpoint], warmed: warmed)
+                else { throw Task.isCancelled ? .cancellation : error }
+            }
+        }
     }
 }
 
@@ -93,16 +111,8 @@ extension RegistryClient {
                 return RangeResult(host: access.endpoint.origin.authority, exchanges: 0, isRangeIgnored: false)
             }
         }
-        let end: ContinuousClock.Instant = .now + longWait
-        while true {
-            let warmed: Int = blobs.withLock { $0.warmed }
-            do throws(RegistryError) {
-                return try await read.stream(progress, bypassingCaches: bypassingCaches, self)
-            } catch {
-                guard waits, [.unreachable, .circuitOpen].contains(error.code), Self.retriesEnd == nil,
-                    ContinuousClock.now < end, await waitForCache(at: [read.call.endpoint], warmed: warmed)
-                else { throw Task.isCancelled ? .cancellation : error }
-            }
+        return try await read.awaitingCache(self) { () throws(RegistryError) in
+            try await read.stream(progress, bypassingCaches: bypassingCaches, self)
         }
     }
 

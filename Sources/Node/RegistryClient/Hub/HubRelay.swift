@@ -1,6 +1,7 @@
 import ChunkModel
 import Concurrency
 import HTTPTransfer
+import Integrity
 import OCISpec
 
 /// An answer of the Hub that is passed on to a client.
@@ -17,7 +18,7 @@ package struct HubReply: Sendable {
     /// The query of a listing's next page, with its `?`.
     package fileprivate(set) var nextPage: String?
 
-    fileprivate init(_ result: TransferResult) {
+    init(_ result: TransferResult) {
         status = result.head.status
         headers = Self.passedFields.compactMap { name in result.head.first(name).map { (name, $0) } }
         body = XetMetadata.removed(from: result.body)
@@ -28,7 +29,10 @@ package struct HubReply: Sendable {
 package struct HubGrant: Sendable {
     package let commit: String
     package let file: HubFile
-    package fileprivate(set) var isPublic: Bool = false
+    /// Whether the caller had no credentials. Finding out about any other caller's file would cost a request.
+    package let isPublic: Bool
+    /// The rest of the response, if that brings a small file into the cache.
+    var arrival: Task<Void, Never>?
 }
 
 /// Asks the Hub for one client of the Hub service, with that client's token and no other credentials:
@@ -59,13 +63,13 @@ package struct HubRelay: Sendable {
         return access
     }
 
-    private func perform(_ call: RegistryCall) async throws(RegistryError) -> CallResult {
-        let sink = TransferSink(
-            head: { _ in .collect(limit: HubRevision.maxBytes, truncating: false) }, body: { _ in .stop })
-        do {
-            return try await client.hub.relays.run(reference.name) { try await client.perform(call, sink: sink) }
-        } catch { throw (error as? CallFailure)?.error ?? .cancellation }
+    private func grantedAccess() async throws(RegistryError) -> HubAccess {
+        var access: HubAccess = try await access()
+        access.isGranted = true
+        return access
     }
+
+    // MARK: The API
 
     /// A request to the API. With a body it is a POST.
     package func ask(_ target: String, body: (type: String, bytes: [UInt8])?) async throws(RegistryError) -> HubReply {
@@ -77,7 +81,9 @@ package struct HubRelay: Sendable {
         if let body {
             (call.method, call.headers, call.body) = (.post, [("Content-Type", body.type)], .bytes(body.bytes))
         }
-        let result: CallResult = try await perform(call)
+        let result: CallResult = try await client.relay(call) { _ in
+            .collect(limit: HubRevision.maxBytes, truncating: false)
+        }
         var reply = HubReply(result.result)
         let next: HTTPURL? = try RegistryError.wrapping(reference) { () throws(OCISpecError) in
             try access.endpoint.page(after: url, links: result.result.head.values("Link"))
@@ -86,59 +92,104 @@ package struct HubRelay: Sendable {
         return reply
     }
 
-    /// Only the answer about a public file at a commit is reused.
-    package func authorize(_ path: String) async throws(RegistryError) -> Verdict {
+    // MARK: Consent
+
+    /// Makes the request that the caller would make to the Hub, and no other. A link needs none, like the Hub's signed URL.
+    package func authorize(_ path: String, link: HubLink?, isHead: Bool) async throws(RegistryError) -> Verdict {
         let access: HubAccess = try await access()
-        func key(_ commit: String) -> String { "\(access.endpoint)/\(reference.repository)@\(commit)/\(path)" }
         let revision: String = reference.tag ?? Reference.defaultRevision
-        if HubRevision.isGitID(revision), let known: HubGrant = client.hub.grants[key(revision)], known.isPublic {
-            return .granted(known)
+        guard let link else {
+            if access.token == nil, let known: HubGrant = client.hub.publicGrants[name(path, at: revision)] {
+                return .granted(known)
+            }
+            return try await describe(path, at: revision, isHead: isHead, access)
         }
-        let verdict: Verdict = try await describe(path, at: revision, access)
-        guard case .granted(var grant) = verdict else { return verdict }
-        let name: String = key(grant.commit)
-        if client.configuration.host(access.endpoint.origin.authority).clientCertificateFile != nil { return verdict }
-        if access.token != nil, let known: HubGrant = client.hub.grants[name] {
-            grant.isPublic = known.isPublic
-            return .granted(grant)
-        }
-        grant.isPublic = true
-        if access.token != nil {
-            var anonymous: HubAccess = access
-            anonymous.token = nil
-            if case .refused = try await describe(path, at: grant.commit, anonymous) { grant.isPublic = false }
-        }
-        client.hub.grants.store(grant, bytes: 256 + 2 * name.utf8.count, for: name)
-        return .granted(grant)
+        let key: String = key(link.ticket, path, at: revision)
+        if let known: HubGrant = client.hub.linkedGrants[key] { return .granted(known) }
+        do {
+            return try await client.hub.renewals.run(key) {
+                let verdict: Verdict = try await describe(path, at: revision, isHead: true, access)
+                if case .granted(let grant) = verdict { remember(grant, under: link.ticket) }
+                return verdict
+            }
+        } catch { throw error as? RegistryError ?? .cancellation }
     }
 
-    private func describe(_ path: String, at revision: String, _ access: HubAccess) async throws(RegistryError)
-        -> Verdict
-    {
-        let url: HTTPURL = try RegistryError.wrapping(reference) { () throws(OCISpecError) in
-            try access.endpoint.file(path, at: HTTPURL.encodeQueryValue(revision), of: reference.repository)
-        }
-        var call: RegistryCall = access.call(url, .manifest)
-        (call.method, call.endsAtLink) = (.head, true)
-        let result: TransferResult = try await perform(call).result
-        guard result.head.status < 400 else { return .refused(HubReply(result)) }
-        guard let commit: String = result.head.first("X-Repo-Commit"), HubRevision.isGitID(commit),
-            commit == revision || !HubRevision.isGitID(revision),
-            let file = HubFile(path: path, describedBy: result.head.first)
-        else {
-            throw RegistryError(
-                .malformedResponse, "\(url.redacted) lacks a valid commit, size or digest, so it cannot be verified")
-        }
-        return .granted(HubGrant(commit: commit, file: file))
+    /// A new link, with which this caller gets the file without another request to the Hub.
+    package func link(to grant: HubGrant) -> HubLink {
+        let ticket: [UInt8] = (0..<HubLink.ticketBytes).map { _ in .random(in: 0...255) }
+        remember(grant, under: ticket)
+        return HubLink(ticket: ticket, target: HubRequest.target(of: grant.file.path, at: grant.commit, in: reference))
     }
+
+    private func remember(_ grant: HubGrant, under ticket: [UInt8]) {
+        client.hub.linkedGrants.store(
+            grant, bytes: 384 + grant.file.path.utf8.count, for: key(ticket, grant.file.path, at: grant.commit))
+    }
+
+    private func name(_ path: String, at revision: String) -> String {
+        [client.configuration.hub.endpoint ?? "", reference.repository, revision, path].joined(separator: "\0")
+    }
+
+    /// It is a hash, so that the token is not kept.
+    private func key(_ ticket: [UInt8], _ path: String, at revision: String) -> String {
+        SHA256.hash(ticket + "\(name(path, at: revision))\0\(credentials.hubToken ?? "")".utf8).hex
+    }
+
+    private func describe(
+        _ path: String, at revision: String, isHead: Bool, _ access: HubAccess
+    ) async throws(RegistryError) -> Verdict {
+        let verdict: Verdict = try await HubInquiry(client: client, access: access, path: path, revision: revision).ask(
+            isHead: isHead)
+        if case .granted(let grant) = verdict, grant.isPublic {
+            let entry: String = name(path, at: grant.commit)
+            client.hub.publicGrants.store(grant, bytes: 512 + 2 * entry.utf8.count, for: entry)
+        }
+        return verdict
+    }
+
+    // MARK: Content
 
     /// The verified content of a file that git stores.
     package func smallFile(_ grant: HubGrant) async throws(RegistryError) -> [UInt8] {
-        try await client.smallFile(grant, try await access())
+        await grant.arrival?.value
+        return try await client.smallFile(grant, try await grantedAccess())
     }
 
     /// The manifest of a model that consists of this large file.
     package func manifest(of grant: HubGrant) async throws(RegistryError) -> FetchedManifest {
-        try await HubResolver(client: client, access: try await access()).manifest(of: grant)
+        try await HubResolver(client: client, access: try await grantedAccess()).manifest(of: grant)
+    }
+
+    /// Passes on a range of a file as it arrives from the origin. It is **not** verified. `sink` must not block.
+    package func stream(
+        _ range: Range<UInt64>, of grant: HubGrant, to sink: @escaping @Sendable (UnsafeRawBufferPointer) -> Void
+    ) async throws {
+        let read = try HubRead(grant.file, at: grant.commit, try await grantedAccess())
+        let progress = RangeProgress(RangeReader(wanted: range, totalSize: grant.file.size)) { piece in
+            sink(piece)
+            return .continue
+        }
+        _ = try await client.hub.streams.run(reference.name) {
+            try await read.stream(progress, bypassingCaches: false, client)
+        }
+    }
+
+    /// A range of a file from the origin. It is **not** verified.
+    package func bytes(_ range: Range<UInt64>, of grant: HubGrant) async throws -> [UInt8] {
+        let read = try HubRead(grant.file, at: grant.commit, try await grantedAccess())
+        return try await client.hub.samples.run(reference.name) { try await read.bytes(range, client) }
+    }
+}
+
+extension RegistryClient {
+    /// Performs a call for a client of the Hub service, when it is its turn.
+    func relay(
+        _ call: RegistryCall, head: @escaping @Sendable (ResponseHead) -> HeadDecision
+    ) async throws(RegistryError) -> CallResult {
+        let sink = TransferSink(head: head, body: { _ in .stop })
+        do {
+            return try await hub.relays.run(call.repository ?? "") { try await perform(call, sink: sink) }
+        } catch { throw (error as? CallFailure)?.error ?? .cancellation }
     }
 }

@@ -60,7 +60,16 @@ struct HubResolver: Sendable {
 
     /// The manifest of one large file, as `manifest` would give it for a reference that selects only this file.
     func manifest(of grant: HubGrant) async throws(RegistryError) -> FetchedManifest {
-        let secret: Digest? = grant.isPublic ? nil : try await self.secret([grant.file], at: grant.commit)
+        var secret: Digest?
+        if !grant.isPublic {
+            let name: String = "\(access.endpoint)/\(reference.repository)@\(grant.commit)/\(grant.file.path)"
+            secret = client.hub.secrets[name]
+            if secret == nil {
+                let derived: Digest = try await self.secret([grant.file], at: grant.commit)
+                client.hub.secrets.store(derived, bytes: 64 + name.utf8.count, for: name)
+                secret = derived
+            }
+        }
         let list: FileList = try self.list([try entry(for: grant.file, [:])], at: grant.commit, secret)
         let fetched: FetchedManifest = try FetchedManifest(list)
         await client.record(list, of: reference, gitIDs: [:])

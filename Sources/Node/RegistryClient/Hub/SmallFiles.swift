@@ -123,8 +123,11 @@ extension RegistryClient {
         let bundle = SmallFileBundle([(id, file.size)], of: name, access: nil, self)
         do {
             return try await hub.turns.run(SmallFileBundle.key(id, in: name)) {
-                guard grant.isPublic else { return try await download(file, at: grant.commit, access) }
-                return try await fetch([file], bundle, at: grant.commit, access)[0]
+                if grant.isPublic { return try await fetch([file], bundle, at: grant.commit, access)[0] }
+                if let contents = bundle.cached { return contents[0] }
+                let bytes: [UInt8] = try await download(file, at: grant.commit, access)
+                bundle.store([bytes])
+                return bytes
             }
         } catch { throw error as? RegistryError ?? .cancellation }
     }
