@@ -54,6 +54,7 @@ TEST = [
     *(job for engine in ("fuse", "tree") for job in swift(f"engine-{engine}", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine=engine)),
     Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
     *(Job(f"models-{index}", 120, f"Tests/Models/run --shard {index}/2", FANOTIFY) for index in (1, 2)),
+    Job("hub-histories", 60, "Tests/Models/histories", FANOTIFY),
     Job("chaos", 160, "Tests/Chaos/run --seconds 120", ROOT),
     *(Job(f"chaos-{engine}", 70, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --short", ROOT) for engine in ("loop", "tree")),
     # This kernel returns zeros after a killed reader, unless chunkgate avoids the defect.
@@ -98,7 +99,8 @@ LONG = [
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
     Job("containerd-suite", 300, "Tests/Layers/containerd-suite", ROOT, downloads=True),
     *from_releases("layers-upgrade", 'Tests/Layers/upgrade --previous "$(Tests/Chaos/previous {commit})"'),
-    Job("model-loaders", 200, "Tests/Models/run loaders", ROOT, downloads=True),
+    Job("model-loaders", 260, "Tests/Models/run loaders", ROOT, downloads=True),
+    Job("hub-histories-long", 1000, "Tests/Models/histories --long --seconds 900", FANOTIFY, downloads=True),
     Job("peers", 150, "Tests/Peers/run", ROOT),
     Job("sources-upgrade", 2400, 'Tests/Tenants/sources --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
         downloads=True),
