@@ -11,9 +11,7 @@ extension GateProtocol {
         // 31 and 32 were `openLayers` and `openChain`, which mounted whole OCI images for containers.
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
-            mapLayers, awaitDeletion, endPull, resumeFile
-        case awaitSkeletons = 48
-        case showSnapshot
+            mapLayers, awaitDeletion, endPull, resumeFile, removeRecord, awaitSkeletons, showSnapshot
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -129,6 +127,10 @@ extension GateProtocol {
         case .offerLayer(let layer): out = header(.offerLayer, number, layer)
         case .openPull(let manifest): out = header(.openPull, number, manifest)
         case .endPull(let manifest): out = header(.endPull, number, manifest)
+        case .removeRecord(let process, let record):
+            out = header(.removeRecord, number)
+            out.integer(process)
+            out.record(record)
         case .keepImages: out = header(.keepImages, number)
         case .findLayer(let manifest, let chain):
             out = header(.findLayer, number, manifest)
@@ -221,6 +223,7 @@ extension GateProtocol {
         case .offerLayer: request = .offerLayer(try reader.sha256())
         case .openPull: request = .openPull(manifest: try reader.sha256())
         case .endPull: request = .endPull(manifest: try reader.sha256())
+        case .removeRecord: request = .removeRecord(process: try reader.u32(), try reader.record())
         case .keepImages: request = .keepImages
         case .findLayer: request = .findLayer(manifest: try reader.sha256(), chain: try reader.sha256())
         case .addLayer:

@@ -367,6 +367,9 @@ package enum GateProtocol {
         /// containerd has removed a layer that it unpacked for this image. → `reply`, once the layers of interrupted
         /// pulls are deleted
         case endPull(manifest: Digest)
+        /// Have the containerd with this process ID remove its record of a layer. Without a record, only check that it can
+        /// be reached. → `reply`
+        case removeRecord(process: UInt32, ContainerdRecord?)
         /// Check that these chain IDs, lowest first, follow from the content of a native image. → `reply`, value = the
         /// number of its further layers; EINVAL when they do not, ENOENT when there is no such image
         case checkChain(manifest: Digest, chains: [Digest])

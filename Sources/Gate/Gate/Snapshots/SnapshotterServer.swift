@@ -11,6 +11,7 @@ final class SnapshotterServer: Sendable {
     private let allowed: Set<UInt32>
     private let gate: GateCore
     private let connections = Atomic(0)
+    private let records = ContainerdRecords()
 
     /// Limit of connections. There is one, and for a moment also those of chunksnaps that have ended.
     private static let maxConnections = 8
@@ -130,6 +131,7 @@ final class SnapshotterServer: Sendable {
             }
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
+        case .removeRecord(let process, let record): isQueued = records.take(process: process, record, answer)
         default:
             return answer(.refused(EPERM, "only chunkd may request this"))
         }
