@@ -21,9 +21,14 @@ final class ContainerPuller: Sendable {
         var error: ControlError?
     }
 
-    /// Waits for the download of an image's layers. Returns false to leave before it has ended.
-    typealias Wait = @Sendable (SingleFlight<String, Void>.Flight) async throws -> Bool
+    /// Called at intervals while the layers are being downloaded. Returns false to leave.
+    typealias Wait = @Sendable (_ elapsed: Duration) -> Bool
 
+    /// How far a request has come.
+    private enum Stage { case whole, lowerLayers, left }
+
+    /// Time between two looks at a download.
+    private static let pollInterval: Duration = .milliseconds(200)
     /// Time between two signs of life during a download. chunksnap gives up after 120 s without one.
     static let progressInterval: Duration = .seconds(20)
     /// Time after which a registry in trouble is not asked again, since the pull shows no progress meanwhile.
@@ -52,15 +57,16 @@ final class ContainerPuller: Sendable {
         mirrorsEveryRegistry = mirrored.contains(MirrorRequest.everyRegistry)
     }
 
-    /// Returns when the pull has ended.
+    /// Returns when containerd can have the lowest layer that it lacks, or the pull has ended.
     func pull(_ request: ContainerPullRequest, progress: @escaping ControlCall.Progress) async throws
         -> ContainerPullReply
     {
-        let result: Result? = try await pull(request) { [self] download in
-            while try await download.wait(atMost: Self.progressInterval) == nil {
-                count(.pulling)
-                progress(ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 0, totalBytes: 0))
-            }
+        let next: Monitor<Duration> = Monitor(Self.progressInterval)
+        let result: Result? = try await pull(request) { [self] elapsed in
+            guard elapsed >= next.withLock({ $0 }) else { return true }
+            next.withLock { $0 = elapsed + Self.progressInterval }
+            count(.pulling)
+            progress(ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 0, totalBytes: 0))
             return true
         }
         return ContainerPullReply(outcome: result?.outcome ?? .undecided)
@@ -82,7 +88,10 @@ final class ContainerPuller: Sendable {
             let manifest: ImageManifest = try await manifest(for: request, reference, facts)
             if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
-            guard try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) else {
+            switch try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) {
+            case .whole: break
+            case .lowerLayers: return Result(outcome: .mounted)
+            case .left:
                 count(.pulling)
                 return nil
             }
@@ -100,11 +109,10 @@ final class ContainerPuller: Sendable {
 
     private func count(_ result: ContainerImageResult) { metrics.containerImages[result.rawValue].increment() }
 
-    /// False if the caller left the download.
     private func mount(
         _ manifest: ImageManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
         _ wait: Wait?
-    ) async throws -> Bool {
+    ) async throws -> Stage {
         let work: @Sendable () async throws -> Void = { [images] in
             if facts.isNative {
                 images.containers.log(PullPlan(facts), name, manifest.digest)
@@ -119,15 +127,47 @@ final class ContainerPuller: Sendable {
         if facts.isNative {
             // Each name has its own flight, since it has to be recorded.
             try await downloads.run("\(name) \(manifest.digest)", work)
-            return true
+            return .whole
         }
         guard let wait else {
             try await work()
-            return true
+            return .whole
         }
         // Another repository may be slower, or not serve the image.
-        let key: String = "\(manifest.reference.name)@\(manifest.digest) \([request.fromChain, request.chain])"
-        return try await wait(downloads.begin(key, work).flight)
+        func key(from chain: Digest?) -> String {
+            "\(manifest.reference.name)@\(manifest.digest) \([chain, request.chain])"
+        }
+        // The download that began with a lower layer brings this one too.
+        let running: [String: SingleFlight<String, Void>.Flight] = downloads.running
+        let lower: ArraySlice<Digest> =
+            request.fromChain == nil ? [] : manifest.chains.prefix { $0 != request.fromChain }
+        let download: SingleFlight<String, Void>.Flight =
+            lower.lazy.compactMap { running[key(from: $0)] }.first
+            ?? downloads.begin(key(from: request.fromChain), work).flight
+        return try await follow(download, of: manifest, until: request.chain == nil ? request.fromChain : nil, wait)
+    }
+
+    /// Waits until the download ends, containerd can have the layer `chain`, or the caller leaves.
+    private func follow(
+        _ download: SingleFlight<String, Void>.Flight, of manifest: ImageManifest, until chain: Digest?,
+        _ wait: @escaping Wait
+    ) async throws -> Stage {
+        try await withThrowingTaskGroup(of: Stage.self) { [images] group in
+            group.addTask {
+                try await download.wait()
+                return .whole
+            }
+            group.addTask {
+                let start: ContinuousClock.Instant = .now
+                repeat {
+                    try await Task.sleep(for: Self.pollInterval)
+                    if let chain, await images.containers.provides(chain, of: manifest) { return .lowerLayers }
+                } while wait(.now - start)
+                return .left
+            }
+            defer { group.cancelAll() }
+            return try await group.next() ?? .left
+        }
     }
 
     /// The image's manifest: as it passed through the mirror, from disk, or else from the registry. Throws

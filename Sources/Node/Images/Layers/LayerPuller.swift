@@ -20,6 +20,8 @@ struct LayerRoutes: Sendable {
     var copies: [Digest: [PeerCopy]] = [:]
     /// Finds the bases of a layer, given its index and its headers. Nil unless the node has an earlier build.
     var deltas: (@Sendable (ChunkIndex, _ headers: [UInt8]) async -> DeltaPlan?)?
+    /// Called when the gate has a layer, whichever pull has brought it.
+    var onArrived: @Sendable (OrdinaryImage.Layer) -> Void = { _ in }
     /// Called when this pull has given the gate a layer.
     var onWritten: @Sendable (OrdinaryImage.Layer, _ origin: Reference, _ isRebuilt: Bool) async -> Void = { _, _, _ in
     }
@@ -31,19 +33,23 @@ package struct LayerPuller: Sendable {
     /// Requests beyond the smallest window of each layer, all layers together: 96 MiB of memory.
     private static let maxExtraRanges: Int = 24
     /// Layers that are fetched at once: of one image, of one registry, and of all. A layer keeps two CPUs busy, one here
-    /// and one in the gate. With few CPUs, an image has as many as containerd fetches.
+    /// and one in the gate. With few CPUs, an image has as many as containerd fetches. containerd's limit is per image, so
+    /// that of a registry only keeps some of the gate's 16 drafts for others.
     private static let layersAtOnce: Int = min(8, max(3, Processors.usable / 2))
-    private static let (layersPerRegistry, allLayersAtOnce) = (layersAtOnce + 1, 16)
+    private static let (layersPerRegistry, allLayersAtOnce) = (12, 16)
     /// Layers of one background pull at once. Two such pulls leave ten of all turns to others.
     private static let backgroundLayersAtOnce: Int = 3
     /// How long a layer waits for its last repository to recover. It is short, since containerd may have other mirrors.
     private static let patience: Duration = .seconds(15)
+    /// How long a pull for containers waits for a repository that sends nothing, or for another pull that does not help.
+    private static let silenceLimit: Duration = .seconds(15)
 
     /// Limit of bytes that a compressed layer may give while peers have a part in it. Their pieces are checked only at
     /// the layer's end, and a few false ones could fill the disk before. Real layers give two to five times their size.
     static func limitForPeers(_ size: UInt64) -> UInt64 { 10 * min(size, 1 << 50) + 32 << 20 }
     struct TooLong: Error {}
     private struct WrongStart: Error {}
+    private struct Blocked: Error, CustomStringConvertible { let description: String }
 
     private let fetcher: LayerFetcher
     let gate: GateClient
@@ -53,6 +59,8 @@ package struct LayerPuller: Sendable {
     let metrics: AgentMetrics
     let logger: Logger?
     private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
+    /// By diff ID: the blob that each flight is fetching now, and its repository.
+    private let running: Monitor<[Digest: (blob: Digest, repository: String)]> = Monitor([:])
     let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
     let priority: PullPriority
     let stalls: StalledDownloads
@@ -65,7 +73,9 @@ package struct LayerPuller: Sendable {
         let meter = DownloadMeter(
             admit: { try await pipeline?.pay(Int($0), isRegistry: $1 != nil) },
             record: { metrics.noteRange($1.map { "registry/\($0)" } ?? "peer", chunks: 0, bytes: $0, elapsed: $2) })
-        fetcher = LayerFetcher(registry, meter: meter)
+        var fetcher = LayerFetcher(registry, meter: meter)
+        fetcher.silence = SilenceWatch(limit: Self.silenceLimit)
+        self.fetcher = fetcher
         priority = PullPriority { await pipeline?.hasWaitingReaders() ?? false }
         stalls = StalledDownloads(logger: logger)
         self.gate = gate
@@ -77,8 +87,10 @@ package struct LayerPuller: Sendable {
 
     /// - Parameter manifest: nil for the node's own work.
     func source(_ origin: Reference, for manifest: ImageManifest?, peers: ClusterNode?) -> PieceSource {
-        PieceSource(
-            origin: origin, fetcher: fetcher.acting(for: manifest?.requester), peers: peers, priority: priority,
+        var fetcher: LayerFetcher = fetcher.acting(for: manifest?.requester)
+        fetcher.silence?.endsRequests = manifest?.inheritedLayers != nil
+        return PieceSource(
+            origin: origin, fetcher: fetcher, peers: peers, priority: priority,
             isPrefetch: manifest?.isPrefetch == true, stalls: stalls, work: work)
     }
 
@@ -90,7 +102,10 @@ package struct LayerPuller: Sendable {
     ) async throws {
         let width: Int = PullPriority.background == nil ? Self.layersAtOnce : Self.backgroundLayersAtOnce
         try await priority.pulling(layers.map(\.archive), isPrefetch: origins.contains(where: \.isPrefetch)) {
-            _ = try await layers.concurrentMap(width: width) { try await pull($0, of: origins, routes, progress) }
+            _ = try await layers.concurrentMap(width: width) {
+                try await pull($0, of: origins, routes, progress)
+                routes.onArrived($0)
+            }
         }
     }
 
@@ -110,16 +125,40 @@ package struct LayerPuller: Sendable {
             let source: Reference? = origins.first?.origin
             let queue: String? = PullPriority.background == nil ? source?.registry : source?.description
             try await turns.run(queue ?? "") {
+                running.withLock { $0[layer.archive] = (layer.descriptor.digest, source?.name ?? "") }
+                defer { running.withLock { $0[layer.archive] = nil } }
                 try await fetch(layer, of: origins, routes, progress)
             }
         }
-        if isNew { return try await flight.wait() }
-        do { try await flight.wait() } catch {
+        let silence: SilenceWatch? = origins.first?.fetcher.silence
+        if isNew { return try await wait(for: flight, of: layer, isOwn: true, silence) }
+        do { try await wait(for: flight, of: layer, isOwn: false, silence) } catch  where !(error is Blocked) {
             // Another image's repository did not give it. This image's may.
             try Task.checkCancellation()
             return try await pull(layer, of: origins, routes, progress)
         }
         progress(layer.descriptor.size)
+    }
+
+    /// containerd would have a download of its own by now, unless another pull is getting the very same blob. So a pull
+    /// for containers does not wait long for a turn, for another blob that claims this diff ID, or for a silent repository.
+    private func wait(
+        for flight: SingleFlight<String, Void>.Flight, of layer: OrdinaryImage.Layer, isOwn: Bool,
+        _ silence: SilenceWatch?
+    ) async throws {
+        guard let silence, silence.endsRequests else { return try await flight.wait() }
+        // A turn gets more time, since a busy node is no fault.
+        var turnsLeft: Int = 2
+        while try await flight.wait(atMost: silence.limit) == nil {
+            if let other = running.withLock({ $0[layer.archive] }) {
+                if isOwn || other.blob == layer.descriptor.digest && !silence.isSilent(other.repository) { continue }
+            } else {
+                turnsLeft -= 1
+                if turnsLeft > 0 { continue }
+                if isOwn { flight.cancel() }
+            }
+            throw Blocked(description: "layer \(layer.archive) is waiting for other downloads")
+        }
     }
 
     private func fetch(

@@ -22,6 +22,11 @@ package final class ContainerImages {
     private let puller: ImagePuller
     private let opener: ImageOpener
     var settings: AgentSettings.Snapshotter
+    /// By repository and manifest: the chain IDs that containerd can have while the layers above are being downloaded.
+    private var provided: [String: Set<Digest>] = [:]
+
+    /// Time between two looks for such layers. A pull that is faster opens its image only once.
+    private static let lowerLayersInterval: Duration = .seconds(1)
 
     nonisolated init(_ puller: ImagePuller, _ opener: ImageOpener, _ settings: AgentSettings.Snapshotter) {
         (parts, self.puller, self.opener) = (opener.parts, puller, opener)
@@ -86,9 +91,62 @@ package final class ContainerImages {
             guard plan.method != .containerd else { throw LeftToContainerd(plan) }
             // The pull may have ended between two requests.
             if !opener.table.isMounted(manifest.digest) { log(plan, name, manifest.digest) }
-            let pulled: ImageManifest = try await puller.download(indexed) { _, _ in }
+            let pulled: ImageManifest
+            do { pulled = try await download(indexed, name: name) } catch let error as AgentError
+                where error.code == .incomplete
+            {
+                // containerd has removed the lower layers of a pull that was cancelled, and this is its retry.
+                pulled = try await download(await puller.loader.located(indexed), name: name)
+            }
             try await opener.mount(pulled: pulled, name: name)
         }
+    }
+
+    /// Whether containerd can have a layer of an image whose download is still running.
+    package func provides(_ chain: Digest, of manifest: ImageManifest) -> Bool {
+        provided[Self.key(manifest)]?.contains(chain) == true && opener.table.isMounted(manifest.digest)
+    }
+
+    private static func key(_ manifest: ImageManifest) -> String { "\(manifest.reference.name)@\(manifest.digest)" }
+
+    /// Downloads the missing layers, and meanwhile provides those below them: containerd makes every other image with
+    /// such a layer wait until this pull has it.
+    private func download(_ manifest: ImageManifest, name: String) async throws -> ImageManifest {
+        guard let first: Int = manifest.inheritedLayers, !manifest.missingLayers.isEmpty else {
+            return try await puller.download(manifest) { _, _ in }
+        }
+        let missing: Monitor<Set<Digest>> = Monitor(Set(manifest.missingLayers.map(\.archive)))
+        let provider: Task<Void, any Error> = Task {
+            var end: Int = first
+            while true {
+                try await Task.sleep(for: Self.lowerLayersInterval)
+                let absent: Set<Digest> = missing.withLock { $0 }
+                guard let next = manifest.allLayers[first...].firstIndex(where: { absent.contains($0.archive) }),
+                    next > end
+                else { continue }
+                // Its own task, since an image must not be left half open. After an error the whole image reports it.
+                try await Task { try await provide(first..<next, of: manifest, name: name) }.value
+                end = next
+            }
+        }
+        let result: Result<ImageManifest, any Error>
+        do {
+            result = .success(
+                try await puller.download(
+                    manifest, onArrived: { layer in _ = missing.withLock { $0.remove(layer.archive) } },
+                    progress: { _, _ in }))
+        } catch { result = .failure(error) }
+        provider.cancel()
+        _ = await provider.result
+        provided[Self.key(manifest)] = nil
+        return try result.get()
+    }
+
+    private func provide(_ layers: Range<Int>, of manifest: ImageManifest, name: String) async throws {
+        let lower: ImageManifest = await puller.loader.located(manifest).forContainers(layers)
+        guard lower.missingLayers.isEmpty else { return }
+        try await opener.mount(pulled: lower, name: name)
+        provided[Self.key(manifest), default: []].formUnion(manifest.chains[layers])
     }
 
     /// Removes the documents of an image that containerd unpacks.
@@ -110,10 +168,13 @@ package final class ContainerImages {
 }
 
 extension ImageManifest {
+    /// The chain IDs of its layers, lowest first.
+    package var chains: [Digest] { ChainID.all(of: allLayers.map(\.archive)) }
+
     /// The manifest with the layers that a request of chunksnap names.
     package func with(layersOf request: ContainerPullRequest) throws(AgentError) -> ImageManifest {
         guard request.fromChain != nil || request.chain != nil else { return self }
-        let chains: [Digest] = ChainID.all(of: allLayers.map(\.archive))
+        let chains: [Digest] = chains
         let first: Int? = request.fromChain.map(chains.firstIndex) ?? 0
         let last: Int? = request.chain.map(chains.firstIndex) ?? chains.count - 1
         guard let first, let last, first <= last else {

@@ -62,7 +62,11 @@ struct ImagePuller {
     }
 
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
-    func download(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+    /// - Parameter onArrived: called for each layer once the gate has it.
+    func download(
+        _ manifest: ImageManifest, onArrived: @escaping @Sendable (OrdinaryImage.Layer) -> Void = { _ in },
+        progress: @escaping PullProgress
+    ) async throws -> ImageManifest {
         try manifest.checkDeviceLimit()
         var missing = manifest.missingArchives
         guard !missing.isEmpty else { return manifest }
@@ -81,6 +85,7 @@ struct ImagePuller {
         let (pulls, pieces, unshared) = await share(manifest, missing)
         defer { for pull in pulls { pull.end() } }
         var routes = LayerRoutes(pieces: pieces, copies: manifest.peerCopies)
+        routes.onArrived = onArrived
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in
                 await earlier.plan(index, in: manifest.requested.name, besides: Set(manifest.allLayers.map(\.archive)))

@@ -42,6 +42,10 @@ package struct IndexSources: Sendable {
     }
 
     private static let lookupsAtOnce: Int = 4
+    /// The time that a pull for containers gives an index in a repository: this, and its size at `slowestRate` bytes
+    /// per second. A full download needs no index.
+    private static let indexTimeout: Duration = .seconds(10)
+    private static let slowestRate: Double = 100_000
 
     private let parts: ImageDependencies
     /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
@@ -89,7 +93,11 @@ package struct IndexSources: Sendable {
                 listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
             var isDone: Bool = false
             while !isDone, let index = await search.next() {
-                isDone = await use(source(index, in: reference, parts.registry(for: manifest)))
+                let start: ContinuousClock.Instant = .now
+                let isAwaited: Bool = isPull && manifest.inheritedLayers != nil
+                isDone = await use(source(index, in: reference, parts.registry(for: manifest), isAwaited: isAwaited))
+                // The repository's other indexes would be as slow.
+                if isAwaited, .now - start >= Self.indexTimeout { break }
             }
             if isPull, published == manifest.digest, let listing = search.listing {
                 note(listing, of: manifest, in: reference)
@@ -130,12 +138,26 @@ package struct IndexSources: Sendable {
         if !error.isRefusal { failures.isUnusable = true } else if counts { failures.isRefused = true }
     }
 
-    private func source(_ index: LazyIndex, in repository: Reference, _ registry: RegistryClient) -> IndexSource {
+    /// - Parameter isAwaited: a pull for containers waits for it.
+    private func source(
+        _ index: LazyIndex, in repository: Reference, _ registry: RegistryClient, isAwaited: Bool
+    ) -> IndexSource {
         IndexSource(name: "\(index.artifact.map { repository.byDigest($0.digest) } ?? repository)", index: index) {
             wanted in
             let reader = IndexPartReader(index, wanted: wanted, in: repository, registry)
+            let timeout: Duration =
+                Self.indexTimeout + .seconds(wanted.reduce(0) { $0 + Double(min($1.size, 1 << 30)) } / Self.slowestRate)
+            let start: ContinuousClock.Instant = .now
+            let late = RegistryError(.unreachable, "\(repository.name) did not deliver a lazy index within \(timeout)")
             return { _, kind, part in
-                let bytes: [UInt8] = try await reader.read(part, limit: kind.limit)
+                let bytes: [UInt8] =
+                    if isAwaited {
+                        try await RegistryClient.$retriesEnd.withValue(start + Self.indexTimeout) {
+                            try await withTimeout(start + timeout - .now, throwing: late) {
+                                try await reader.read(part, limit: kind.limit)
+                            }
+                        }
+                    } else { try await reader.read(part, limit: kind.limit) }
                 parts.metrics.imageParts["registry"].increment(by: part.size)
                 return bytes
             }

@@ -32,6 +32,8 @@ package struct LayerFetcher: Sendable {
     private let registry: RegistryClient
     private let meter: DownloadMeter?
     private let pieceTimeout: Duration
+    /// Nil unless the registry's silence is being watched.
+    package var silence: SilenceWatch?
 
     /// - Parameter pieceTimeout: time for one piece from the registry. The default allows 16 at once over 2 Mbit/s.
     package init(_ registry: RegistryClient, meter: DownloadMeter? = nil, pieceTimeout: Duration = .seconds(300)) {
@@ -39,7 +41,9 @@ package struct LayerFetcher: Sendable {
     }
 
     package func acting(for requester: Requester?) -> LayerFetcher {
-        LayerFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
+        var copy = LayerFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
+        copy.silence = silence
+        return copy
     }
 
     /// Downloads a whole layer and verifies it, or only `piece`, which cannot be verified.
@@ -59,14 +63,7 @@ package struct LayerFetcher: Sendable {
         let start: ContinuousClock.Instant = .now
         do {
             if let piece {
-                let pieceTimeout: Duration = pieceTimeout + (repository.isHub ? HubAccess.patience : .zero)
-                let message: String =
-                    "\(repository.registry) did not deliver \(size) bytes of a layer within \(pieceTimeout)"
-                try await withTimeout(pieceTimeout, throwing: RegistryError(.unreachable, message)) {
-                    try await registry.read(
-                        layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches,
-                        into: sink)
-                }
+                try await read(piece, of: layer, in: repository, bypassingCaches: bypassingCaches, into: sink)
             } else {
                 let pace: BlobPace? = meter.map { meter in
                     BlobPace(size: size, registry.makeControl()) {
@@ -85,6 +82,23 @@ package struct LayerFetcher: Sendable {
         }
         meter?.record(size, repository.registry, .now - start)
         return nil
+    }
+
+    private func read(
+        _ piece: Range<UInt64>, of layer: Descriptor, in repository: Reference, bypassingCaches: Bool,
+        into sink: some BlobSink
+    ) async throws {
+        let timeout: Duration = pieceTimeout + (repository.isHub ? HubAccess.patience : .zero)
+        let message: String = "\(repository.registry) did not deliver \(piece.count) bytes of a layer within \(timeout)"
+        let watched = SilenceWatch.Sink(base: sink, watch: silence, repository: repository.name)
+        let request: @Sendable () async throws -> Void = {
+            try await withTimeout(timeout, throwing: RegistryError(.unreachable, message)) {
+                try await registry.read(
+                    layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches,
+                    into: watched)
+            }
+        }
+        if let silence { try await silence.run(request, to: repository.name) } else { try await request() }
     }
 
     /// Runs a request that only peers can answer, under the same limits as a piece. `request` gets its timeout.
