@@ -238,8 +238,8 @@ let package = Package(
         ours(
             "Snapshotter",
             [
-                "Catalogue", "ChunkModel", "Containerd", "LinuxSystem", "OCISpec", "Telemetry", argumentParser, grdb,
-                hpack, http1, http2, logging, nioCore, nioPosix, protobuf,
+                "Catalogue", "ChunkModel", "Concurrency", "Containerd", "LinuxSystem", "OCISpec", "Telemetry",
+                argumentParser, grdb, hpack, http1, http2, logging, nioCore, nioPosix, protobuf,
             ], exclude: ["Protos"]),
         ours(
             "Watchdog",

@@ -25,7 +25,7 @@ struct TidinessTests {
         // Fixtures and tools that the targets use, and tests that are scripts.
         let others = [
             "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Monitoring", "Models", "Tenants",
-            "Readme", "Races", "Scripts", "FirstRound", "Docker", "Unattended", "Layers", "Fleet", "Peers",
+            "Readme", "Races", "Scripts", "FirstRound", "Docker", "Unattended", "Layers", "Fleet", "Peers", "Pulls",
         ]
         let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))

@@ -4,6 +4,8 @@ import Synchronization
 
 extension ScriptedHost {
     func endPull(of manifest: Digest) async {}
+    func reaches(_ process: Int32) async -> Bool { false }
+    func removeRecord(_ name: String, from caller: ContainerdCaller) async throws(SnapshotError) {}
 
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         if let failure = state.withLock({ $0.takeFailure }) { throw failure }

@@ -12,7 +12,8 @@ package struct SnapshotService: Sendable {
     let host: any SnapshotHost
     let logger: Logger
     /// Whether containerd leaves out submounts when it maps the owners of lower directories.
-    var idMapsSkipSubmounts: Bool = false
+    let idMapsSkipSubmounts: Bool
+    let pending: PendingLayers
     let counters: SnapshotCounters = SnapshotCounters()
     private let upkeep = UpkeepState()
     /// Nanoseconds since 1970.
@@ -24,12 +25,29 @@ package struct SnapshotService: Sendable {
     static let maxLabel = 4096
     static let maxLabels = 256
 
+    /// Marks a snapshot whose lower layers were not ready when `Prepare` returned.
+    private static let postponedLabel: String = "chunkd.io/postponed"
+    /// Time for which `Prepare` waits for lost layers if its caller needs the mounts at once.
+    private static let repairLimit: Duration = .seconds(10)
+
+    init(
+        ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger, idMapsSkipSubmounts: Bool = false,
+        now: @escaping @Sendable () -> Int64
+    ) {
+        self.ledger = ledger
+        self.host = host
+        self.logger = logger
+        self.idMapsSkipSubmounts = idMapsSkipSubmounts
+        self.now = now
+        pending = PendingLayers(ledger: ledger, host: host, logger: logger, now: now)
+    }
+
     var names: NativeNames { NativeNames(ledger: ledger, host: host, counters: counters, logger: logger) }
 
     // MARK: - Preparing
 
     /// Makes a writable snapshot. If the labels name a layer of a chunkd image, it throws `exists` instead: the layer
-    /// is there already, and containerd neither downloads nor unpacks it.
+    /// is there or pending, and containerd neither downloads nor unpacks it.
     package func prepare(
         _ key: String, parent: String, labels: [String: String]
     ) async throws -> [SnapshotMount] {
@@ -39,8 +57,13 @@ package struct SnapshotService: Sendable {
             // back.
             throw SnapshotError(.invalid, "a layer before its parent: remove `rebase` from this plugin's capabilities")
         }
-        if let target = LayerTarget(labels), try await takeLayer(target, parent: parent, labels) {
-            throw SnapshotError(.exists, "layer \(target.name) already exists, in image \(target.manifest)")
+        if let target = LayerTarget(labels) {
+            let layer = SnapshotRecord(
+                name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(),
+                labels: labels)
+            if try await pending.provide(layer, of: target, { try await takeLayer(target, parent: parent, labels) }) {
+                throw SnapshotError(.exists, "layer \(target.name) already exists, in image \(target.manifest)")
+            }
         }
         return try await add(.active, key, parent: parent, labels: labels)
     }
@@ -56,10 +79,9 @@ package struct SnapshotService: Sendable {
     ) async throws -> [SnapshotMount] {
         let wanted = SnapshotRecord(
             name: key, parent: parent.isEmpty ? nil : parent, kind: kind, created: now(), labels: labels)
+        try pending.requireAbsent(parent)
         let (record, ancestors) = try await ledger.add(wanted)
-        do {
-            return try await mounts(of: record, ancestors, isNew: true)
-        } catch {
+        do { return try await firstMounts(of: record, ancestors) } catch {
             // Only the name is removed. The directory may belong to another snapshot; if it does not, `cleanup` finds
             // it.
             defer { upkeep.noteOrphans() }
@@ -68,80 +90,40 @@ package struct SnapshotService: Sendable {
         }
     }
 
-    /// Notes a layer that chunkd provides as committed, under the name that containerd will look for. False when containerd
-    /// has to unpack the layer.
-    private func takeLayer(
-        _ target: LayerTarget, parent: String, _ labels: [String: String]
-    ) async throws -> Bool {
-        let ancestors: [SnapshotRecord] = parent.isEmpty ? [] : try await ledger.chain(parent)
-        guard let image = try await image(of: target, above: ancestors.first) else { return false }
-        if image.chain == nil { try await names.checkNew(target.name, above: ancestors, image) }
-        // The lower layers of a native image show files that their names do not commit to.
-        if image.chain != nil, ancestors.contains(where: { $0.nativeImage != nil }) { return false }
-        var record = SnapshotRecord(
-            name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(), labels: labels)
-        record.image = image
-        var isNew: Bool = true
-        do { record = try await ledger.add(record).0 } catch let error as SnapshotError where error.code == .exists {
-            // The layer was pulled before, or in another of containerd's namespaces.
-            let earlier: [SnapshotRecord] = try await ledger.chain(target.name)
-            guard let first = earlier.first, first.image != nil, first.isLayer == record.isLayer,
-                first.parent == record.parent, try await !names.isWrong(earlier)
-            else { return false }
-            (record.id, isNew) = (first.id, false)
-        }
-        do throws(SnapshotError) {
-            try await LayerStack(records: [record] + ancestors, host: host).addFirst(isRestored: false)
-        } catch {
-            logger.warning(
-                "containerd unpacks a layer that chunkd cannot mount",
-                metadata: ["reference": "\(target.reference)", "layer": "\(target.name)", "error": "\(error)"])
-            if isNew { try? await remove(target.name) }
-            return false
-        }
-        counters.count { $0.skippedLayers += 1 }
-        return true
-    }
-
-    /// What chunkd provides for a layer. Nil when containerd has to unpack it.
-    private func image(of target: LayerTarget, above below: SnapshotRecord?) async throws -> SnapshotRecord.Image? {
-        guard let below else { return try await take(target) }
-        if let native = below.image, native.chain == nil, native.manifest == target.manifest {
-            return SnapshotRecord.Image(manifest: target.manifest, reference: target.reference)
-        }
-        // The layer below was unpacked for this very image, so the image was left to containerd already.
-        if below.image == nil, LayerTarget(below.labels)?.manifest == target.manifest { return nil }
-        do throws(SnapshotError) { return try await take(target) } catch {
-            // The parent came with another image, so containerd may be able to pull this one without chunkd.
-            logger.warning(
-                "containerd unpacks an image that chunkd cannot mount",
-                metadata: ["reference": "\(target.reference)", "error": "\(error)"])
-            return nil
-        }
-    }
-
-    /// A layer is reported as present only if its image can be mounted, since containerd does not ask again.
-    private func take(_ target: LayerTarget) async throws(SnapshotError) -> SnapshotRecord.Image? {
-        switch try await host.take(target) {
-        case .mounted(let image): return image
-        case .left: return nil
-        case .undecided(let reason):
-            counters.count { $0.undecidedLayers += 1 }
-            logger.warning(
-                "cannot tell whether an image is a native image: containerd unpacks it",
-                metadata: ["reference": "\(target.reference)", "reason": "\(reason)"])
-            return nil
-        }
-    }
-
     // MARK: - Mounts
+
+    /// The mounts of a new snapshot. If the node has lost layers below it, containerd's lock limits the wait for them.
+    private func firstMounts(of record: SnapshotRecord, _ ancestors: [SnapshotRecord]) async throws -> [SnapshotMount] {
+        guard let caller: ContainerdCaller = Caller.containerd else {
+            return try await mounts(of: record, ancestors, isNew: true)
+        }
+        // The CRI ignores the mounts of a container's `Prepare`, and asks for them again without a lock.
+        let asksAgain: Bool = caller.hasLease && record.kind == .active && LayerTarget(record.labels) == nil
+        let limit = WaitLimit(asksAgain ? PendingLayers.prepareLimit : Self.repairLimit)
+        do {
+            return try await Caller.$waitLimit.withValue(limit) { try await mounts(of: record, ancestors, isNew: true) }
+        } catch  where limit.isExceeded.load(ordering: .relaxed) {
+            guard asksAgain else {
+                throw SnapshotError(
+                    .unavailable, "the node has lost layers of this image and is downloading them: try again")
+            }
+            _ = try await update(
+                record.name, labels: [Self.postponedLabel: "true"], mask: ["labels." + Self.postponedLabel])
+            // Mounting this fails, whereas an empty list would pass for an empty directory.
+            let source: String = host.directory(of: record.id) + "/layers-are-being-downloaded"
+            return [SnapshotMount(type: "bind", source: source, options: ["ro", "rbind"])]
+        }
+    }
 
     package func mounts(_ key: String) async throws -> [SnapshotMount] {
         let chain = try await ledger.chain(key)
         guard let record = chain.first, record.kind != .committed else {
             throw SnapshotError(.precondition, "snapshot \(key) is committed, expected active or view")
         }
-        return try await mounts(of: record, Array(chain.dropFirst()), isNew: false)
+        let isPostponed: Bool = record.labels[Self.postponedLabel] != nil
+        let found: [SnapshotMount] = try await mounts(of: record, Array(chain.dropFirst()), isNew: isPostponed)
+        if isPostponed { _ = try await update(key, labels: [:], mask: ["labels." + Self.postponedLabel]) }
+        return found
     }
 
     // MARK: - Committing and removing
@@ -184,10 +166,15 @@ package struct SnapshotService: Sendable {
 
     // MARK: - Queries
 
-    package func stat(_ key: String) async throws -> SnapshotRecord { try await ledger.record(key) }
+    /// A pull waits here for a pending layer.
+    package func stat(_ key: String) async throws -> SnapshotRecord {
+        try await pending.awaitLayer(key)
+        return try await ledger.record(key)
+    }
 
     /// Bytes and inodes of a snapshot alone, without its ancestors. A native image is counted for its first layer.
     package func usage(_ key: String) async throws -> SnapshotRecord.Usage {
+        try pending.requireAbsent(key)
         let record = try await ledger.record(key)
         if let image = record.nativeImage { return record.parent == nil ? try await host.usage(of: image) : .init() }
         if record.isLayer {
@@ -228,6 +215,8 @@ package struct SnapshotService: Sendable {
             }
         }
         let target: String? = wanted.count == 1 ? wanted[0].required(["labels", SnapshotLedger.targetLabel]) : nil
+        // containerd takes the first match. Its collector uses no filter, and must not see a pending layer.
+        if let layer: SnapshotRecord = target.flatMap(pending.record) { try await page([layer]) }
         var last: UInt64 = 0
         while true {
             let records = try await ledger.records(after: last, limit: Self.pageSize, target: target)
@@ -265,29 +254,5 @@ package struct SnapshotService: Sendable {
             throw SnapshotError(
                 .invalid, "label \(key.prefix(64)) and its value have more than \(maxLabel) bytes")
         }
-    }
-}
-
-/// The layer of an image that the labels of a snapshot name (containerd, pkg/snapshotters/annotations).
-package struct LayerTarget: Equatable, Sendable {
-    /// The name under which the layer is committed.
-    let name: String
-    let reference: String
-    let manifest: Digest
-    let layer: Digest?
-
-    /// The chain ID of the layer, which containerd names layers by.
-    var chain: Digest? { Digest(name) }
-
-    /// Nil unless the labels of containerd's image service are there.
-    init?(_ labels: [String: String]) {
-        guard let name = labels["containerd.io/snapshot.ref"], (1...SnapshotService.maxName).contains(name.utf8.count),
-            let reference = labels["containerd.io/snapshot/cri.image-ref"],
-            let manifest = labels["containerd.io/snapshot/cri.manifest-digest"].flatMap({ Digest($0) })
-        else { return nil }
-        self.name = name
-        self.reference = reference
-        self.manifest = manifest
-        layer = labels["containerd.io/snapshot/cri.layer-digest"].flatMap { Digest($0) }
     }
 }

@@ -73,6 +73,7 @@ final class SnapshotterProgram: ServingProgram {
         }
         let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, now: now)
+        await service.pending.restore()
         Task { try await service.counters.report(ledger, send: node.agent.report) }
         return service
     }

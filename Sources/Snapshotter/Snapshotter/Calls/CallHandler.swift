@@ -2,19 +2,6 @@ internal import Containerd
 internal import NIOCore
 internal import NIOHTTP1
 
-/// The client of the current call.
-enum Caller {
-    /// Completes when the client cancels the call or disconnects.
-    @TaskLocal static var departure: EventLoopFuture<Void>?
-
-    /// Runs a long wait, which is cancelled when the client leaves. The rest of a call always runs to its end.
-    static func waits<Value: Sendable>(for body: @escaping @Sendable () async -> Value) async -> Value {
-        let task: Task<Value, Never> = Task { await body() }
-        departure?.whenComplete { _ in task.cancel() }
-        return await task.value
-    }
-}
-
 /// Answers one gRPC call, which is a stream of an HTTP/2 connection. Requests are one message.
 final class CallHandler: ChannelInboundHandler {
     typealias InboundIn = HTTPServerRequestPart
@@ -27,18 +14,27 @@ final class CallHandler: ChannelInboundHandler {
 
     private let answer: Answer
     private let executor: any TaskExecutor
+    private let process: Int32
+    private var containerd: ContainerdCaller?
     private var path = ""
     private var request = ByteBuffer()
     private var isTooLong = false
 
-    init(_ executor: any TaskExecutor, _ answer: @escaping Answer) {
+    /// - Parameter process: the client's process ID.
+    init(_ executor: any TaskExecutor, process: Int32, _ answer: @escaping Answer) {
+        self.process = process
         self.executor = executor
         self.answer = answer
     }
 
     func channelRead(context: ChannelHandlerContext, data: NIOAny) {
         switch unwrapInboundIn(data) {
-        case .head(let head): path = head.uri
+        case .head(let head):
+            path = head.uri
+            containerd = head.headers.first(name: "containerd-namespace").map {
+                ContainerdCaller(
+                    process: process, namespace: $0, hasLease: head.headers.contains(name: "containerd-lease"))
+            }
         case .body(var part):
             isTooLong = isTooLong || request.readableBytes + part.readableBytes > Self.maxRequest
             if isTooLong { request = ByteBuffer() } else { request.writeBuffer(&part) }
@@ -54,9 +50,11 @@ final class CallHandler: ChannelInboundHandler {
             let error = RPCError(.resourceExhausted, "a request is longer than \(Self.maxRequest) bytes")
             return Self.write(.failure(error), to: channel)
         }
-        Task(executorPreference: executor) { [answer, path, request] in
+        Task(executorPreference: executor) { [answer, path, request, containerd] in
             await Caller.$departure.withValue(channel.closeFuture) {
-                CallHandler.write(await answer(path, request), to: channel)
+                await Caller.$containerd.withValue(containerd) {
+                    CallHandler.write(await answer(path, request), to: channel)
+                }
             }
         }
     }

@@ -1,3 +1,4 @@
+internal import Glibc
 internal import NIOCore
 internal import NIOHPACK
 internal import NIOHTTP2
@@ -44,7 +45,9 @@ package final class RPCServer: Sendable {
     /// again.
     package func run() async throws {
         let channel = try await ServerBootstrap(group: Self.threads)
-            .childChannelInitializer { channel in channel.eventLoop.makeCompletedFuture { try self.add(channel) } }
+            .childChannelInitializer { channel in
+                Self.process(of: channel).flatMapThrowing { try self.add(channel, process: $0) }
+            }
             .withBoundSocket(listener).get()
         let isStopping = state.withLock { state in
             state.listener = channel
@@ -68,7 +71,15 @@ package final class RPCServer: Sendable {
         connections.forEach(Self.end)
     }
 
-    private func add(_ connection: any Channel) throws {
+    /// The client's process ID; 0 if it is not known.
+    private static func process(of connection: any Channel) -> EventLoopFuture<Int32> {
+        // The kernel truncates `struct ucred` to its first field.
+        let pid: EventLoopFuture<Int32>? = (connection as? any SocketOptionProvider)?
+            .unsafeGetSocketOption(level: SocketOptionLevel(SOL_SOCKET), name: SocketOptionName(SO_PEERCRED))
+        return pid?.recover { _ in 0 } ?? connection.eventLoop.makeSucceededFuture(0)
+    }
+
+    private func add(_ connection: any Channel, process: Int32) throws {
         // This handler tells the client to make its next calls elsewhere, and closes the connection when all its calls
         // have ended.
         let management = NIOHTTP2ServerConnectionManagementHandler(
@@ -93,7 +104,7 @@ package final class RPCServer: Sendable {
         ) { [answer] call in
             call.eventLoop.makeCompletedFuture {
                 try call.pipeline.syncOperations.addHandlers(
-                    HTTP2FramePayloadToHTTP1ServerCodec(), CallHandler(Self.executor, answer))
+                    HTTP2FramePayloadToHTTP1ServerCodec(), CallHandler(Self.executor, process: process, answer))
             }
         }
         try pipeline.addHandler(management)

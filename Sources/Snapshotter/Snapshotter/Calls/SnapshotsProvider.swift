@@ -50,7 +50,10 @@ struct SnapshotsProvider: Sendable {
             try await service.remove(read(WireKeyRequest.self).key)
             try reply(Google_Protobuf_Empty())
         case Self.path + "Stat":
-            try reply(message(try await service.stat(read(WireKeyRequest.self).key)))
+            let request = try read(WireKeyRequest.self)
+            var caller: ContainerdCaller? = Caller.containerd
+            caller?.snapshotter = request.snapshotter
+            try reply(message(try await Caller.$containerd.withValue(caller) { try await service.stat(request.key) }))
         case Self.path + "Update":
             let request = try read(WireUpdateRequest.self)
             try reply(

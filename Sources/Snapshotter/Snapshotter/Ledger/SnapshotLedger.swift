@@ -276,7 +276,7 @@ package final class SnapshotLedger: Sendable {
         do { return try await database.writeWithoutTransaction(body) } catch { throw described(error) }
     }
 
-    private func write<Value: Sendable>(_ body: @escaping @Sendable (Database) throws -> Value) async throws -> Value {
+    func write<Value: Sendable>(_ body: @escaping @Sendable (Database) throws -> Value) async throws -> Value {
         try await read { [self] in try change($0, body) }
     }
 

@@ -10,6 +10,11 @@ package protocol PullHost: Sendable {
     var isAgentAbsent: Bool { get }
     /// Frees the layers that chunkd had downloaded for an image before it was left to containerd.
     func endPull(of manifest: Digest) async
+
+    /// Whether `removeRecord` can reach the containerd with this process ID.
+    func reaches(_ process: Int32) async -> Bool
+    /// Has containerd remove its own record of a layer. It is no error if there is none.
+    func removeRecord(_ name: String, from caller: ContainerdCaller) async throws(SnapshotError)
 }
 
 /// The answer to containerd about a layer.

@@ -10,6 +10,26 @@ extension SnapshotNode {
         _ = try? await ask(.endPull(manifest: manifest), within: Self.slowCall)
     }
 
+    func reaches(_ process: Int32) async -> Bool {
+        do throws(SnapshotError) { try await ask(.removeRecord(process: UInt32(clamping: process), nil)) } catch {
+            logger.warning(
+                "containerd's socket cannot be reached, so a slow pull may delay other containers",
+                metadata: ["error": "\(error)"])
+            return false
+        }
+        return true
+    }
+
+    func removeRecord(_ name: String, from caller: ContainerdCaller) async throws(SnapshotError) {
+        let record: GateProtocol.ContainerdRecord? = Digest(name).flatMap {
+            GateProtocol.ContainerdRecord(namespace: caller.namespace, snapshotter: caller.snapshotter, chain: $0)
+        }
+        guard let record else {
+            throw SnapshotError(.invalid, "containerd has sent an invalid namespace or plugin name")
+        }
+        try await ask(.removeRecord(process: UInt32(clamping: caller.process), record), within: Self.slowCall)
+    }
+
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         let image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
         // The node may still have an image that containerd was made to forget. Only a complete native one is taken.

@@ -1,0 +1,190 @@
+internal import ChunkModel
+
+/// The layers that containerd has recorded although they are still being fetched, and the calls that wait for them:
+/// docs/internals/formats/snapshots.md, "Pending layers". A value. Times are nanoseconds since 1970.
+struct PendingTable {
+    struct Key: Hashable, Sendable {
+        let namespace: String
+        let name: String
+    }
+
+    enum Phase: Equatable {
+        case fetching
+        /// The ledger has the layer.
+        case provided
+        /// No attempt is left, and containerd still has its record.
+        case failed
+        case removing
+        /// containerd has forgotten the layer.
+        case removed
+    }
+
+    /// What a `Stat` has to do.
+    enum Arrival: Equatable {
+        /// The layer is not pending, so the ledger answers.
+        case proceed
+        /// The caller is not a pull, and must neither wait nor see the layer.
+        case hide
+        /// The caller waits for this entry, and then calls `leave`.
+        case wait(Int)
+    }
+
+    /// Whether chunkd provides the layer; false if containerd has to unpack it.
+    typealias Outcome = Result<Bool, SnapshotError>
+
+    private struct Entry {
+        let key: Key
+        /// Nil if its pull is known to be over.
+        var record: SnapshotRecord?
+        let since: Int64
+        var phase: Phase
+        var attempts: Set<Int> = []
+        /// By the manifest of the attempt.
+        var errors: [Digest: SnapshotError] = [:]
+        var waiters: Int = 0
+        /// Pulls without a lease whose `Stat` has not come yet.
+        var announced: Int = 0
+        var hiddenAt: Int64?
+    }
+
+    /// The answers for the pulls that repeat `Prepare` after a removal.
+    private struct Verdict {
+        let errors: [Digest: SnapshotError]
+        let end: Int64
+        var pulls: Int
+    }
+
+    private static let second: Int64 = 1_000_000_000
+    /// A pull repeats a `Stat` at once. containerd's statistics repeat it after ten seconds.
+    private static let repeatTime: Int64 = 3 * second
+    private static let verdictTime: Int64 = 10 * second
+    /// The lease of a pull that died keeps containerd's record for a day.
+    static let failureTime: Int64 = 48 * 3600 * second
+
+    private var entries: [Int: Entry] = [:]
+    private var current: [Key: Int] = [:]
+    private var verdicts: [Key: Verdict] = [:]
+    private var lastEntry: Int = 0
+
+    func phase(of key: Key) -> Phase? { current[key].map(phase) }
+    func phase(of entry: Int) -> Phase { entries[entry]?.phase ?? .removed }
+    /// What containerd finds when it looks for the layer.
+    func record(of key: Key) -> SnapshotRecord? { current[key].flatMap { entries[$0]?.record } }
+    var isEmpty: Bool { entries.isEmpty }
+
+    // MARK: - Attempts
+
+    /// Notes a layer that was pending when an earlier process ended.
+    mutating func restore(_ key: Key, since: Int64) {
+        if current[key] == nil { insert(Entry(key: key, record: nil, since: since, phase: .failed)) }
+    }
+
+    /// Makes a layer pending, or adds an attempt to one that is.
+    mutating func add(attempt: Int, for record: SnapshotRecord, at key: Key, hasLease: Bool) {
+        for (number, entry) in entries
+        where entry.phase == .failed && record.created - entry.since > Self.failureTime {
+            close(number, as: .removed)
+        }
+        if let old: Int = current[key], phase(of: old) != .fetching { close(old, as: .removed) }
+        let number: Int =
+            current[key] ?? insert(Entry(key: key, record: record, since: record.created, phase: .fetching))
+        entries[number]?.attempts.insert(attempt)
+        if !hasLease { entries[number]?.announced += 1 }
+    }
+
+    /// Notes the end of any attempt, pending or not. One success is enough, since the gate has verified the layer's name.
+    /// - Returns: the attempts that are no longer needed; nil unless a pending layer is now provided.
+    mutating func end(attempt: Int, of manifest: Digest, at key: Key, _ outcome: Outcome) -> Set<Int>? {
+        guard let number: Int = current[key], var entry: Entry = entries[number] else { return nil }
+        let isPending: Bool = entry.attempts.remove(attempt) != nil
+        if outcome == .success(true) {
+            close(number, as: .provided)
+            return entry.attempts
+        }
+        guard isPending else { return nil }
+        if case .failure(let error) = outcome { entry.errors[manifest] = error }
+        if entry.attempts.isEmpty { entry.phase = .failed }
+        entries[number] = entry
+        return nil
+    }
+
+    /// The answer to a `Prepare` that follows a removal; nil for any other. containerd tries only three times, so
+    /// a pull that merely waited for another's attempt also unpacks the layer.
+    mutating func takeVerdict(for manifest: Digest, at key: Key, now: Int64) -> Outcome? {
+        verdicts = verdicts.filter { $0.value.pulls > 0 && now <= $0.value.end }
+        guard let verdict: Verdict = verdicts[key] else { return nil }
+        verdicts[key]?.pulls -= 1
+        return verdict.errors[manifest].map(Outcome.failure) ?? .success(false)
+    }
+
+    // MARK: - Waiting
+
+    mutating func arrive(at key: Key, hasLease: Bool, now: Int64) -> Arrival {
+        guard let number: Int = current[key], var entry: Entry = entries[number] else { return .proceed }
+        defer { entries[number] = entry }
+        if !hasLease, entry.announced > 0 {
+            entry.announced -= 1
+        } else if !hasLease, entry.phase == .fetching, entry.hiddenAt.map({ now - $0 > Self.repeatTime }) ?? true {
+            entry.hiddenAt = now
+            return .hide
+        }
+        entry.waiters += 1
+        return .wait(number)
+    }
+
+    /// The attempts to stop when a waiter's pull is cancelled: all if it is the only one, and otherwise nil.
+    func attemptsOfLastWaiter(_ number: Int) -> Set<Int>? {
+        entries[number].flatMap { $0.waiters == 1 && $0.announced == 0 ? $0.attempts : nil }
+    }
+
+    mutating func leave(_ number: Int) {
+        entries[number]?.waiters -= 1
+        dropIfUnused(number)
+    }
+
+    // MARK: - Removing
+
+    /// Whether the caller has to remove containerd's record. Only a `Stat` proves that containerd has written it.
+    mutating func beginRemoval(_ number: Int) -> Bool {
+        guard phase(of: number) == .failed else { return false }
+        entries[number]?.phase = .removing
+        return true
+    }
+
+    /// - Parameter isAbandoned: the pull was cancelled, so it will not ask again.
+    mutating func endRemoval(_ number: Int, hasSucceeded: Bool, isAbandoned: Bool, now: Int64) {
+        guard let entry: Entry = entries[number], entry.phase == .removing else { return }
+        // The outcome of a cancelled attempt says nothing about the next one.
+        if isAbandoned { entries[number]?.record = nil }
+        guard hasSucceeded else {
+            entries[number]?.phase = .failed
+            return
+        }
+        if entry.record != nil, !isAbandoned {
+            verdicts[entry.key] = Verdict(
+                errors: entry.errors, end: now + Self.verdictTime, pulls: entry.waiters + entry.announced)
+        }
+        close(number, as: .removed)
+    }
+
+    @discardableResult
+    private mutating func insert(_ entry: Entry) -> Int {
+        lastEntry += 1
+        entries[lastEntry] = entry
+        current[entry.key] = lastEntry
+        return lastEntry
+    }
+
+    private mutating func close(_ number: Int, as phase: Phase) {
+        guard let key: Key = entries[number]?.key else { return }
+        assert(current[key] == number)
+        current[key] = nil
+        entries[number]?.phase = phase
+        dropIfUnused(number)
+    }
+
+    private mutating func dropIfUnused(_ number: Int) {
+        guard let entry: Entry = entries[number], entry.waiters == 0, current[entry.key] != number else { return }
+        entries[number] = nil
+    }
+}

@@ -1,0 +1,109 @@
+import ChunkModel
+@testable import Snapshotter
+import Testing
+
+@Suite struct PendingTableTests {
+    private var table = PendingTable()
+    private let key = PendingTable.Key(namespace: "k8s.io", name: "layer")
+    private let (mine, theirs): (Digest, Digest)
+    private let outage = SnapshotError(.unavailable, "outage")
+    private let second: Int64 = 1_000_000_000
+
+    init() throws {
+        mine = try #require(Digest(rawBytes: [UInt8](repeating: 1, count: 32)))
+        theirs = try #require(Digest(rawBytes: [UInt8](repeating: 2, count: 32)))
+    }
+
+    private mutating func add(_ attempt: Int, hasLease: Bool = true, at time: Int64 = 0, name: String = "layer") {
+        let record = SnapshotRecord(name: name, parent: nil, kind: .committed, created: time, labels: [:])
+        table.add(attempt: attempt, for: record, at: .init(namespace: "k8s.io", name: name), hasLease: hasLease)
+    }
+
+    private mutating func arrive(hasLease: Bool = true, at time: Int64 = 0) -> PendingTable.Arrival {
+        table.arrive(at: key, hasLease: hasLease, now: time)
+    }
+
+    private mutating func remove(hasSucceeded: Bool = true, isAbandoned: Bool = false) {
+        let isMine = table.beginRemoval(1)
+        let isAlsoTheirs = table.beginRemoval(1)
+        #expect(isMine && !isAlsoTheirs)
+        table.endRemoval(1, hasSucceeded: hasSucceeded, isAbandoned: isAbandoned, now: 0)
+    }
+
+    private mutating func verdict(_ manifest: Digest, at time: Int64 = 0) -> PendingTable.Outcome? {
+        table.takeVerdict(for: manifest, at: key, now: time)
+    }
+
+    @Test mutating func aPullWaitsAndTheStatisticsDoNot() {
+        add(1)
+        let arrivals = [arrive(), arrive(hasLease: false), arrive(hasLease: false, at: 10 * second)]
+        #expect(arrivals == [.wait(1), .hide, .hide])
+        let other = table.arrive(at: .init(namespace: "moby", name: "layer"), hasLease: true, now: 0)
+        #expect(other == .proceed)
+    }
+
+    @Test mutating func pullsWithoutALeaseWaitAfterTheirPrepareOrTheirSecondStat() {
+        add(1, hasLease: false)
+        let arrivals = [arrive(hasLease: false), arrive(hasLease: false), arrive(hasLease: false, at: second)]
+        #expect(arrivals == [.wait(1), .hide, .wait(1)])
+    }
+
+    @Test mutating func aFalseImageDoesNotFailTheLayerForATrueOne() {
+        add(1)
+        add(2)
+        add(3)
+        _ = arrive()
+        let afterFailure = table.end(attempt: 1, of: theirs, at: key, .failure(outage))
+        #expect(afterFailure == nil && table.phase(of: 1) == .fetching)
+        let unneeded = table.end(attempt: 2, of: mine, at: key, .success(true))
+        #expect(unneeded == [3] && table.phase(of: 1) == .provided && table.phase(of: key) == nil)
+        table.leave(1)
+        #expect(table.isEmpty)
+    }
+
+    @Test mutating func eachWaiterGetsOneVerdictAndOnlyItsOwnError() {
+        add(1)
+        _ = (arrive(), arrive())
+        _ = table.end(attempt: 1, of: theirs, at: key, .failure(outage))
+        remove()
+        let verdicts = [verdict(mine), verdict(theirs), verdict(mine)]
+        #expect(verdicts == [.success(false), .failure(outage), nil])
+    }
+
+    @Test(arguments: [false, true]) mutating func aLaterPullGetsNoVerdict(isAbandoned: Bool) {
+        add(1)
+        _ = arrive()
+        _ = table.end(attempt: 1, of: mine, at: key, .success(false))
+        remove(isAbandoned: isAbandoned)
+        let found = verdict(mine, at: isAbandoned ? 0 : 11 * second)
+        #expect(found == nil)
+    }
+
+    @Test mutating func onlyTheLastWaiterStopsTheAttempts() {
+        add(1)
+        _ = (arrive(), arrive())
+        #expect(table.attemptsOfLastWaiter(1) == nil)
+        table.leave(1)
+        #expect(table.attemptsOfLastWaiter(1) == [1])
+    }
+
+    @Test mutating func aRecordOfAnEarlierProcessIsRemovedByTheFirstCallThatCan() {
+        table.restore(key, since: 0)
+        let first = arrive(hasLease: false)
+        remove(hasSucceeded: false)
+        table.leave(1)
+        let next = arrive()
+        remove()
+        table.leave(1)
+        let found = verdict(mine)
+        #expect(first == .wait(1) && next == .wait(1) && found == nil && table.isEmpty)
+    }
+
+    @Test mutating func aFailureThatNobodyAsksForExpires() {
+        table.restore(key, since: 0)
+        add(1, at: PendingTable.failureTime, name: "a")
+        #expect(table.phase(of: key) == .failed)
+        add(2, at: PendingTable.failureTime + 1, name: "b")
+        #expect(table.phase(of: key) == nil)
+    }
+}
