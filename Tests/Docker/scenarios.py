@@ -12,6 +12,7 @@ from pathlib import Path
 import host
 import rig
 from host import CHUNKD, CONTAINERD, DAEMON, MIRROR, PRIVATE, PUBLIC, UNITS, docker, fails, publish, succeeds, systemctl
+from slow_pulls import slow_pulls
 
 SETUP, UNDO = ("chunkctl", "docker", "setup"), ("chunkctl", "docker", "undo")
 SNAPSHOTTER, MIRRORING = "snapshotter.enabled: true\n", 'mirror.enabled: true\nmirror.registries: "*"\n'
@@ -440,10 +441,11 @@ def podman():
     assert pull_twice(publish(f"{PUBLIC}/direct:1")) == 2
 
 
+SCENARIOS = (daily_use, as_without_chunkd, slow_pulls, failures, own_containerd, exports, podman)
 try:
     host.start()
     for name in sys.argv[1:]:
-        {function.__name__: function for function in (daily_use, as_without_chunkd, failures, own_containerd, exports, podman)}[name]()
+        {function.__name__: function for function in SCENARIOS}[name]()
     step("done")
 except BaseException:
     print(host.attempt("journalctl", "-n", "40", "-u", "docker", "-u", "containerd", "-u", "chunk*").stdout)

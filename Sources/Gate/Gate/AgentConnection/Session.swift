@@ -193,7 +193,8 @@ struct AgentServer: Sendable {
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain, .findLayer,
-            .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons, .showSnapshot, .removeRecord:
+            .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons, .showSnapshot,
+            .removeRecord:
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.
             outbox.send(.refused(EPERM, "only chunksnap may request snapshots of containers"), number: number)
