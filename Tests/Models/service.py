@@ -11,8 +11,8 @@ from unittest import TestCase
 import rig
 from rig.hub_cluster import SERVICE_PORT, TIMEOUT, Node, network_namespace
 from support import (
-    MIB, MINILM, OTHER_TOKEN, SERVICE, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, invert_bytes, scenario_with,
-    sha256)
+    MIB, MINILM, OTHER_TOKEN, SERVICE, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, invert_bytes, is_intact,
+    scenario_with, sha256)
 
 scenario = scenario_with(SERVICE)
 
@@ -104,7 +104,7 @@ def requests_in_a_row(bed: Testbed) -> None:
 
 @scenario
 def cold_file(bed: Testbed) -> None:
-    """a file is streamed while it arrives, bytes keep coming in an outage, and a range does not wait for it"""
+    """a file is streamed while it arrives, bytes keep coming in an outage, and a range works as soon as that ends"""
     files = bed.model(13)
     bed.publish(files)
     bed.hub.options.outage_from = 8 * MIB
@@ -112,8 +112,8 @@ def cold_file(bed: Testbed) -> None:
     # The last of these come only as signs of life.
     received = reply.read(8 * MIB - 1023)
     assert bed.node.control("images")["downloads"][0]["reference"].endswith(f"?include={WEIGHTS}")
-    expect_equal(bed.node.request("GET", weights(bed), Range="bytes=7-16").read(), files[WEIGHTS][7:17])
     bed.hub.options.outage_from = None
+    expect_equal(bed.node.request("GET", weights(bed), Range="bytes=7-16").read(), files[WEIGHTS][7:17])
     expect_equal(sha256(received + reply.read()), sha256(files[WEIGHTS]))
 
 
@@ -205,7 +205,7 @@ def damaged_copy(bed: Testbed) -> None:
     copy, = first.blobs(len(content))
     invert_bytes(copy, 5 * MIB)
     expect_equal(first.request("GET", weights(bed), Range=f"bytes={5 * MIB}-{5 * MIB}", **bearer(TOKEN)).read(), content[5 * MIB:][:1])
-    rig.until(TIMEOUT, "the copy is repaired", lambda: copy.read_bytes().startswith(content))
+    rig.until(TIMEOUT, "the copy is repaired", lambda: is_intact(copy, content))
     invert_bytes(copy, MIB)
     expect_equal(sha256(second.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
 

@@ -1,5 +1,6 @@
 """What the scenarios share: the cluster, generated models and assertions."""
 
+import errno
 import hashlib
 import http.client
 import json
@@ -94,6 +95,16 @@ def invert_bytes(path: Path, *offsets: int) -> None:
     with path.open("r+b", buffering=0) as file:
         for offset in offsets:
             os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, offset)[0] ^ 0xFF]), offset)
+
+
+def is_intact(blob: Path, content: bytes) -> bool:
+    """The gate refuses direct reads of a blob until all its chunks are on the disk."""
+    try:
+        return blob.read_bytes().startswith(content)
+    except OSError as error:
+        if error.errno != errno.EBUSY:
+            raise
+        return False
 
 
 def registry_request(method: str, url: str, body: bytes = b"", media_type: str = "application/octet-stream") -> str:

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import rig
 from rig.hub_cluster import SERVICE_PORT, TIMEOUT, Cluster, network_namespace
 from rig.stand_ins.hub import Hub, Options
-from support import TOKEN
+from support import TOKEN, is_intact
 
 from history.steps import PIECE, Event, Fetch, History
 from history.valve import Valve
@@ -244,7 +244,8 @@ class ServiceWorld(World):
             node.clear()
         elif event.name == "damage":
             for path in self.copies(event.node):
-                with contextlib.suppress(FileNotFoundError), path.open("r+b", buffering=0) as file:
+                # The gate refuses this while it repairs the file.
+                with contextlib.suppress(OSError), path.open("r+b", buffering=0) as file:
                     os.pwrite(file.fileno(), bytes([self.material.versions[self.version][event.offset] ^ 1]), event.offset)
                     self.damaged.add((event.node, self.version))
         else:
@@ -252,4 +253,7 @@ class ServiceWorld(World):
 
     def is_damaged(self, node: int) -> bool:
         content = self.material.versions[self.version]
-        return any(not path.read_bytes().startswith(content) for path in self.copies(node))
+        with contextlib.suppress(rig.Failed):
+            rig.until(TIMEOUT // 2, "the repair", lambda: all(is_intact(path, content) for path in self.copies(node)))
+            return False
+        return True

@@ -14,6 +14,8 @@ struct HubResponder: MirrorResponder {
 
     /// How long a small range waits for the node's copy before it is relayed.
     private static let nodePatience: Duration = .seconds(3)
+    /// How long a small file waits for other clients to take theirs. Older clients do not retry after a 429.
+    private static let memoryPatience: Duration = .seconds(5)
 
     private let images: ImageService
     private let clients: LocalClients
@@ -99,8 +101,14 @@ struct HubResponder: MirrorResponder {
     private func body(_ request: FileCall) async throws -> (any MirrorBody)? {
         let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
         guard request.grant.file.digest != nil else {
-            guard let small = SmallDelivery(request.bytes, of: request.grant, request.relay, memory) else { return nil }
-            return try await FileBody(small, onFailure: onFailure)
+            let end: ContinuousClock.Instant = .now + Self.memoryPatience
+            repeat {
+                if let small = SmallDelivery(request.bytes, of: request.grant, request.relay, memory) {
+                    return try await FileBody(small, onFailure: onFailure)
+                }
+                try await Task.sleep(for: .milliseconds(50))
+            } while .now < end
+            return nil
         }
         try await images.sync.waitUntilSynced()
         let model: FileDeliveries.Model = try await images.deliveries.model(of: request.grant, for: request.relay)
@@ -118,8 +126,12 @@ struct HubResponder: MirrorResponder {
                 _ = begin()
             }
             if let body = RelayedBody(request.bytes, of: request.grant, request.relay, relayed, onFailure: onFailure) {
-                try await body.awaitBytes()
-                return body
+                do {
+                    try await body.awaitBytes()
+                    return body
+                } catch let error as RegistryError where error.code == .circuitOpen {
+                    // Earlier failures say little about this range. The download waits until the origin is back.
+                }
             }
         }
         return try await FileBody(begin(), onFailure: onFailure)
