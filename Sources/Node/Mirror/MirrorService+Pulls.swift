@@ -36,7 +36,9 @@ extension MirrorService {
             // Anonymous clients may be the only ones that get this status.
             let isAnswered: Bool = error.code == .rateLimited || isResolver && error.code != .unreachable
             if error.isOutage, isAnswered, let answer = askForCredentials(access) { return answer }
-            return await standIn(for: tag, access, after: error) ?? refuse(tag: tag, error, access)
+            if let answer = await standIn(for: tag, access, after: error) { return answer }
+            return await retryIfSkipped(error) { await self.tag(tag, access, isHead: isHead) }
+                ?? refuse(tag: tag, error, access)
         }
         let image: Reference = tag.byDigest(found.digest)
         let consent: Consent = await consent(to: image, access)
@@ -66,6 +68,13 @@ extension MirrorService {
                 try await RegistryClient.$retriesEnd.withValue(.now) { try await access.client.resolve(tag) }
             }
         } catch { throw error as? RegistryError ?? RegistryError(.cancelled, "cancelled") }
+    }
+
+    /// Repeats a request that was not sent because of earlier failures. containerd would go on to the registry, which may
+    /// be back, and the agent would miss that pull.
+    func retryIfSkipped(_ error: RegistryError, _ request: () async -> MirrorAnswer) async -> MirrorAnswer? {
+        guard error.code == .circuitOpen, !RegistryClient.ignoresCircuit else { return nil }
+        return await RegistryClient.$ignoresCircuit.withValue(true) { await request() }
     }
 
     private func leaveTag() -> MirrorAnswer { refuse(.other, MirrorRefusal.tag.rawValue, status: 404) }

@@ -97,7 +97,9 @@ final class MirrorService: MirrorResponder {
     func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
         let found: FetchedManifest
         do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
-            return await standIn(for: reference, access, after: error) ?? refuse(.manifest, error, reference, access)
+            if let answer = await standIn(for: reference, access, after: error) { return answer }
+            return await retryIfSkipped(error) { await manifest(reference, access) }
+                ?? refuse(.manifest, error, reference, access)
         }
         let consent: Consent = await consent(to: reference, access)
         if consent != .given, let answer = askForCredentials(access) { return answer }

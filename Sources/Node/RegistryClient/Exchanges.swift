@@ -377,7 +377,7 @@ extension RegistryClient {
         let blob = repository == nil ? nil : call.blob
         // A ping is always sent, because a person waits for the answer. So is the request that warms a cache, whose
         // silence has opened the circuit.
-        guard call.operation != .ping, call.priority != .warming,
+        guard call.operation != .ping, call.priority != .warming, !Self.ignoresCircuit || call.endpoint.isMirror,
             case .refuse(let wait) = withHealth(origin, repository, { $0.admit(now: self.now, blob: blob) })
         else { return }
         let reason = withHealth(origin, repository) { $0.lastFailure }

@@ -132,6 +132,11 @@ final class Logins: Sendable {
 
     /// Notes that the registry or its token server does not accept this login. It is not used again for a while.
     func refuse(_ login: Login, _ key: Key) -> RegistryError {
+        // containerd sends it to the registry in any case, and it may be right for the next repository. The mirror would
+        // then miss that pull.
+        if store.configuration.servesOthers, store.given(for: key.routedFrom ?? key.registry) != nil {
+            return RegistryError(.unauthorized, "\(key.registry) rejects the caller's credentials", status: 401)
+        }
         let pause = state.withLock { state in
             if state.refusals.count >= Self.maxKept {
                 state.refusals = state.refusals.filter { ContinuousClock.now < $0.value.until }

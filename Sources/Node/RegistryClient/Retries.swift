@@ -6,6 +6,8 @@ extension RegistryClient {
     /// No request is sent again after this time. It is for callers that prefer an error to a long wait. If it is nil,
     /// only the policy counts.
     @TaskLocal package static var retriesEnd: ContinuousClock.Instant?
+    /// Sends requests to a registry even while it is skipped for its failures.
+    @TaskLocal package static var ignoresCircuit: Bool = false
     /// Counts the responses that ask for fewer requests, so that the caller can see them during the retries.
     @TaskLocal package static var throttled: ThrottleCount?
 
