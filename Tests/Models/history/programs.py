@@ -46,7 +46,7 @@ def seek(job: Job) -> None:
 
 
 def datasets(job: Job) -> None:
-    library.config.HF_ENDPOINT = constants.ENDPOINT = hf.hf_api.api.endpoint = job.endpoint
+    library.config.HF_ENDPOINT = hf.hf_api.api.endpoint = job.endpoint
     rows = library.load_dataset("text", data_files=f"hf://datasets/{job.repository}/{job.name}", split="train", streaming=True,
                                 keep_linebreaks=True, token=job.token or False, cache_dir="cache")
     Path("output").write_text("".join(row["text"] for row in rows))

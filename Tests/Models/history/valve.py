@@ -18,9 +18,9 @@ class Valve(contextlib.ExitStack):
         self.callback(self.release)
         self.callback(self.cut)
 
-    def forward(self, connect: Callable[[], socket.socket]) -> str:
+    def forward(self, connect: Callable[[], socket.socket], host: str = "127.0.0.1") -> str:
         """Returns the HOST:PORT at which the client reaches this server."""
-        listener = self.enter_context(socket.create_server(("127.0.0.1", 0), backlog=256))
+        listener = self.enter_context(socket.create_server((host, 0), backlog=256))
         self.callback(listener.shutdown, socket.SHUT_RDWR)
 
         def accept() -> None:
@@ -29,7 +29,7 @@ class Valve(contextlib.ExitStack):
                     threading.Thread(target=self.serve, args=[listener.accept()[0], connect], daemon=True).start()
 
         threading.Thread(target=accept, daemon=True).start()
-        return f"127.0.0.1:{listener.getsockname()[1]}"
+        return f"{host}:{listener.getsockname()[1]}"
 
     def serve(self, client: socket.socket, connect: Callable[[], socket.socket]) -> None:
         with client, contextlib.suppress(OSError), connect() as server:

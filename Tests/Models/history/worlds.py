@@ -4,6 +4,7 @@ import contextlib
 import dataclasses
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -103,8 +104,9 @@ class World:
             self.hub.restrict(self.repository, self.history.access, [])
 
     def endpoint(self, valve: Valve, node: int) -> str:
-        hub, cdn = (valve.forward(lambda url=url: socket.create_connection((url.hostname, url.port)))
-                    for url in map(urlsplit, (self.hub.endpoint, self.hub.cdn)))
+        # Version 1.33 takes a CDN on the Hub's own host for the Hub.
+        hub, cdn = (valve.forward(lambda url=url: socket.create_connection((url.hostname, url.port)), host)
+                    for url, host in ((urlsplit(self.hub.endpoint), "127.0.0.1"), (urlsplit(self.hub.cdn), "127.0.0.2")))
         self.hub.cdn_by_host[hub] = f"http://{cdn}"
         return f"http://{hub}"
 
@@ -116,7 +118,9 @@ class World:
         return False
 
     def hub_calls(self) -> int:
-        return sum(entry["kind"] != "cdn" for entry in list(self.hub.log))
+        """A node may still be downloading the file of an earlier history."""
+        others = re.compile(f"/test/(?!{self.material.repository.partition('/')[2]}\\b)")
+        return sum(entry["kind"] != "cdn" and not others.search(entry["path"]) for entry in list(self.hub.log))
 
     def set_origin(self, fetch: Fetch | None) -> None:
         origin, options = fetch.origin if fetch else "", self.hub.options
@@ -209,7 +213,10 @@ class ServiceWorld(World):
     def run(self, history: History, material: Material) -> list[Outcome]:
         for node in self.cluster.nodes:
             node.clear()
-        return super().run(history, material)
+        outcomes = super().run(history, material)
+        if strays := [entry for entry in list(self.hub.log) if "chunkd" not in (entry["agent"] or "")]:
+            raise rig.Failed(f"a client has gone past its endpoint: {strays[0]}")
+        return outcomes
 
     def endpoint(self, valve: Valve, node: int) -> str:
         return "http://" + valve.forward(lambda: self.connect(node))
