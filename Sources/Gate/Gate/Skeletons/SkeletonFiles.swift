@@ -78,17 +78,17 @@ struct SkeletonFiles: Sendable {
                     try Directory.create(temporary + "/fs", mode: 0o755)
                     try Directory.give(temporary + "/fs", uid: geteuid(), gid: getegid())
                     let top: File = try Directory.open(temporary + "/fs")
-                    var writer = SkeletonWriter(tree, links: try Directory.open(temporary))
-                    try writer.write(root, into: top) {
+                    let writer = SkeletonWriter(tree, links: try Directory.open(temporary)) {
                         guard isWanted() else { throw SystemError(ECANCELED, "build") }
                         try DiskFloor.check(top, target, for: 0)
                     }
+                    let outcome: SkeletonWriter.Outcome = try writer.write(root, into: top)
                     try SkeletonRecord(
-                        image: source.image, bootstrap: source.bootstrap, bytes: writer.bytes, boot: boot
+                        image: source.image, bootstrap: source.bootstrap, bytes: outcome.bytes, boot: boot
                     )
                     .write(to: top)
                     try Directory.rename(temporary + "/fs", to: target)
-                    return (omitted: writer.omitted, reason: writer.firstRefusal)
+                    return (omitted: outcome.omitted, reason: outcome.firstRefusal)
                 }
             }.get()
         }

@@ -59,7 +59,7 @@ struct SkeletonRecord: Sendable {
         var value = ByteWriter()
         value.digest(image)
         value.digest(bootstrap)
-        value.integer(UInt64(try root.status().st_ino))
+        value.integer(try FileIdentity(descriptor: root.descriptor).inode)
         value.integer(bytes)
         value.raw(boot)
         try root.setAttribute(named: Self.attribute, value.bytes)

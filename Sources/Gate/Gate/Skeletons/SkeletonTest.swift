@@ -42,7 +42,8 @@ enum SkeletonTest {
         let file = try File(path: directory + "/merged/file", flags: O_RDONLY)
         guard try file.bytes(at: 0, count: content.count) == content else { return "the file has other data" }
         let expected = FileIdentity(
-            device: try FileIdentity(path: directory + "/merged").device, inode: UInt64(try stub.status().st_ino))
+            device: try FileIdentity(path: directory + "/merged").device,
+            inode: try FileIdentity(descriptor: stub.descriptor).inode)
         guard try FileIdentity(descriptor: file.descriptor) == expected else {
             return "the file has another device or inode number"
         }

@@ -2,19 +2,35 @@ import ChunkModel
 import Glibc
 import ImageFormat
 import LinuxSystem
+import Synchronization
 
 /// Writes the tree of a bootstrap into a directory, without the data of its files.
 ///
 /// The names are a tenant's, so each call names one new entry of an open directory, and no link is followed. An entry that
 /// the file system cannot hold exactly is left out: an overlay then finds it in the layer itself. So are whiteouts and
 /// the marks of opaque directories, which would hide that layer.
-struct SkeletonWriter {
-    /// A directory whose entries are being written.
-    private struct Level {
-        let directory: File
+final class SkeletonWriter: Sendable {
+    struct Outcome {
+        /// The bytes that the directories take.
+        var bytes: UInt64 = 0
+        var omitted: UInt64 = 0
+        var firstRefusal: SystemError?
+    }
+
+    /// A directory that exists, and has no entries yet.
+    private struct Empty {
+        let parent: File
+        let name: EntryName
         let node: BootstrapTree.Node
         let defaultList: FileTree.Xattr?
-        var entries: [BootstrapTree.Entry]
+    }
+
+    private struct State {
+        /// The newest is taken first, so that few parents are open.
+        var waiting: [Empty] = []
+        var filling: Int = 0
+        var failure: (any Error)?
+        var outcome = Outcome()
     }
 
     /// Makes overlayfs read a file's data from the same path in the next lower directory, and fail if there is none.
@@ -28,55 +44,88 @@ struct SkeletonWriter {
     ]
     /// Entries between two calls of `mayContinue`.
     private static let batch: Int = 512
+    /// A container waits for this work, which is all in the kernel, while the download of its image competes for the CPUs.
+    private static let maxThreads: Int = 4
+    /// Waiting directories from which further threads are worth their start.
+    private static let crowd: Int = 16
 
     private let tree: BootstrapTree
     /// Has another name for each inode with several, by its number, until the end.
     private let links: File
-    private var linked: Set<UInt64> = []
+    private let mayContinue: @Sendable () throws -> Void
+    private let linked: Mutex<Set<UInt64>> = Mutex([])
+    private let count = Atomic(0)
+    private let state = Monitor(State())
     private let user: uid_t = geteuid()
     private let group: gid_t = getegid()
 
-    /// The bytes that the directories take.
-    private(set) var bytes: UInt64 = 0
-    private(set) var omitted: UInt64 = 0
-    private(set) var firstRefusal: SystemError?
-
     /// - Parameter links: an empty directory on the same file system.
-    init(_ tree: BootstrapTree, links: File) {
+    init(_ tree: BootstrapTree, links: File, mayContinue: @escaping @Sendable () throws -> Void) {
         self.tree = tree
         self.links = links
+        self.mayContinue = mayContinue
     }
 
     /// Writes what is in a directory of the tree. The calling thread's umask must be 0.
-    mutating func write(_ root: UInt64, into target: File, mayContinue: () throws -> Void) throws {
+    func write(_ root: UInt64, into target: File) throws -> Outcome {
         // New entries must inherit neither a group nor an access list.
         try retrying("fchmod") { fchmod(target.descriptor, 0o755) }
         try? target.setAttribute(Self.defaultListName, [], of: Self.itself)
-        var levels: [Level] = [
-            Level(directory: target, node: try tree.node(root), defaultList: nil, entries: try tree.entries(of: root))
-        ]
-        var count: Int = 0
-        while let directory: File = levels.last?.directory {
-            guard let entry: BootstrapTree.Entry = levels[levels.count - 1].entries.popLast() else {
-                let level: Level = levels.removeLast()
-                if !levels.isEmpty { try finish(level) }
-                continue
-            }
-            if count % Self.batch == 0 { try mayContinue() }
-            count += 1
-            let name: EntryName = entry.name.map { CChar(bitPattern: $0) } + [0]
-            do {
-                if let level: Level = try add(try tree.node(entry.node), as: name, in: directory) {
-                    levels.append(level)
-                }
-            } catch let error as SystemError where Self.isRefusal(error) {
-                let flags: Int32 = entry.type == .directory ? AT_REMOVEDIR : 0
-                if unlinkat(directory.descriptor, name, flags) != 0, errno != ENOENT { throw error }
-                omitted += 1
-                firstRefusal = firstRefusal ?? error
+        try fill(target, from: root)
+        var helpers: [Thread] = []
+        while fillNext() {
+            guard helpers.isEmpty, state.withLock({ $0.waiting.count >= Self.crowd }) else { continue }
+            helpers = (1..<Self.maxThreads).compactMap { _ in
+                try? Thread.start("skeleton") { [self] in while fillNext() {} }
             }
         }
-        for number in linked { try retrying("unlinkat") { unlinkat(links.descriptor, "\(number)", 0) } }
+        for helper in helpers { helper.join() }
+        if let failure: any Error = state.withLock({ $0.failure }) { throw failure }
+        for number in linked.withLock({ $0 }) {
+            try retrying("unlinkat") { unlinkat(links.descriptor, "\(number)", 0) }
+        }
+        return state.withLock { $0.outcome }
+    }
+
+    /// Waits for an empty directory, and fills it. False when none is left, or after a failure.
+    private func fillNext() -> Bool {
+        let taken: [Empty]? = state.wait { state in
+            guard state.failure == nil else { return [] }
+            guard let next: Empty = state.waiting.popLast() else { return state.filling == 0 ? [] : nil }
+            state.filling += 1
+            return [next]
+        }
+        guard let next: Empty = taken?.first else { return false }
+        defer { state.update { $0.filling -= 1 } }
+        do {
+            let directory: File = try next.parent.openEntry(next.name, flags: O_RDONLY | O_DIRECTORY)
+            try fill(directory, from: next.node.number)
+            try finish(directory, next)
+        } catch { state.withLock { $0.failure = $0.failure ?? error } }
+        return true
+    }
+
+    private func fill(_ directory: File, from number: UInt64) throws {
+        for entry in try tree.entries(of: number) {
+            if count.add(1, ordering: .relaxed).oldValue % Self.batch == 0 { try mayContinue() }
+            let name: EntryName = entry.name.map { CChar(bitPattern: $0) } + [0]
+            let node: BootstrapTree.Node = try tree.node(entry.node)
+            do {
+                if node.type == .characterDevice, node.device?.encoded == 0 { continue }
+                if node.type == .directory || node.links < 2 {
+                    try add(node, as: name, in: directory)
+                } else {
+                    try link(node, as: name, in: directory)
+                }
+            } catch let error as SystemError where Self.isRefusal(error) {
+                let flags: Int32 = node.type == .directory ? AT_REMOVEDIR : 0
+                if unlinkat(directory.descriptor, name, flags) != 0, errno != ENOENT { throw error }
+                state.withLock { state in
+                    state.outcome.omitted += 1
+                    state.outcome.firstRefusal = state.outcome.firstRefusal ?? error
+                }
+            }
+        }
     }
 
     /// ext4 reports attributes that do not fit into one block as ENOSPC.
@@ -84,14 +133,21 @@ struct SkeletonWriter {
         refusals.contains(error.errno) || (error.errno == ENOSPC && error.call == "lsetxattr")
     }
 
-    /// Returns the level of a new directory.
-    private mutating func add(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws -> Level? {
-        let directory: Int32 = parent.descriptor
-        if node.type == .characterDevice, node.device?.encoded == 0 { return nil }
-        if linked.contains(node.number) {
-            try retrying("linkat") { linkat(links.descriptor, "\(node.number)", directory, name, 0) }
-            return nil
+    /// Adds one of several names of an inode.
+    private func link(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws {
+        try linked.withLock { linked in
+            if linked.contains(node.number) {
+                try retrying("linkat") { linkat(links.descriptor, "\(node.number)", parent.descriptor, name, 0) }
+            } else {
+                try add(node, as: name, in: parent)
+                try retrying("linkat") { linkat(parent.descriptor, name, links.descriptor, "\(node.number)", 0) }
+                linked.insert(node.number)
+            }
         }
+    }
+
+    private func add(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws {
+        let directory: Int32 = parent.descriptor
         // chown(2) would leave such a file to root.
         guard node.uid != .max, node.gid != .max else { throw SystemError(EINVAL, "chown", "an ID of -1") }
         let xattrs = try tree.attributes(of: node.number).filter { !$0.name.starts(with: Self.overlayPrefix) }
@@ -105,19 +161,12 @@ struct SkeletonWriter {
             // The entries would inherit it. It was set only to see that it can be.
             let list: FileTree.Xattr? = xattrs.first { $0.name == Self.defaultListName }
             if list != nil { try parent.setAttribute(Self.defaultListName, [], of: name) }
-            return Level(
-                directory: try parent.openEntry(name, flags: O_RDONLY | O_DIRECTORY), node: node, defaultList: list,
-                entries: try tree.entries(of: node.number))
+            return state.update { $0.waiting.append(Empty(parent: parent, name: name, node: node, defaultList: list)) }
         }
         if node.type != .symlink, node.permissions > 0o777 || !xattrs.isEmpty {
             try retrying("fchmodat") { fchmodat(directory, name, mode_t(node.permissions), 0) }
         }
         try retrying("utimensat") { utimensat(directory, name, Self.times(of: node), AT_SYMLINK_NOFOLLOW) }
-        if node.links > 1 {
-            try retrying("linkat") { linkat(directory, name, links.descriptor, "\(node.number)", 0) }
-            linked.insert(node.number)
-        }
-        return nil
     }
 
     private func create(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws {
@@ -145,15 +194,14 @@ struct SkeletonWriter {
     }
 
     /// Sets what the entries of a directory would have inherited or changed.
-    private mutating func finish(_ level: Level) throws(SystemError) {
-        let directory: File = level.directory
-        if let list = level.defaultList { try directory.setAttribute(list.name, list.value, of: Self.itself) }
+    private func finish(_ directory: File, _ entry: Empty) throws(SystemError) {
+        if let list = entry.defaultList { try directory.setAttribute(list.name, list.value, of: Self.itself) }
         let status: stat = try directory.status()
-        if status.st_mode & 0o7777 != mode_t(level.node.permissions) {
-            try retrying("fchmod") { fchmod(directory.descriptor, mode_t(level.node.permissions)) }
+        if status.st_mode & 0o7777 != mode_t(entry.node.permissions) {
+            try retrying("fchmod") { fchmod(directory.descriptor, mode_t(entry.node.permissions)) }
         }
-        try retrying("futimens") { futimens(directory.descriptor, Self.times(of: level.node)) }
-        bytes += UInt64(status.st_blocks) * 512
+        try retrying("futimens") { futimens(directory.descriptor, Self.times(of: entry.node)) }
+        state.withLock { $0.outcome.bytes += UInt64(status.st_blocks) * 512 }
     }
 
     private static func times(of node: BootstrapTree.Node) -> [timespec] {

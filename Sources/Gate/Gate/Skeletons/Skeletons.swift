@@ -30,7 +30,7 @@ final class Skeletons: Sendable {
         var released: [SkeletonName: Digest] = [:]
     }
 
-    /// Limit of inodes that a caller who must not wait does wait for: 50,000 × 30 µs = 1.5 s.
+    /// Limit of inodes that a caller who must not wait does wait for: 50,000 × 45 µs = 2.3 s of CPU.
     private static let maxUrgentInodes: UInt64 = 50_000
     /// Limit of a bootstrap that is held in memory beside others: 16 threads × 16 MiB, and one of up to 1 GiB.
     private static let maxSharedBytes: UInt64 = 16 << 20
