@@ -99,6 +99,7 @@ LONG = [
     Job("pulls-1.7", 90, "Tests/Pulls/run --containerd 1.7", ROOT),
     *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT) for version in ("1.7", "2.1")),
     Job("layers-soak", 900, "Tests/Layers/soak", ROOT),
+    Job("layers-tools", 600, "Tests/Layers/tools", ROOT, downloads=True),
     Job("containerd-suite", 300, "Tests/Layers/containerd-suite", ROOT, downloads=True),
     *from_releases("layers-upgrade", 'Tests/Layers/upgrade --previous "$(Tests/Chaos/previous {commit})"'),
     Job("model-loaders", 260, "Tests/Models/run loaders", ROOT, downloads=True),
