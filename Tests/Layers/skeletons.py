@@ -93,8 +93,10 @@ def check_commits(scene, host):
         return seen, layer
 
     image = pull(scene, host)
-    for client in ("containerd", "BuildKit"):
-        (ours, our_layer), (theirs, their_layer) = history(host.containerd, client), history(scene.baseline, client)
+    # overlayfs goes first. Its views have only relative paths, which chunkgate could take for users of a snapshot that it removes.
+    expected = {client: history(scene.baseline, client) for client in ("containerd", "BuildKit")}
+    for client, (theirs, their_layer) in expected.items():
+        ours, our_layer = history(host.containerd, client)
         for pair in zip(ours, theirs, strict=True):
             require_same(*pair)
         assert our_layer == their_layer, f"{client}: {[entry[:6] for entry in set(our_layer) ^ set(their_layer)]}"
