@@ -13,7 +13,7 @@ from rig.memory_registry import LOGIN, Handler, Layer, MemoryRegistry
 from steps import INDEX_REQUESTS, Build, is_private, repository_of
 
 FILE_BYTES = 40_000
-# A stalled download gets this much. Nodes read no more for a layer's key, or as a proof of access.
+# A stalled download gets this much at once. Nodes read no more for a layer's key, or as a proof of access.
 TRICKLE_BYTES = 4096
 
 
@@ -38,6 +38,16 @@ class Holds:
             self.arrivals[key] += self.verbs.get(key) == verb
             self.changed.wait_for(lambda: self.verbs.get(key) != verb)
 
+    def seconds(self, key, verb):
+        """Like `wait`, but yields after each second."""
+        with self.changed:
+            self.arrivals[key] += 1
+        while True:
+            with self.changed:
+                if self.changed.wait_for(lambda: self.verbs.get(key) != verb, 1):
+                    return
+            yield
+
 
 class HoldingHandler(Handler):
     def do_GET(self):
@@ -51,7 +61,11 @@ class HoldingHandler(Handler):
         if len(piece) > TRICKLE_BYTES and self.server.holds.verbs.get(name) == "stall":
             self.wfile.write(piece[:TRICKLE_BYTES])
             piece = piece[TRICKLE_BYTES:]
-            self.server.holds.wait(name, "stall")
+            # chunkd gives up a silent download, which would also end whatever wrongly waits for it.
+            for _ in self.server.holds.seconds(name, "stall"):
+                if len(piece) > 1:
+                    self.wfile.write(piece[:1])
+                    piece = piece[1:]
             # Otherwise the result would depend on whether a request had begun before the change.
             if not self.is_authorized(repository) or name not in self.server.content.get(repository, {}):
                 raise ConnectionAbortedError
