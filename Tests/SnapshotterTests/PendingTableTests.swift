@@ -48,17 +48,27 @@ import Testing
         #expect(arrivals == [.wait(1), .hide, .wait(1)])
     }
 
-    @Test mutating func aFalseImageDoesNotFailTheLayerForATrueOne() {
+    @Test mutating func theFirstImageThatHasTheLayerProvidesIt() {
         add(1)
         add(2)
-        add(3)
         _ = arrive()
-        let afterFailure = table.end(attempt: 1, of: theirs, at: key, .failure(outage))
-        #expect(afterFailure == nil && table.phase(of: 1) == .fetching)
         let unneeded = table.end(attempt: 2, of: mine, at: key, .success(true))
-        #expect(unneeded == [3] && table.phase(of: 1) == .provided && table.phase(of: key) == nil)
+        #expect(unneeded == [1] && table.phase(of: 1) == .provided && table.phase(of: key) == nil)
         table.leave(1)
         #expect(table.isEmpty)
+    }
+
+    @Test mutating func aPullThatIsLeftToContainerdDoesNotWaitForAnotherImage() {
+        add(1)
+        add(2)
+        _ = (arrive(), arrive())
+        let unneeded = table.end(attempt: 2, of: mine, at: key, .success(false))
+        #expect(unneeded == [1] && table.phase(of: 1) == .failed)
+        // The error of the stopped attempt says nothing about its image.
+        _ = table.end(attempt: 1, of: theirs, at: key, .failure(outage))
+        remove()
+        let verdicts = [verdict(mine), verdict(theirs)]
+        #expect(verdicts == [.success(false), .success(false)])
     }
 
     @Test mutating func eachWaiterGetsOneVerdictAndOnlyItsOwnError() {

@@ -78,7 +78,10 @@ final class PendingLayers: Sendable {
         let number: Int = begin(attempt, of: target.manifest, at: key)
         defer { state.withLock { _ = ($0.preparing.remove(number), $0.outcomes.removeValue(forKey: number)) } }
         let hasEnded: @Sendable () -> Bool = { [self] in state.withLock { $0.outcomes[number] != nil } }
-        if await !changes.wait(atMost: Self.prepareLimit, until: hasEnded), await host.reaches(caller.process) {
+        let isSlow: Bool = await Caller.waits { [changes] in
+            await !changes.wait(atMost: Self.prepareLimit, until: hasEnded) && !Task.isCancelled
+        }
+        if isSlow, await host.reaches(caller.process) {
             await mark(key, since: record.created)
             let isPending: Bool = state.withLock { state in
                 guard state.outcomes[number] == nil, state.table.phase(of: key) != .removing else { return false }

@@ -12,7 +12,7 @@ struct PendingTable {
         case fetching
         /// The ledger has the layer.
         case provided
-        /// No attempt is left, and containerd still has its record.
+        /// An attempt has failed, and containerd still has its record.
         case failed
         case removing
         /// containerd has forgotten the layer.
@@ -93,19 +93,21 @@ struct PendingTable {
     }
 
     /// Notes the end of any attempt, pending or not. One success is enough, since the gate has verified the layer's name.
-    /// - Returns: the attempts that are no longer needed; nil unless a pending layer is now provided.
+    /// So is one failure: its pull must not wait for another image, which may be false or abandoned.
+    /// - Returns: the attempts that are no longer needed; nil unless this one has ended the wait for a pending layer.
     mutating func end(attempt: Int, of manifest: Digest, at key: Key, _ outcome: Outcome) -> Set<Int>? {
-        guard let number: Int = current[key], var entry: Entry = entries[number] else { return nil }
-        let isPending: Bool = entry.attempts.remove(attempt) != nil
+        guard let number: Int = current[key], let entry: Entry = entries[number], entry.phase != .removing else {
+            return nil
+        }
         if outcome == .success(true) {
             close(number, as: .provided)
-            return entry.attempts
+        } else {
+            guard entry.attempts.contains(attempt) else { return nil }
+            if case .failure(let error) = outcome { entries[number]?.errors[manifest] = error }
+            entries[number]?.attempts = []
+            entries[number]?.phase = .failed
         }
-        guard isPending else { return nil }
-        if case .failure(let error) = outcome { entry.errors[manifest] = error }
-        if entry.attempts.isEmpty { entry.phase = .failed }
-        entries[number] = entry
-        return nil
+        return entry.attempts.subtracting([attempt])
     }
 
     /// The answer to a `Prepare` that follows a removal; nil for any other. containerd tries only three times, so
