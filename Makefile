@@ -23,7 +23,9 @@ PREFIX ?= /usr/local
 DESTDIR ?=
 # For `make check`, `make test` and `make test-long`: only these jobs. A name may contain *; `scripts/test --help` has more.
 JOBS ?=
-RUN_JOBS = set -f; SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test
+# RESUME=1 leaves out the jobs that have passed on the current programs.
+RESUME ?=
+RUN_JOBS = set -f; SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test $(if $(filter-out 0 false no,$(RESUME)),--resume)
 # Seconds each fuzz target runs.
 FUZZ_SECONDS ?= 10
 # Seconds of the first part of `make chaos`. PREVIOUS is a revision to upgrade from.

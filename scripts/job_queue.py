@@ -10,6 +10,8 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from job_records import Records
+
 ROOT = Path(__file__).resolve().parent.parent
 SKIPPED = 77
 FAILED_LOG_LINES = 150
@@ -79,9 +81,13 @@ def obstacle(needs: Needs) -> str | None:
 
 
 class Queue:
-    def __init__(self, logs: Path, workers: int) -> None:
-        self.logs, self.workers = logs, workers
+    def __init__(self, logs: Path, workers: int, programs: str) -> None:
+        """`programs` is the fingerprint of those under test."""
+        self.logs, self.workers, self.records = logs, workers, Records(logs, programs)
         self.running: set[subprocess.Popen[bytes]] = set()
+
+    def remaining(self, jobs: list[Job]) -> list[Job]:
+        return [job for job in jobs if self.records.seconds(job.name, job.command) is None]
 
     def run_job(self, job: Job) -> Result:
         if reason := obstacle(job.needs):
@@ -90,6 +96,7 @@ class Queue:
         limit = 300 + 4 * job.seconds
         path = self.logs / f"{job.name}.log"
         environment = {**os.environ, "CHUNKD_CLUSTER_DIR": f"/var/tmp/chunkd-{os.getpid()}-{job.name}"}
+        self.records.forget(job.name)
         start = time.monotonic()
         with path.open("wb") as log:
             process = subprocess.Popen(
@@ -100,7 +107,10 @@ class Queue:
         _, status, usage = os.wait4(process.pid, 0)
         process.returncode = os.waitstatus_to_exitcode(status)
         self.running.discard(process)
-        return Result(job, process.returncode, time.monotonic() - start, usage.ru_utime + usage.ru_stime, path.read_text(errors="replace"))
+        seconds = time.monotonic() - start
+        if process.returncode == 0:
+            self.records.add(job.name, job.command, seconds)
+        return Result(job, process.returncode, seconds, usage.ru_utime + usage.ru_stime, path.read_text(errors="replace"))
 
     def run_together(self, jobs: list[Job], workers: int) -> list[Result]:
         results = []

@@ -10,6 +10,7 @@ from pathlib import Path
 from unittest import mock
 
 import job_queue
+import job_records
 import jobs
 from job_queue import Job, Needs, Queue
 
@@ -21,7 +22,7 @@ class QueueTests(unittest.TestCase):
 
     def run_jobs(self, *queued, workers=2):
         with contextlib.redirect_stdout(io.StringIO()) as output:
-            passed = Queue(self.directory, workers).run(list(queued))
+            passed = Queue(self.directory, workers, "programs").run(list(queued))
         return passed, output.getvalue().splitlines()
 
     def test_a_failure_runs_once_shows_its_log_and_stops_no_other_job(self):
@@ -47,6 +48,29 @@ class QueueTests(unittest.TestCase):
         queued = [Job(name, seconds, f"echo {name} >>{order}", alone=name == "c") for name, seconds in (("c", 9), ("b", 1), ("a", 5))]
         self.run_jobs(*queued, workers=1)
         self.assertEqual(order.read_text().split(), ["a", "b", "c"])
+
+    def test_only_a_pass_of_the_same_command_on_the_same_programs_counts(self):
+        marker = self.directory / "marker"
+        marker.touch()
+        good, bad, skipped = Job("good", 1, f"test -e {marker}"), Job("bad", 1, "false"), Job("skipped", 1, "exit 77")
+        self.run_jobs(good, bad, skipped)
+        queue, changed = Queue(self.directory, 1, "programs"), Job("good", 1, "true")
+        self.assertEqual(queue.remaining([good, bad, skipped, changed]), [bad, skipped, changed])
+        self.assertEqual(Queue(self.directory, 1, "other programs").remaining([good]), [good])
+        marker.unlink()
+        self.run_jobs(good)
+        self.assertEqual(queue.remaining([good]), [good])
+
+    def test_programs_are_known_by_their_sources_or_else_their_content(self):
+        def after(name, content):
+            (self.directory / name).write_text(content)
+            return job_records.fingerprint(self.directory)
+
+        for name in job_records.PROGRAMS:
+            (self.directory / name).touch()
+        self.assertNotEqual(after("chunkd", "1"), after("chunkd", "2"))
+        self.assertEqual(after("sources.sha256", "a"), after("chunkd", "3"))
+        self.assertNotEqual(after("sources.sha256", "a"), after("sources.sha256", "b"))
 
     def test_kernels(self):
         good, bad = ["7.0.7", "7.3.0-rc1", "6.18.30+deb14-amd64", "8.1"], ["7.0.0-28-generic", "6.19.10", "6.18.29", "6.1.0-40-amd64"]
