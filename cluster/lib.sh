@@ -67,19 +67,21 @@ programs_directory() {
 build_programs() {
     PROGRAMS=${CHUNKD_PROGRAMS:-}
     if [ -n "$PROGRAMS" ]; then return; fi
+    scripts/install-deps build
     if [ -x .build/release/chunkctl ]; then
         # Any other options than those of `make release` would compile everything again.
-        make --no-print-directory release
+        scripts/quietly "Building chunkd" make --no-print-directory release
         PROGRAMS=$PWD/.build/release
         return
     fi
     # Whole modules at once: a fifth less work than file by file, which only a second build gains from. Without -num-threads the
     # compiler writes one object for all files, and the build looks for one for each.
     local options=(--disable-index-store -debug-info-format none
-        -Xswiftc -whole-module-optimization -Xswiftc -num-threads -Xswiftc 2) program
+        -Xswiftc -whole-module-optimization -Xswiftc -num-threads -Xswiftc 2)
     PROGRAMS=$PWD/.build/debug
-    scripts/install-deps build
-    for program in "$@"; do "${SWIFT:-swift}" build "${options[@]}" --product "$program"; done
+    # shellcheck disable=SC2016  # for the inner shell
+    programs=$* scripts/quietly "Building chunkd, which takes several minutes the first time" \
+        sh -ec 'for program in $programs; do "$@" --product "$program"; done' sh "${SWIFT:-swift}" build "${options[@]}"
 }
 
 # cannot_mount DIRECTORY: why this machine cannot mount images with their state there; nothing if it can.
