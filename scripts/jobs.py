@@ -125,7 +125,7 @@ LONG = [
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")
     ),
     Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
-    Job("docker", 200, "Tests/Docker/run slow_pulls failures own_containerd exports podman", FANOTIFY, downloads=True),
+    Job("docker", 200, "Tests/Docker/run slow_pulls promoted failures own_containerd exports podman", FANOTIFY, downloads=True),
     Job("podman-peers", 15, "Tests/Docker/peers", ROOT),
     Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
 ]

@@ -96,6 +96,9 @@ final class FakeService: ControlService {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }
+    func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
+        PulledImageReply(isSource: false)
+    }
 
     /// Pulls of the reference "slow" last until they are cancelled.
     func pullForContainers(

@@ -109,6 +109,9 @@ final class ScriptedAgent: ControlService {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }
+    func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
+        PulledImageReply(isSource: false)
+    }
 
     func pullForContainers(
         _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void

@@ -12,6 +12,7 @@ from pathlib import Path
 import host
 import rig
 from host import CHUNKD, CONTAINERD, DAEMON, MIRROR, PRIVATE, PUBLIC, UNITS, docker, fails, publish, succeeds, systemctl
+from promoted import promoted
 from slow_pulls import slow_pulls
 
 SETUP, UNDO = ("chunkctl", "docker", "setup"), ("chunkctl", "docker", "undo")
@@ -441,7 +442,7 @@ def podman():
     assert pull_twice(publish(f"{PUBLIC}/direct:1")) == 2
 
 
-SCENARIOS = (daily_use, as_without_chunkd, slow_pulls, failures, own_containerd, exports, podman)
+SCENARIOS = (daily_use, as_without_chunkd, slow_pulls, promoted, failures, own_containerd, exports, podman)
 try:
     host.start()
     for name in sys.argv[1:]:

@@ -47,6 +47,13 @@ package final class ControlClient: Sendable {
     package func umount(_ request: UmountRequest) async throws(ControlError) -> UmountReply {
         try await post("/v1/umounts", request, isBrief: true)
     }
+    /// Nil if chunkd is too old for it, or cannot use the reference. Repeating the call would not help then.
+    package func notePulled(_ request: PulledImageRequest) async throws(ControlError) -> PulledImageReply? {
+        do throws(ControlError) { return try await post("/v1/pulled-images", request, isBrief: true) } catch {
+            guard error.code == .invalidRequest || Self.isUnknownRoute(error) else { throw error }
+            return nil
+        }
+    }
     package func images() async throws(ControlError) -> ImagesReply { try await get("/v1/images") }
     package func stat() async throws(ControlError) -> StatReply { try await get("/v1/stat") }
     package func peers() async throws(ControlError) -> PeersReply { try await get("/v1/peers") }

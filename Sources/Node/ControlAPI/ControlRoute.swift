@@ -40,6 +40,10 @@ package struct ControlRoute: Sendable {
             "/v1/snapshotter-counters", "snapshotter_counters",
             "For chunksnap: reports its counters, which chunkd exports."
         ) { try await $0.snapshotterCounters($1) },
+        post(
+            "/v1/pulled-images", "pulled_image",
+            "For the watchdog and Docker's plugin: makes an image's repository a source of its incomplete layers."
+        ) { try await $0.notePulled($1) },
         get("/v1/images", "images", "Lists the images on this node.") { try await $0.images() },
         get("/v1/stat", "stat", "Returns counters for reads, downloads, sources and integrity.") {
             try await $0.stat()

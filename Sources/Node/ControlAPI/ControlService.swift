@@ -20,6 +20,8 @@ package protocol ControlService: Sendable {
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply
     /// Publishes chunksnap's counters as metrics.
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply
+    /// Learns of a pull that may have bypassed the mirror.
+    func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply
     func images() async throws -> ImagesReply
     func stat() async throws -> StatReply
     /// Asks every member for its report, or reuses a recent result.

@@ -25,3 +25,24 @@ package struct LedgerDamage: Codable, Equatable, Sendable {
 package struct SnapshotterCountersReply: Codable, Equatable, Sendable {
     package init() {}
 }
+
+/// `POST /v1/pulled-images`: an image that containerd has, and the repository that it came from.
+package struct PulledImageRequest: Codable, Equatable, Sendable {
+    /// `host/name@sha256:…`, with the digest of the manifest for this node's platform.
+    package var reference: String
+    /// The digests and diff IDs of its layers.
+    package var layers: [String]
+
+    package init(reference: String, layers: [String]) {
+        self.reference = reference
+        self.layers = layers
+    }
+}
+
+/// Answer to `POST /v1/pulled-images`.
+package struct PulledImageReply: Codable, Equatable, Sendable {
+    /// Whether one of the layers is incomplete, so that it may be read from this repository.
+    package var isSource: Bool
+
+    package init(isSource: Bool) { self.isSource = isSource }
+}

@@ -1,4 +1,5 @@
 package import ArgumentParser
+import Containerd
 import Glibc
 import LinuxSystem
 import Logging
@@ -72,13 +73,19 @@ package struct WatchdogCommand: ParsableCommand {
             }.detach()
         }
         let absence = AgentAbsence(runDirectory: runDir)
+        let control: String = controlSocket ?? runDir + "/control.sock"
         let agent = AgentGuard(
-            controlSocket: controlSocket ?? runDir + "/control.sock", absence: absence, limit: .seconds(absentSeconds),
-            containerd: containerd, logger: logger)
+            controlSocket: control, absence: absence, limit: .seconds(absentSeconds), containerd: containerd,
+            logger: logger)
+        let pulled = PulledImages(
+            ContainerdClient(socket: containerd), report: PullReporter(controlSocket: control).send)
         let releasesPulls = mirror != nil && hostsDir != nil
-        // Neither task ends by itself.
+        // No task ends by itself.
         _ = Task.detached { try await agent.followAgent() }
         _ = Task.detached { try await agent.tendContainerd(releasesPulls: releasesPulls) }
+        _ = Task.detached {
+            try await pulled.follow { logger.info("cannot tell chunkd of new images yet", metadata: ["error": "\($0)"]) }
+        }
         _ = try signals.wait()
         logger.info("stopping")
         log.flush()

@@ -13,12 +13,16 @@ package struct StoredImage: Sendable, Equatable {
     package var missingLayers: [String]
     /// The top snapshot in each snapshotter that has unpacked the image.
     package var snapshots: [String: String]
+    /// The repositories that `target` was pulled from, as `HOST/PATH` without a port.
+    package var sources: Set<String> = []
 
     /// Whether containers of the image can be created on overlayfs without a pull.
     package var worksOnOverlayfs: Bool { missingLayers.isEmpty || snapshots["overlayfs"] != nil }
 
     /// The start of the label by which a config keeps its top snapshot. The snapshotter's name follows.
     package static let snapshotLabel = "containerd.io/gc.ref.snapshot."
+    /// The start of the label that lists a blob's repositories. The registry's host follows.
+    package static let sourceLabel = "containerd.io/distribution.source."
 }
 
 /// The part of an index or a manifest that leads to an image's blobs.
@@ -54,15 +58,20 @@ extension ContainerdClient {
     #endif
 
     /// All images, sorted by name. Those whose manifest is gone are left out.
-    package func storedImages() async throws -> [StoredImage] {
+    /// - Parameter isWanted: asked for the target of each.
+    package func storedImages(where isWanted: (String) -> Bool = { _ in true }) async throws -> [StoredImage] {
         // An image's record is made last, so its blobs are in the later list.
-        let images = try await images()
+        let images = try await images().filter { isWanted($0.target.digest) }
         let labels = Dictionary(try await blobs().map { ($0.digest, $0.labels) }) { first, _ in first }
         var found: [StoredImage] = []
         for (target, names) in Dictionary(grouping: images, by: \.target.digest) {
             let variants = try await variants(of: target, labels: labels, depth: 0)
             guard var image = variants.first(where: { !$0.snapshots.isEmpty }) ?? variants.first else { continue }
             image.target = target
+            for (key, paths) in labels[target] ?? [:] where key.hasPrefix(StoredImage.sourceLabel) {
+                let host: Substring = key.dropFirst(StoredImage.sourceLabel.count)
+                image.sources.formUnion(paths.split(separator: ",").map { "\(host)/\($0)" })
+            }
             for record in names {
                 image.name = record.name
                 found.append(image)

@@ -6,6 +6,7 @@ import Fetching
 import Images
 import LinuxSystem
 import Mirror
+import OCISpec
 import Settings
 
 /// Routes each call of the control socket to the type that performs it. Thread-safe.
@@ -28,12 +29,14 @@ package final class AgentService: ControlService {
     private let services: ClusterServices
     private let spans: SpanRecorder
     private let node: ImageDependencies
+    private let sync: GateSync
+    private let pulls: PullSources
 
     init(
         images: ImageService, settings: AgentSettings, stores: [String], mirror: MirrorEndpoint?, scrubber: Scrubber?,
         spans: SpanRecorder, services: ClusterServices
     ) {
-        self.services = services
+        (self.services, sync, pulls) = (services, images.sync, images.pulls)
         (node, cluster, self.spans) = (images.parts, images.parts.cluster, spans)
         let (gate, pipeline, events): (GateClient, FetchPipeline, EventLog) = (
             node.gate, node.pipeline, node.metrics.events
@@ -83,6 +86,13 @@ package final class AgentService: ControlService {
     package func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         node.metrics.snapshots.mirror(request)
         return SnapshotterCountersReply()
+    }
+    package func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
+        guard let image = try? Reference(request.reference), image.digest != nil else {
+            throw ControlError(.invalidRequest, "the reference is not HOST/NAME@DIGEST")
+        }
+        try await answering(sync.waitUntilSynced)
+        return PulledImageReply(isSource: await pulls.note(image, with: Set(request.layers.compactMap { Digest($0) })))
     }
 
     // MARK: - Operations

@@ -60,6 +60,20 @@ package final class PullSources {
         await save()
     }
 
+    /// Records an image that containerd lists, if one of these layers is incomplete, and returns whether that is so.
+    /// Looking up the other images would only cost their registries requests.
+    package func note(_ image: Reference, with layers: Set<Digest>) async -> Bool {
+        let isNeeded: Bool = table.states.values.contains { state in
+            state.info.blobs.contains { !$0.graduated && layers.contains($0.digest) }
+        }
+        guard isNeeded, let digest = image.digest else { return false }
+        await load()
+        if book.pulls[PullBook.Key(image.name, digest)]?.isActive != true {
+            await note(image, document: nil, unconfirmed: nil)
+        }
+        return true
+    }
+
     /// The client of the image's last pull, if the registry itself has not allowed that pull.
     func unconfirmedClient(of image: Reference) -> RegistryClient? {
         image.digest.flatMap { unconfirmedPulls[PullBook.Key(image.name, $0)] }

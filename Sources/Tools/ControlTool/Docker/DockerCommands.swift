@@ -1,5 +1,6 @@
 import ArgumentParser
 import Containerd
+import ControlAPI
 import Glibc
 import LinuxSystem
 import Settings
@@ -189,7 +190,15 @@ struct DockerPluginCommand: AsyncParsableCommand {
 
     func run() async throws {
         let store = containerd.store
-        try await DockerPlugin.serve { [self] names in
+        let pulled = PulledImages(store.containerd) { [connection] image in
+            let request = PulledImageRequest(reference: image.reference, layers: image.layers)
+            _ = try await connection.client().notePulled(request)
+        }
+        let following = Task {
+            try await pulled.follow { Console.note("chunkctl: cannot tell chunkd of new images yet: \($0)") }
+        }
+        defer { following.cancel() }
+        try await DockerPlugin.serve(pulled) { [self] names in
             let images = try await store.images(names.map(ImageSelector.init))
             // The settings are read only now, so that an error in them does not stop Docker.
             let origins = try LayerOrigins(try connection.settings(), registry, for: images)

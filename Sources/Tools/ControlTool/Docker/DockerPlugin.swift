@@ -1,4 +1,5 @@
 import Concurrency
+import Containerd
 import Glibc
 import HTTPServing
 import LinuxSystem
@@ -27,21 +28,28 @@ final class DockerPlugin: Sendable {
     /// Limit of connections: one for each request that Docker is authorizing.
     private static let maxConnections = 512
 
+    /// Limit of the delay of a container's start while chunkd is told of new images.
+    private static let reportPatience: Duration = .seconds(2)
+
+    private let pulled: PulledImages
     private let complete: Complete
     /// dockerd does not tell when a user interrupts a command, so the same command again joins its download.
     private let downloads = SingleFlight<[String], [String]>()
 
-    private init(_ complete: @escaping Complete) { self.complete = complete }
+    private init(_ pulled: PulledImages, _ complete: @escaping Complete) {
+        self.pulled = pulled
+        self.complete = complete
+    }
 
     /// Serves until the process ends.
-    static func serve(_ complete: @escaping Complete) async throws {
+    static func serve(_ pulled: PulledImages, _ complete: @escaping Complete) async throws {
         for directory in ["/run/docker", "/run/docker/plugins"] where !Directory.exists(directory) {
             try Directory.create(directory, mode: 0o700)
         }
         if (try? StreamListener.connect(path: socket)) != nil { throw ToolError("conflict", "\(socket) is in use") }
         unlink(socket)
         let listener = try StreamListener.duplicate(try StreamListener.listen(path: socket))
-        let (plugin, connections) = (DockerPlugin(complete), ServerConnections(limit: maxConnections))
+        let (plugin, connections) = (DockerPlugin(pulled, complete), ServerConnections(limit: maxConnections))
         var limits = RequestFlowLimits(idle: .seconds(30), stall: .seconds(30))
         limits.takesBodies = true
         let server = try await Listener.bootstrap(EventLoops.control, onShortage: {})
@@ -68,6 +76,10 @@ final class DockerPlugin: Sendable {
     private func verdict(on request: DockerRequest?) async -> Verdict {
         // dockerd repeats a call that broke off, but without its body.
         guard let names = request?.imagesToRead else { return Verdict(message: "the plugin was restarted: try again") }
+        // After a failure, `follow` reports the images and logs the reason.
+        if request?.startsContainer == true {
+            try? await withTimeout(Self.reportPatience) { [pulled] in try await pulled.reportNew() }
+        }
         let failures = await download(names)
         return Verdict(isAllowed: failures.isEmpty, message: failures.joined(separator: "; "))
     }

@@ -39,6 +39,8 @@ package struct DockerRequest: Decodable, Sendable {
         return old.name == (try? Reference("docker://" + name))?.name ? [] : [name]
     }
 
+    var startsContainer: Bool { method == "POST" && path.first == "containers" && path.last == "start" }
+
     private var parts: [Substring.UTF8View] {
         target.utf8.split(separator: UInt8(ascii: "?"), maxSplits: 1, omittingEmptySubsequences: false)
     }

@@ -29,6 +29,8 @@ enum DockerUnits {
         [Service]
         Type=exec
         User=root
+        # For the control socket.
+        SupplementaryGroups=chunkd
         ExecStart=\(word(chunkctl)) docker plugin --address \(word(address)) --namespace \(word(namespace))
         # Docker's API waits for it.
         Restart=always
