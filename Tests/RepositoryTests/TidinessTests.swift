@@ -26,6 +26,7 @@ struct TidinessTests {
         let others = [
             "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Monitoring", "Models", "Tenants",
             "Readme", "Races", "Scripts", "FirstRound", "Docker", "Unattended", "Layers", "Fleet", "Peers", "Pulls",
+            "Histories",
         ]
         let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))
