@@ -17,6 +17,9 @@ let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration:
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
 let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
 
+/// Large modules without hot loops. They are optimized for size, which scripts/check-size limits.
+let cold: Set = ["ControlTool", "Installer", "Watchdog", "Containerd"]
+
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
 func path(_ name: String) -> String {
     let folders: [String] = ["C", "Core", "System", "Gate", "Node", "Snapshotter", "Tools", "Programs"]
@@ -30,7 +33,8 @@ func ours(_ name: String, _ dependencies: [Target.Dependency] = [], exclude: [St
     .target(
         name: name, dependencies: dependencies, path: path(name), exclude: exclude,
         swiftSettings: strict + testable
-            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : []))
+            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : [])
+            + (cold.contains(name) ? [.unsafeFlags(["-Osize"], .when(configuration: .release))] : []))
 }
 func executable(
     _ name: String, _ dependencies: [Target.Dependency], linkerSettings: [LinkerSetting] = []

@@ -79,6 +79,7 @@ TEST = [
     Job("chart", 90, "scripts/check-chart"),
     Job("install", 15, "scripts/check-install"),
     Job("push", 30, "scripts/check-push", ROOT),
+    Job("size", 5, f"scripts/check-size {PROGRAMS}"),
     Job("units", 5, "scripts/check-units"),
 ]
 
