@@ -172,6 +172,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
 
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version, disable_nagle_algorithm = "HTTP/1.1", True
+    # Docker tries TLS first, and falls back only if the error has a status line.
+    default_request_version = "HTTP/1.0"
     server: MemoryRegistry
 
     def log_message(self, *_: object) -> None:
