@@ -84,7 +84,7 @@ package struct WatchdogCommand: ParsableCommand {
         _ = Task.detached { try await agent.followAgent() }
         _ = Task.detached { try await agent.tendContainerd(releasesPulls: releasesPulls) }
         _ = Task.detached {
-            try await pulled.follow { logger.info("cannot tell chunkd of new images yet", metadata: ["error": "\($0)"]) }
+            try await pulled.follow { logger.info("cannot report new images yet", metadata: ["error": "\($0)"]) }
         }
         _ = try signals.wait()
         logger.info("stopping")

@@ -195,7 +195,7 @@ struct DockerPluginCommand: AsyncParsableCommand {
             _ = try await connection.client().notePulled(request)
         }
         let following = Task {
-            try await pulled.follow { Console.note("chunkctl: cannot tell chunkd of new images yet: \($0)") }
+            try await pulled.follow { Console.note("chunkctl: cannot report new images yet: \($0)") }
         }
         defer { following.cancel() }
         try await DockerPlugin.serve(pulled) { [self] names in
