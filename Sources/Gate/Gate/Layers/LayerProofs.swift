@@ -17,6 +17,8 @@ struct LayerProofs: Sendable {
         _ = queues.add(open.blob.key.blob) { _ in
             defer { if open.blob.file == nil { open.copied.noteReloaded() } }
             do throws(StoreError) { try prove(open) } catch {
+                // A removal truncates the file under a proof that is running.
+                guard images.blobs[open.handle] === open else { return }
                 log.log(
                     .warning, "layer verification failed", ["layer": "\(open.blob.key.blob)", "error": "\(error)"])
             }

@@ -198,6 +198,8 @@ final class FillPool: Sendable {
     private func writeFailed(
         _ open: OpenBlob, _ at: GateProtocol.ChunkAddress, _ error: StoreError
     ) -> (GateProtocol.FillStatus, Int32) {
+        // A removal truncates the file under a write that is in flight.
+        guard blobs[at] === open else { return (.unknown, 0) }
         counters.add(.fillWriteErrors)
         if error.code != .diskFull || isTimeToSayFull() {
             log.log(
