@@ -13,12 +13,17 @@ final class MirrorDownload: BlobSink, Hashable {
     /// The reason of a failure. The raw value is a metric label. Closed set.
     enum Failure: String, Error, Sendable, CaseIterable {
         case registry
+        /// The repository does not have the blob.
+        case missing
         /// The registry refused the credentials.
         case denied
         case wrongBytes = "wrong_bytes"
         /// The file could not be written.
         case disk
         case stopping
+
+        /// Its label in metrics.
+        var reason: String { (self == .missing ? .registry : self).rawValue }
     }
 
     private struct State {

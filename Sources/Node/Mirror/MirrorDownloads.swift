@@ -20,14 +20,15 @@ final class MirrorDownloads: Sendable {
         var reason: String {
             switch self {
             case .outcome(let outcome): outcome.rawValue
-            case .failed(let failure): failure.rawValue
+            case .failed(let failure): failure.reason
             }
         }
 
-        /// 404 when the mirror does not serve the blob. 502 when it could not fetch it.
+        /// 404 when the mirror does not serve the blob. 502 when it could not fetch it. containerd may report
+        /// a 502 in place of the registry's own error.
         var status: Int {
             switch self {
-            case .outcome: 404
+            case .outcome, .failed(.missing): 404
             case .failed: 502
             }
         }
@@ -156,12 +157,13 @@ extension MirrorService {
         let failure: MirrorDownload.Failure =
             switch (error as? RegistryError)?.code {
             case .unauthorized: .denied
+            case .notFound: .missing
             case .digestMismatch: .wrongBytes
             case .localFile, nil: .disk
             default: .registry
             }
         if failure == .denied { book.withLock { $0.revoke(access, reference) } }
-        let reason: String = (error as? BlobCache.NoRoom)?.rawValue ?? failure.rawValue
+        let reason: String = (error as? BlobCache.NoRoom)?.rawValue ?? failure.reason
         parts.mirrorMetrics.failures[reason].increment()
         parts.metrics.events.note(.sourceFailed, "mirror", "\(reason): blob \(digest.short)")
         let metadata: Logger.Metadata = [

@@ -23,7 +23,8 @@ package struct MirrorMetrics: Sendable {
     }
 
     private static let failureReasons =
-        MirrorDownload.Failure.allCases.map(\.rawValue) + BlobCache.NoRoom.allCases.map(\.rawValue)
+        MirrorDownload.Failure.allCases.filter { $0 != .missing }.map(\.reason)
+        + BlobCache.NoRoom.allCases.map(\.rawValue)
 
     let requests: MetricFamily<Counter>
     let bytes: MetricFamily<Counter>
