@@ -147,8 +147,11 @@ def ranges_and_conditions(bed: Testbed) -> None:
     bed.publish(files)
     for name in (WEIGHTS, WEIGHTS, "config.json"):
         target, content, size = f"/{bed.repository}/resolve/main/{name}", files[name], len(files[name])
-        link = bed.node.request("HEAD", target).headers["Location"]
+        redirect = bed.node.request("HEAD", target).headers
+        link = redirect["Location"]
         head = bed.node.request("HEAD", link, Range="bytes=1-2")
+        assert redirect["X-Linked-ETag"] == head.headers["ETag"], redirect
+        assert redirect["X-Linked-Size"] == (head.headers["Content-Length"] if target.endswith(WEIGHTS) else None), redirect
         expect_equal((head.status, head.headers["Content-Length"], head.headers["Accept-Ranges"]), (200, str(size), "bytes"))
         etag = head.headers["ETag"]
         for headers, status, first, end in [

@@ -49,6 +49,11 @@ struct FileCall: Sendable {
     var status: Int { range.bytes == nil ? 200 : 206 }
     var identity: Headers { [("X-Repo-Commit", grant.commit), ("ETag", etag)] }
 
+    /// What the Hub's redirect tells of a file.
+    var linked: Headers {
+        [("X-Linked-ETag", etag)] + (grant.file.digest == nil ? [] : [("X-Linked-Size", "\(grant.file.size)")])
+    }
+
     var headers: Headers {
         var headers: Headers = identity + [("Accept-Ranges", "bytes"), ("Content-Type", "application/octet-stream")]
         if let part: Range<UInt64> = range.bytes {

@@ -76,7 +76,7 @@ struct HubResponder: MirrorResponder {
         let file: HubFile = request.grant.file
         if request.needsLink {
             let target: String = request.relay.link(to: request.grant).description
-            return MirrorAnswer(307, headers: request.identity + [("Location", target)])
+            return MirrorAnswer(307, headers: request.identity + request.linked + [("Location", target)])
         }
         if let status: Int = request.conditions.status { return MirrorAnswer(status, headers: request.identity) }
         if request.isHead {
