@@ -17,9 +17,6 @@ let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration:
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
 let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
 
-/// Large modules without hot loops. They are optimized for size, which scripts/check-size limits.
-let cold: Set = ["ControlTool", "Installer", "Watchdog", "Containerd"]
-
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
 func path(_ name: String) -> String {
     let folders: [String] = ["C", "Core", "System", "Gate", "Node", "Snapshotter", "Tools", "Programs"]
@@ -33,15 +30,14 @@ func ours(_ name: String, _ dependencies: [Target.Dependency] = [], exclude: [St
     .target(
         name: name, dependencies: dependencies, path: path(name), exclude: exclude,
         swiftSettings: strict + testable
-            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : [])
-            + (cold.contains(name) ? [.unsafeFlags(["-Osize"], .when(configuration: .release))] : []))
+            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : []))
 }
 func executable(
     _ name: String, _ dependencies: [Target.Dependency], linkerSettings: [LinkerSetting] = []
 ) -> Target {
     .executableTarget(
         name: name, dependencies: dependencies, path: path(name), swiftSettings: strict,
-        linkerSettings: staticRuntime + linkerSettings)
+        linkerSettings: staticRuntime + foldedCode + linkerSettings)
 }
 func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
     .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict + unoptimized)
@@ -67,6 +63,8 @@ let staticFoundation: [LinkerSetting] = [
 let staticExecutable: [LinkerSetting] = [.unsafeFlags(["-static-executable"], .when(configuration: .release))]
 /// With a static runtime, Swift exports every public symbol for plugins. There are none, and the names take megabytes.
 let noExports: [LinkerSetting] = [.unsafeFlags(["-Xlinker", "--no-export-dynamic"], .when(configuration: .release))]
+/// Identical functions are stored once, unless their addresses are taken.
+let foldedCode: [LinkerSetting] = [.unsafeFlags(["-Xlinker", "--icf=safe"], .when(configuration: .release))]
 /// For a program in C. Swift's start-up object would bring in the whole runtime.
 let noSwiftStart: [LinkerSetting] = [.unsafeFlags(["-nostartfiles"])]
 
