@@ -32,6 +32,9 @@ try_setting() {
         try_complete_image
         try_removal
         try_long_read
+        reset
+
+        try_container_files "$1"
         ;;
     esac
     reset

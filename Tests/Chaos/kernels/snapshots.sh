@@ -1,0 +1,82 @@
+# shellcheck shell=sh disable=SC2154  # $engine is the caller's
+# A container's root file system from chunksnap, with its skeleton. curl stands in for containerd.
+
+byte() { printf '%b' "\\0$(printf %o "$1")"; }
+# field NUMBER FILE: a protobuf string or message of fewer than 16,384 bytes.
+field() {
+    size=$(wc -c <"$2")
+    byte $(($1 << 3 | 2)) && byte $((size & 127 | 128)) && byte $((size >> 7)) && cat "$2"
+}
+text() { printf %s "$2" >/t/text && field "$1" /t/text; }
+label() { { text 1 "containerd.io/$1" && text 2 "$2"; } >/t/label && field 4 /t/label; }
+# call METHOD STATUS: sends the message on standard input, and leaves the response in /t/response.
+call() {
+    cat >/t/message
+    size=$(wc -c </t/message)
+    { printf '\0\0\0' && byte $((size >> 8)) && byte $((size & 255)) && cat /t/message; } |
+        bounded curl -sS --http2-prior-knowledge --unix-socket /run/chunkd/snapshotter.sock -o /t/response -D /t/headers \
+            -H 'content-type: application/grpc' -H 'te: trailers' --data-binary @- \
+            "http://chunksnap/containerd.services.snapshots.v1.Snapshots/$1"
+    grep -qi "^grpc-status: $2" /t/headers || fail "$1: $(cat /t/headers)"
+}
+
+# The chain IDs of the image `tree`, lowest first.
+chains() {
+    chain=
+    while read -r layer; do
+        if [ -z "$chain" ]; then chain=$layer; else chain=sha256:$(printf '%s %s' "$chain" "$layer" | sha256sum | cut -c1-64); fi
+        echo "$chain"
+    done </t/tree.layers
+}
+
+mount_container() {
+    parent=
+    for chain in $(chains); do
+        {
+            text 2 extract && text 3 "$parent" && label snapshot.ref "$chain"
+            label snapshot/cri.image-ref localhost:5000/try/tree:1
+            label snapshot/cri.manifest-digest "$(cat /t/tree.manifest)"
+            label snapshot/cri.layer-digest "$(cat /t/tree.manifest)"
+        } | call Prepare 6
+        text 2 "$chain" | call Stat 0
+        parent=$chain
+    done
+    { text 2 container && text 3 "$parent"; } | call Prepare 0
+    text 2 container | call Mounts 0
+    # Each option follows the byte of a quotation mark, and its length.
+    options=$(tr -c ' -~' '\n' </t/response | grep -oE '((lower|upper|work)dir|index|xino|metacopy|redirect_dir)=[^"]*' | tr '\n' ,)
+    mount -t overlay -o "${options%,}" overlay /merged || fail "no overlay with $options"
+}
+
+remove_container() {
+    umount /merged
+    for key in container $(chains | tac); do text 2 "$key" | call Remove 0; done
+    call Cleanup 0 </dev/null
+}
+
+try_container_files() {
+    step "a container's files have small inode numbers on one device"
+    configure_on_demand "gate: {engine: $1}" 'snapshotter: {enabled: true}'
+    start
+    # shellcheck disable=SC2046  # options are words
+    chunksnap $(chunkctl snapshot-options) --user 101:100 >/t/snapshotter.log 2>&1 &
+    snapshotter=$!
+    until_true 120 "chunksnap does not start" grep "serving containerd" /t/snapshotter.log
+    mount_container
+    find /merged -exec stat -c '%d %i' {} + >/t/numbers
+    [ "$(cut -d' ' -f1 /t/numbers | sort -u | wc -l)" = 1 ] || flaw "$engine: a container's files are on several devices"
+    [ -z "$(sort /t/numbers | uniq -d; awk '$2 >= 2147483648' /t/numbers)" ] || flaw "$engine: inode numbers are large, or not distinct"
+
+    # overlayfs copies only the metadata of these, which are not downloaded yet.
+    chmod 600 /merged/1
+    mv /merged/2 /merged/moved && ln /merged/moved /merged/2
+    mv /merged/small /merged/away && mv /merged/away /merged/small
+    echo >>/merged/5 && truncate -s "$(wc -c </original/5)" /merged/5
+    forget_pages
+    # shellcheck disable=SC2046  # a list of names
+    bounded reader compare /merged $(cat /t/files) || flaw "$engine: a container's files differ from the image's"
+    result "$engine: $(wc -l </t/numbers) files of a container compared, on $(cut -d' ' -f1 /t/numbers | sort -u | wc -l) device"
+    remove_container
+    kill "$snapshotter"
+    wait "$snapshotter"
+}
