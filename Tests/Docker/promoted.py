@@ -40,6 +40,7 @@ def history(name, is_lazy):
             registry.deleted.set()
         assert docker("exec", container, "/busybox", "sha256sum", "/data").split()[0] == hashlib.sha256(data).hexdigest()
         docker("rm", "-f", container)
+        docker("rmi", staged.reference, reference)
 
 
 def promoted():
