@@ -58,8 +58,9 @@ try_container_files() {
     step "a container's files have small inode numbers on one device"
     configure_on_demand "gate: {engine: $1}" 'snapshotter: {enabled: true}'
     start
+    : >/t/snapshotter.log
     # shellcheck disable=SC2046  # options are words
-    chunksnap $(chunkctl snapshot-options) --user 101:100 >/t/snapshotter.log 2>&1 &
+    chunksnap $(chunkctl snapshot-options) --user 101:100 >>/t/snapshotter.log 2>&1 &
     snapshotter=$!
     until_true 120 "chunksnap does not start" grep "serving containerd" /t/snapshotter.log
     mount_container
