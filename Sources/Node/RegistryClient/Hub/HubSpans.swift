@@ -26,14 +26,18 @@ final class HubSpans: Sendable {
     func span(with piece: Range<UInt64>, size: UInt64, begin: (Range<UInt64>) -> BlobSpool?) -> BlobSpool? {
         state.withLock { state in
             state.spans.removeAll { $0.spool.failure != nil || $0.spool.hasServed($0.range) }
-            let isNew: Bool = state.asked.ranges.last.map { $0.upperBound <= piece.lowerBound } ?? true
+            let asked: UInt64 = state.asked.ranges.last?.upperBound ?? 0
+            let start: UInt64 = max(asked, state.spans.last?.range.upperBound ?? 0)
             state.asked.insert(contentsOf: piece)
             if let span = state.spans.first(where: { piece.clamped(to: $0.range) == piece }) { return span.spool }
-            guard isNew, let run: Range<UInt64> = state.asked.ranges.last,
-                run.count >= (run.lowerBound == 0 ? Self.leastRun.atStart : Self.leastRun.later)
-            else { return nil }
-            let range: Range<UInt64> =
-                piece.lowerBound..<min(size, piece.upperBound + min(Self.maxSpan, UInt64(run.count)))
+            // Pieces overtake each other, so this one may be ahead of the run. The span also has those in between.
+            let run: Range<UInt64>? = state.asked.ranges.last {
+                $0.count >= ($0.lowerBound == 0 ? Self.leastRun.atStart : Self.leastRun.later)
+            }
+            guard let run, start <= piece.lowerBound else { return nil }
+            let end: UInt64 = min(size, run.upperBound + min(Self.maxSpan, 2 * UInt64(run.count)))
+            guard piece.upperBound <= end else { return nil }
+            let range: Range<UInt64> = start..<end
             guard range != piece, state.spans.count < 3, let spool: BlobSpool = begin(range) else { return nil }
             state.spans.append((range, spool))
             return spool
