@@ -15,7 +15,7 @@ final class HubState: Sendable {
     /// Their sizes, which the Hub's redirects lack.
     let smallSizes: ExpiringCache<Int> = ExpiringCache(maxBytes: 1 << 20, lifetime: .seconds(86400))
     /// By file, for at most 64 of them.
-    let spans: ExpiringCache<HubSpans> = ExpiringCache(maxBytes: 64, lifetime: .seconds(30))
+    private let spans = Mutex(ExpiringCache<HubSpans>(maxBytes: 64, lifetime: .seconds(30)))
     /// What the Hub has told anonymous callers of files at a commit, by URL.
     let publicGrants: ExpiringCache<HubGrant> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(30))
     /// The grants of links, by ticket, token and URL. They last as long as the Hub's signed URLs.
@@ -36,6 +36,15 @@ final class HubState: Sendable {
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     /// The endpoints that have answered for a large file with its bytes, and not with a redirect.
     private let servers: Mutex<Set<HTTPURL.Origin>> = Mutex([])
+
+    /// A file's first pieces ask at the same time, and must all get the same.
+    func spans(of file: String) -> HubSpans {
+        spans.withLock { cache in
+            let found: HubSpans = cache[file] ?? HubSpans()
+            cache.store(found, bytes: 1, for: file)
+            return found
+        }
+    }
 
     func servesFiles(_ endpoint: HTTPURL.Origin) -> Bool { servers.withLock { $0.contains(endpoint) } }
 

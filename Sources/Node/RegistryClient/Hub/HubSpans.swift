@@ -52,9 +52,7 @@ extension RegistryClient {
         guard let directory: String = spools?.directory else { return nil }
         // The first pieces count too, although it is not known yet who serves them.
         let isWanted: Bool = hub.servesFiles(origin) && !withHealth(origin, nil, { $0.ignoresRange })
-        let spans: HubSpans = hub.spans[read.key.target] ?? HubSpans()
-        hub.spans.store(spans, bytes: 1, for: read.key.target)
-        return spans.span(with: piece, size: read.size) { range in
+        return hub.spans(of: read.key.target).span(with: piece, size: read.size) { range in
             guard isWanted, let file = try? File.scratch(in: directory) else { return nil }
             let spool = BlobSpool(file, from: range.lowerBound, size: range.upperBound, bypassedCaches: false)
             let progress = RangeProgress(RangeReader(wanted: range, totalSize: read.size)) {
