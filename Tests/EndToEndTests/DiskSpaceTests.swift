@@ -164,7 +164,7 @@ extension EndToEnd {
             // To the last block, those for root included.
             try disk.fill()
             try node.startAgent()
-            #expect(node.agentLog.contains("the disk is full"))
+            #expect(Wait.until(.seconds(30)) { node.agentLog.contains("the disk is full") })
             #expect(try Wait.until(.seconds(30)) { try left(node) == [used] }, "\(node.agentLog.suffix(3000))")
             #expect(Wait.until(.seconds(30)) { Files.areEqual(tree + "/b", mount + "/b") }, "no recovery")
             try images.compare(tree, mount)

@@ -156,7 +156,7 @@ extension EndToEnd {
             let node = try node(through: proxy.host, without: [.hydration, .adaptiveReadAhead])
             let mount = try node.mount(proxy.host + "/app:1")
             for file in ["a/020", "a/023", "a/017"] { #expect(isRight(file, in: mount)) }
-            #expect(proxy.log.contains("corrupted"))
+            #expect(Wait.until(.seconds(30)) { proxy.log.contains("corrupted") })
             #expect(try fetched(node) < 10 << 20)
         }
 

@@ -61,7 +61,8 @@ extension EndToEnd {
             let mounts: [ProcessFixture] = try (1...3).map { try cluster.tryToMount($0, image.ordinary) }
             for mount in mounts { try #require(mount.wait(atMost: .seconds(60)) == 0, "\(mount.log)") }
             try waitForIndexes(1, cluster)
-            #expect(log(cluster).contains("\(Cluster.registry)/\(image.repository)@sha256:"))
+            let name = "\(Cluster.registry)/\(image.repository)@sha256:"
+            #expect(Wait.until(.seconds(30)) { log(cluster).contains(name) })
             let first: Double = registryBytes(cluster, image) / copy - 1
             #expect(first <= 1.1)
             #expect(try uploadedBytes(cluster) <= copy)

@@ -114,7 +114,7 @@ struct DamageTests {
         let counters = try client.counters()
         #expect(counters[.integrityGaps] == 1 && counters[.taintedImages] == 1)
         #expect(try client.open(image).tainted, "its readers get damaged bytes, and the image is not tainted")
-        #expect(gate.process.log.contains("its reads cannot be intercepted"))
+        #expect(gate.process.hasLogged("its reads cannot be intercepted"))
 
         // Mounted anew it is as any other.
         try client.unmount(image)

@@ -160,7 +160,7 @@ struct EngineTests {
         try client.serve(image) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(big)])
         #expect(try file.bytes(at: 0, count: 4096) == Array(big.prefix(4096)))
-        #expect(second.process.log.contains("takes effect at the next start"))
+        #expect(second.process.hasLogged("takes effect at the next start"))
     }
 
     @Test(arguments: ["fuse", "loop", "tree"])
@@ -261,7 +261,7 @@ struct EngineTests {
         #expect(try Wait.until(.seconds(20)) { try client.counters()[.graduations] == 1 })
         // The mount is in a namespace of the gate's own.
         let path = "/proc/\(try gate.child())/root" + (try client.open(image).path)
-        #expect(gate.process.log.contains("no loop devices were available"))
+        #expect(gate.process.hasLogged("no loop devices were available"))
         let readers = try Readers(1, path: path + "/big", offset: 0, length: big.count)
         #expect(try readers.wait() == [.bytes(big)])
         try client.unmount(image)

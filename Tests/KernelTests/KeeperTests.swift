@@ -103,7 +103,7 @@ struct KeeperTests {
         // The keeper's own program, which is on no disk any more.
         try expectServed(gate, info.path, readers)
         #expect(try executable(of: gate.child()) != program)
-        #expect(gate.process.log.contains("keeper: the program on disk fails to start"))
+        #expect(gate.process.hasLogged("keeper: the program on disk fails to start"))
 
         // A good one is taken up at the next request.
         try Command.run("cp", Programs.path("chunkgate"), program + ".good")

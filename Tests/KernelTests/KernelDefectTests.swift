@@ -111,6 +111,7 @@ struct KernelDefectTests {
         if case .bytes(let bytes) = try waiting.wait()[0] { #expect(bytes == big) }
         #expect(try next.counters()[.lostMounts] == (engine == "loop" ? 0 : 1))
         if engine == "loop" { #expect(try old.bytes(at: 0, count: big.count) == big) }
+        #expect(gate.process.hasLogged("connection was aborted"))
         #expect(gate.process.log.split(separator: "\n").count { $0.contains("connection was aborted") } == 1)
         // The supervisor has the new connection.
         kill(gate.process.pid, SIGHUP)

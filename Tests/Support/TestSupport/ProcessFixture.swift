@@ -157,6 +157,9 @@ package final class ProcessFixture: Sendable {
 
     package var log: String { TemporaryDirectory.text(of: logFile) }
 
+    /// Waits for a text in the log. The programs write it on a thread of its own, so it can follow their response.
+    package func hasLogged(_ text: String) -> Bool { Wait.until(.seconds(30)) { log.contains(text) } }
+
     /// Waits until a program accepts connections on 127.0.0.1:`port`. Throws with the log when the process ends first.
     package func waitForPort(_ port: UInt16, atMost limit: Duration = .seconds(20)) throws {
         let isReady = Wait.until(limit) { poll() != nil || Ports.accepts(port) }
