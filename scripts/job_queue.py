@@ -1,6 +1,7 @@
 """Runs test jobs side by side, each once, and reports their results and times."""
 
 import concurrent.futures
+import contextlib
 import enum
 import functools
 import os
@@ -10,6 +11,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+import scratch_disk
 from job_records import Records
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -85,6 +87,8 @@ class Queue:
         """`programs` is the fingerprint of those under test."""
         self.logs, self.workers, self.records = logs, workers, Records(logs, programs)
         self.running: set[subprocess.Popen[bytes]] = set()
+        # Precedes the command of each isolated job.
+        self.preamble = ""
 
     def remaining(self, jobs: list[Job]) -> list[Job]:
         return [job for job in jobs if self.records.seconds(job.name, job.command) is None]
@@ -93,6 +97,7 @@ class Queue:
         if reason := obstacle(job.needs):
             return Result(job, SKIPPED, 0, 0, reason)
         isolate = ["--isolate"] if can_isolate() and not job.downloads else []
+        command = (self.preamble if isolate else "") + job.command
         limit = 300 + 4 * job.seconds
         path = self.logs / f"{job.name}.log"
         environment = {**os.environ, "CHUNKD_CLUSTER_DIR": f"/var/tmp/chunkd-{os.getpid()}-{job.name}"}
@@ -100,7 +105,7 @@ class Queue:
         start = time.monotonic()
         with path.open("wb") as log:
             process = subprocess.Popen(
-                [str(ROOT / "scripts/contained"), *isolate, str(limit), "bash", "-euo", "pipefail", "-c", job.command],
+                [str(ROOT / "scripts/contained"), *isolate, str(limit), "bash", "-euo", "pipefail", "-c", command],
                 cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
             )  # fmt: skip
         self.running.add(process)
@@ -130,8 +135,12 @@ class Queue:
         """Whether no job failed."""
         self.logs.mkdir(parents=True, exist_ok=True)
         start = time.monotonic()
-        results = self.run_together([job for job in jobs if not job.alone], self.workers)
-        results += self.run_together([job for job in jobs if job.alone], 1)
+        with contextlib.ExitStack() as cleanup:
+            if can_isolate() and scratch_disk.is_needed(ROOT, self.logs, Path(os.environ.get("CHUNKD_PROGRAMS", ROOT))):
+                print("The disk is nearly full, so the jobs get a file system of their own", flush=True)
+                self.preamble = scratch_disk.mounting(cleanup.enter_context(scratch_disk.device()))
+            results = self.run_together([job for job in jobs if not job.alone], self.workers)
+            results += self.run_together([job for job in jobs if job.alone], 1)
         for result in results:
             if result.status != 0:
                 lines = result.log.splitlines()[-FAILED_LOG_LINES if result.is_failure else -15 :]

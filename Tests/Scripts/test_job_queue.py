@@ -12,6 +12,7 @@ from unittest import mock
 import job_queue
 import job_records
 import jobs
+import scratch_disk
 from job_queue import Job, Needs, Queue
 
 
@@ -42,6 +43,15 @@ class QueueTests(unittest.TestCase):
             self.assertEqual((passed, lines[-2]), (True, "Skipped, wholly or in part: skip"))
             with mock.patch.dict(os.environ, CI="true"):
                 self.assertFalse(self.run_jobs(job)[0])
+
+    @unittest.skipUnless(job_queue.can_isolate(), "needs root")
+    def test_on_a_nearly_full_disk_jobs_get_an_empty_one(self):
+        self.assertEqual([scratch_disk.is_too_full(250 << 30, free << 30) for free in (42, 60)], [True, False])
+        self.enterContext(mock.patch.object(scratch_disk, "is_needed", return_value=True))
+        self.enterContext(mock.patch.object(scratch_disk, "MAX_SIZE", 64 << 20))
+        command = "cd /; [ $(df --output=source /tmp /var/tmp | grep -c ^/dev/loop) = 2 ]; [ -z $(ls /tmp) ]; [ -k /var/tmp ]"
+        passed, lines = self.run_jobs(Job("one", 1, command), Job("two", 1, command))
+        self.assertTrue(passed, lines)
 
     def test_long_jobs_come_first_and_exclusive_ones_last(self):
         order = self.directory / "order"
