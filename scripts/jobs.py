@@ -59,6 +59,7 @@ TEST = [
     *(Job(f"chaos-{engine}", 70, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --short", ROOT) for engine in ("loop", "tree")),
     # This kernel returns zeros after a killed reader, unless chunkgate avoids the defect.
     Job("linux-6.17", 150, "scripts/try-kernel --quick --kills 30 6.17", downloads=True),
+    Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
     Job("monitoring", 45, "Tests/Monitoring/run", ROOT),
     Job("tenants", 35, "Tests/Tenants/run --rounds 2", ROOT),
     Job("sources", 60, "Tests/Tenants/sources", ROOT),

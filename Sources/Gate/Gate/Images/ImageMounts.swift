@@ -45,6 +45,16 @@ final class ImageMounts: Sendable {
         return try MountTable(store.directory).isMounted(digest)
     }
 
+    /// The images for which `isMounted` holds, from one read of the mount table.
+    func mountedImages() throws(StoreError) -> Set<Digest> {
+        let table: MountTable = try MountTable(store.directory)
+        let points = Set(table.entries.filter(\.isOfImage).map(\.mountPoint))
+        return Set(table.images).filter { digest in
+            let point: String = store.directory.mountPoint(digest)
+            return points.contains(point) && Mount.isMountPoint(point)
+        }
+    }
+
     func mount(_ image: StoredImage) throws(StoreError) {
         try store.trust.refuseFalseLayers(among: image.layers)
         if try isMounted(image.digest) { return }

@@ -14,8 +14,11 @@ struct ImageReports {
     let log: GateLog
 
     func info(_ image: StoredImage) throws(StoreError) -> GateProtocol.ImageInfo {
+        info(image, isMounted: try mounts.isMounted(image.digest))
+    }
+
+    private func info(_ image: StoredImage, isMounted: Bool) -> GateProtocol.ImageInfo {
         let pulled: [PullTable.Layer]? = store.pulls.table.withLock { $0.layersInUse(of: image.digest) }
-        let isMounted: Bool = try mounts.isMounted(image.digest)
         return GateProtocol.ImageInfo(
             manifest: image.digest, mounted: isMounted || pulled != nil,
             tainted: taints.contains(image.digest) || isTainted(pulled ?? [], image.layers),
@@ -40,11 +43,13 @@ struct ImageReports {
     /// Passes on all images, by digest. One that cannot be loaded never hides the others (invariant I5).
     func each(_ take: (GateProtocol.ImageInfo) -> Void) throws(StoreError) {
         let whole: Set<Digest> = Set(try store.directory.imageDigests().filter { store.chain(of: $0) == nil })
+        // Read once, since the table grows with the images.
+        let mounted: Set<Digest> = try mounts.mountedImages()
         var known: [Digest: Blob?] = [:]
         for digest in whole.union(store.pulls.table.withLock { $0.manifests }).sorted() {
             if whole.contains(digest) {
                 do throws(StoreError) {
-                    take(try info(try blobs.load(digest)))
+                    take(info(try blobs.load(digest), isMounted: mounted.contains(digest)))
                     continue
                 } catch { log.log(.warning, "image skipped", ["image": "\(digest)", "error": "\(error)"]) }
             }
