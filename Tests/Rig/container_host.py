@@ -8,7 +8,6 @@ import pwd
 import re
 import shutil
 import signal
-import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -99,11 +98,6 @@ class Host:
     def request(self, path: str) -> Any:
         """A GET of the agent's API, which is much cheaper than chunkctl."""
         return json.loads(rig.run("curl", "-sS", "--fail-with-body", "--unix-socket", self.sockets / "control.sock", f"http://chunkd{path}"))
-
-    def knows_of_pull(self, image: Image) -> bool:
-        with contextlib.closing(sqlite3.connect(f"file:{self.state}/agent/catalogue.sqlite?mode=ro", uri=True)) as catalogue:
-            query = "SELECT 1 FROM pull WHERE repository = ? AND layers IS NOT NULL"
-            return bool(catalogue.execute(query, [image.reference.rpartition(":")[0]]).fetchall())
 
     def log(self, daemon: str) -> str:
         path = self.directory / f"{daemon}.log"

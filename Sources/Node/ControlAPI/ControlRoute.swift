@@ -42,7 +42,7 @@ package struct ControlRoute: Sendable {
         ) { try await $0.snapshotterCounters($1) },
         post(
             "/v1/pulled-images", "pulled_image",
-            "For the watchdog and Docker's plugin: makes an image's repository a source of its incomplete layers."
+            "For chunkd's own services: makes an image's repository a source of its incomplete layers."
         ) { try await $0.notePulled($1) },
         get("/v1/images", "images", "Lists the images on this node.") { try await $0.images() },
         get("/v1/stat", "stat", "Returns counters for reads, downloads, sources and integrity.") {

@@ -43,6 +43,12 @@ package struct PulledImageRequest: Codable, Equatable, Sendable {
 package struct PulledImageReply: Codable, Equatable, Sendable {
     /// Whether one of the layers is incomplete, so that it may be read from this repository.
     package var isSource: Bool
+    /// Whether every source refuses one of the layers, and the mirror has not seen a pull from this repository. Another
+    /// pull may bring the credentials.
+    package var needsPull: Bool
 
-    package init(isSource: Bool) { self.isSource = isSource }
+    package init(isSource: Bool, needsPull: Bool = false) {
+        self.isSource = isSource
+        self.needsPull = needsPull
+    }
 }

@@ -54,6 +54,11 @@ package struct ContainerdClient: Sendable {
         try await plugins().contains { $0.type == "io.containerd.snapshotter.v1" && $0.id == name && !$0.hasInitErr }
     }
 
+    package func namespaces() async throws -> [String] {
+        // A namespace begins like an image, with its name and labels.
+        try await call("namespaces.v1.Namespaces/List", as: WireImages.self).images.map(\.name)
+    }
+
     // MARK: - Images and content
 
     package func images() async throws -> [WireImages.Image] {

@@ -6,7 +6,9 @@ import TOMLReading
 let installerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "bus-message", run: fuzzBusMessage),
     FuzzTarget(name: "node-text", run: fuzzNodeText),
-    FuzzTarget(name: "image-links", run: { _ = (ImageLinks(json: $0), PulledImages.diffIDs(inConfig: $0)) }),
+    FuzzTarget(
+        name: "image-links",
+        run: { _ = (ImageLinks(json: $0), PulledImages.diffIDs(inConfig: $0), PulledImages.Reply(json: $0)) }),
 ]
 
 @Sendable private func fuzzBusMessage(_ bytes: [UInt8]) {

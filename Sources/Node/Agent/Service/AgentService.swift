@@ -92,7 +92,9 @@ package final class AgentService: ControlService {
             throw ControlError(.invalidRequest, "the reference is not HOST/NAME@DIGEST")
         }
         try await answering(sync.waitUntilSynced)
-        return PulledImageReply(isSource: await pulls.note(image, with: Set(request.layers.compactMap { Digest($0) })))
+        let layers: Set<Digest> = Set(request.layers.compactMap { Digest($0) })
+        guard await pulls.note(image, with: layers) else { return PulledImageReply(isSource: false) }
+        return PulledImageReply(isSource: true, needsPull: await pulls.needsPull(image, with: layers))
     }
 
     // MARK: - Operations

@@ -63,6 +63,7 @@ package final class GateSync {
             table.isComplete = true
             // Until all images are taken over, the one that serves a reader may not be the one whose repository works.
             parts.pipeline.post(.describing(true))
+            opener.pulls.awaitReports(if: images.contains(where: Self.isNeeded))
             // These may have to fetch, so nothing waits for them without a limit.
             for handle in await parts.pipeline.awaitedHandles() { Task { await self.takeImage(withHandle: handle) } }
             let gone: [Digest] = await reconcile(images)

@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Concurrency
 import Fetching
 import LinuxSystem
@@ -17,6 +18,8 @@ package final class PullSources {
     private static let documentsWait: Duration = .seconds(3)
     private static let lookupPatience: Duration = .seconds(20)
     private static let maintenanceInterval: Duration = .seconds(10)
+    /// Time in which containerd's images are reported: two intervals of `PulledImages`, and a second.
+    private static let reportsWait: Duration = .seconds(7)
 
     private let parts: ImageDependencies
     private let table: ImageTable
@@ -33,8 +36,12 @@ package final class PullSources {
     /// Those that have met an outage. They are repeated at the next maintenance.
     private var postponed: Set<PullBook.Key> = []
     private var unconfirmedPulls: [PullBook.Key: RegistryClient] = [:]
+    /// The repositories in `book` from which this process has seen a pull through the mirror.
+    private var mirrored: Set<String> = []
+    private var awaitsReports: Bool
 
-    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder) {
+    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool) {
+        awaitsReports = forContainers
         self.parts = parts
         self.table = table
         self.recorder = recorder
@@ -43,7 +50,13 @@ package final class PullSources {
 
     /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
     /// - Parameter unconfirmed: the pull's own client, if only another mirror has allowed the pull.
-    package func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+    package func noteMirrored(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+        await note(image, document: document, unconfirmed: unconfirmed)
+        mirrored.insert(image.name)
+        if mirrored.count > PullBook.maxPulls { mirrored.formIntersection(book.pulls.keys.map(\.repository)) }
+    }
+
+    private func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
         guard let digest = image.digest else { return }
         await load()
         let key = PullBook.Key(image.name, digest)
@@ -72,6 +85,23 @@ package final class PullSources {
             await note(image, document: nil, unconfirmed: nil)
         }
         return true
+    }
+
+    /// Whether every source refuses one of these layers, and the image's pull has bypassed the mirror with its credentials.
+    package func needsPull(_ image: Reference, with layers: Set<Digest>) async -> Bool {
+        guard !mirrored.contains(image.name) else { return false }
+        return await parts.pipeline.lost().contains { $0.value == .refused && layers.contains($0.key.blob) }
+    }
+
+    /// Keeps refusals from failing readers until the pulls that this process has missed can have been reported.
+    func awaitReports(if hasIncompleteImages: Bool) {
+        guard exchange(&awaitsReports, with: false), hasIncompleteImages else { return }
+        parts.pipeline.post(.describing(true))
+        Task {
+            // This task is never cancelled.
+            try? await Task.sleep(for: Self.reportsWait)
+            parts.pipeline.post(.describing(false))
+        }
     }
 
     /// The client of the image's last pull, if the registry itself has not allowed that pull.

@@ -190,13 +190,8 @@ struct DockerPluginCommand: AsyncParsableCommand {
 
     func run() async throws {
         let store = containerd.store
-        let pulled = PulledImages(store.containerd) { [connection] image in
-            let request = PulledImageRequest(reference: image.reference, layers: image.layers)
-            _ = try await connection.client().notePulled(request)
-        }
-        let following = Task {
-            try await pulled.follow { Console.note("chunkctl: cannot report new images yet: \($0)") }
-        }
+        let pulled = PulledImages(store.containerd, connection)
+        let following = Task { try await PulledImages.repeating(pulled.reportNew, onFailure: PulledImages.complain) }
         defer { following.cancel() }
         try await DockerPlugin.serve(pulled) { [self] names in
             let images = try await store.images(names.map(ImageSelector.init))

@@ -76,7 +76,7 @@ final class DockerPlugin: Sendable {
     private func verdict(on request: DockerRequest?) async -> Verdict {
         // dockerd repeats a call that broke off, but without its body.
         guard let names = request?.imagesToRead else { return Verdict(message: "the plugin was restarted: try again") }
-        // After a failure, `follow` reports the images and logs the reason.
+        // After a failure, the next periodic report has the images, or logs the reason.
         if request?.startsContainer == true {
             try? await withTimeout(Self.reportPatience) { [pulled] in try await pulled.reportNew() }
         }

@@ -8,7 +8,7 @@ struct LayersCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl layers fetch registry.example/app:1
             """,
-        subcommands: [FetchLayersCommand.self])
+        subcommands: [FetchLayersCommand.self, ReportPullsCommand.self])
 }
 
 struct ContainerdOptions: ParsableArguments {
