@@ -45,7 +45,7 @@ final class SkeletonWriter: Sendable {
     /// Entries between two calls of `mayContinue`.
     private static let batch: Int = 512
     /// A container waits for this work, which is all in the kernel, while the download of its image competes for the CPUs.
-    private static let maxThreads: Int = 4
+    private static let maxThreads: Int = 16
     /// Waiting directories from which further threads are worth their start.
     private static let crowd: Int = 16
 
@@ -151,7 +151,7 @@ final class SkeletonWriter: Sendable {
         // chown(2) would leave such a file to root.
         guard node.uid != .max, node.gid != .max else { throw SystemError(EINVAL, "chown", "an ID of -1") }
         let xattrs = try tree.attributes(of: node.number).filter { !$0.name.starts(with: Self.overlayPrefix) }
-        try create(node, as: name, in: parent)
+        let file: File? = try create(node, as: name, in: parent)
         // In this order, since a change of the owner removes capabilities and the set-user-ID bit.
         if node.uid != user || node.gid != group {
             try retrying("fchownat") { fchownat(directory, name, node.uid, node.gid, AT_SYMLINK_NOFOLLOW) }
@@ -166,10 +166,16 @@ final class SkeletonWriter: Sendable {
         if node.type != .symlink, node.permissions > 0o777 || !xattrs.isEmpty {
             try retrying("fchmodat") { fchmodat(directory, name, mode_t(node.permissions), 0) }
         }
-        try retrying("utimensat") { utimensat(directory, name, Self.times(of: node), AT_SYMLINK_NOFOLLOW) }
+        // A descriptor saves a lookup of the name.
+        try retrying("utimensat") {
+            file.map { futimens($0.descriptor, Self.times(of: node)) }
+                ?? utimensat(directory, name, Self.times(of: node), AT_SYMLINK_NOFOLLOW)
+        }
+        withExtendedLifetime(file) {}
     }
 
-    private func create(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws {
+    /// Returns a regular file, still open.
+    private func create(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws -> File? {
         let mode = mode_t(node.permissions & 0o777)
         func special(_ type: mode_t) throws(SystemError) {
             try retrying("mknodat") { mknodat(parent.descriptor, name, type | mode, dev_t(node.device?.encoded ?? 0)) }
@@ -177,10 +183,11 @@ final class SkeletonWriter: Sendable {
         switch node.type {
         case .regular:
             let file: File = try parent.openEntry(name, flags: O_WRONLY | O_CREAT | O_EXCL, mode: mode)
-            guard node.size > 0 else { return }
+            guard node.size > 0 else { return file }
             // Before the size, so that the file is never one of zeros.
             try file.setAttribute(named: Self.metacopy, [])
             try file.truncate(to: node.size)
+            return file
         case .directory: try retrying("mkdirat") { mkdirat(parent.descriptor, name, mode) }
         case .symlink:
             let target: [UInt8] = try tree.target(ofLink: node.number)
@@ -191,6 +198,7 @@ final class SkeletonWriter: Sendable {
         case .fifo: try special(S_IFIFO)
         case .socket: try special(S_IFSOCK)
         }
+        return nil
     }
 
     /// Sets what the entries of a directory would have inherited or changed.
