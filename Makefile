@@ -114,7 +114,7 @@ try-kernel: release ## read images under faults on six of Debian's kernels, or o
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
-bench: release ## measure the published results that need no Kubernetes, and update docs/performance.md (root, 18 minutes)
+bench: release ## measure the main results, and update docs/performance.md (root, 18 minutes)
 	@$(RELEASE) --product chunksim
 	@Benchmarks/run
 	@Benchmarks/publish

@@ -43,7 +43,7 @@ def chart() -> str:
         if measured := [row for row in wanted if row.values()]:
             bars, bottom = panel(bottom + 24, title, baseline, measured)
             elements += bars
-    note = "Shorter is better. Medians, with default settings and real images; all nodes share one machine."
+    note = "Shorter is better. Medians; all nodes share one machine."
     height = bottom + 30
     head = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"',

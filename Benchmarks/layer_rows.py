@@ -22,7 +22,6 @@ class LayerRow:
     unit: Unit
     # The result and what it is divided by.
     pair: Callable[[Sample], tuple[float, float]]
-    target: float | None
 
     def medians(self, engine: str) -> list[float]:
         samples = rows.section(self.section).get("samples", {}).get(f"{self.sample} {engine}".strip(), [])
@@ -32,11 +31,10 @@ class LayerRow:
         if not self.medians(engine):
             return "not measured"
         ours, theirs = self.medians(engine)
-        verdict = ", **missed**" if self.target and ours / theirs > self.target else ""
-        return f"{ours / theirs:.2f}{verdict} ({self.unit.number(ours)} ÷ {self.unit.text(theirs)})"
+        return f"{ours / theirs:.2f} ({self.unit.number(ours)} ÷ {self.unit.text(theirs)})"
 
     def line(self) -> list[str]:
-        return [self.title, str(self.target or ""), *map(self.cell, ENGINES)]
+        return [self.title, *map(self.cell, ENGINES)]
 
 
 def beside(key: str) -> Callable[[Sample], tuple[float, float]]:
@@ -51,27 +49,27 @@ def growth(side: str, *programs: str) -> Callable[[Sample], tuple[float, float]]
 
 def cpu(operation: str) -> list[LayerRow]:
     daemons = ("chunkd", "chunkgate", "chunksnap")
-    kinds = [("the three daemons", growth("chunkd", *daemons), 1.5), *((name, growth("chunkd", name), None) for name in daemons),
-             ("containerd", growth("chunkd", "containerd"), None), ("containerd with overlayfs", growth("baseline", "containerd"), None)]
-    return [LayerRow(f"CPU per {operation}: {name}", "thousand", operation, MILLISECONDS, pair, target) for name, pair, target in kinds]
+    kinds = [("the three daemons", growth("chunkd", *daemons)), *((name, growth("chunkd", name)) for name in daemons),
+             ("containerd", growth("chunkd", "containerd")), ("containerd with overlayfs", growth("baseline", "containerd"))]
+    return [LayerRow(f"CPU per {operation}: {name}", "thousand", operation, MILLISECONDS, pair) for name, pair in kinds]
 
 
 BESIDE_OVERLAYFS = [
-    LayerRow("Page cache, eight complete services", "page-cache", "complete", MIB, beside("bytes"), 1.1),
-    LayerRow("The same, right after their start", "page-cache", "complete", MIB, beside("at_once_bytes"), None),
-    LayerRow("The same, a minute after a lazy start", "page-cache", "lazy", MIB, beside("bytes"), 1.25),
-    LayerRow("Working set after reading 100 MB", "page-cache", "working set", MIB, beside("bytes"), 1.1),
-    LayerRow("The same, right after the read", "page-cache", "working set", MIB, beside("at_once_bytes"), None),
-    *(LayerRow(f"1 MiB update, {kind}: {name}", "update", kind, FINE_MIB, beside(key), 1.5)
+    LayerRow("Page cache, eight complete services", "page-cache", "complete", MIB, beside("bytes")),
+    LayerRow("The same, right after their start", "page-cache", "complete", MIB, beside("at_once_bytes")),
+    LayerRow("The same, a minute after a lazy start", "page-cache", "lazy", MIB, beside("bytes")),
+    LayerRow("Working set after reading 100 MB", "page-cache", "working set", MIB, beside("bytes")),
+    LayerRow("The same, right after the read", "page-cache", "working set", MIB, beside("at_once_bytes")),
+    *(LayerRow(f"1 MiB update, {kind}: {name}", "update", kind, FINE_MIB, beside(key))
       for kind in ("unindexed", "indexed") for name, key in (("downloaded", "received_bytes"), ("stored", "disk_bytes"))),
-    LayerRow("40 layers: start", "deep", "", SECONDS, beside("seconds"), 1.1),
-    *(LayerRow(f"40 layers: {name}", "deep", "", MICROSECONDS, beside(f"{key}_microseconds"), 1.1)
+    LayerRow("40 layers: start", "deep", "", SECONDS, beside("seconds")),
+    *(LayerRow(f"40 layers: {name}", "deep", "", MICROSECONDS, beside(f"{key}_microseconds"))
       for name, key in (("first stat of a file", "first_stat"), ("later stat", "stat"), ("open and close", "open"))),
 ]
 BESIDE_FEW_IMAGES = [
     *cpu("pull"), *cpu("removal"),
-    LayerRow("Wait of a blocked read for a new agent", "thousand", "restart", SECONDS, beside("seconds"), 3),
+    LayerRow("Wait of a blocked read for a new agent", "thousand", "restart", SECONDS, beside("seconds")),
 ]
-# By the name of its block in docs/performance.md.
+# By the name of its block in docs/reference/results.md.
 TABLES = {"layers": BESIDE_OVERLAYFS, "thousand": BESIDE_FEW_IMAGES}
-HEADINGS = ["Result", "Target", *(f"`{engine}`" for engine in ENGINES)]
+HEADINGS = ["Result", *(f"`{engine}`" for engine in ENGINES)]

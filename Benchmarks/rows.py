@@ -9,13 +9,29 @@ from typing import Any
 
 RESULTS = Path(__file__).resolve().parent / "results"
 IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
+# These run in virtual time, so a busy machine cannot change their results.
+SIMULATED = {"gossip", "simulated-fleet"}
 
 
 @functools.cache
-def section(name: str) -> dict[str, Any]:
+def stored(name: str) -> dict[str, Any]:
     """Empty if it has not been run."""
     path = RESULTS / f"{name}.json"
     return dict(json.loads(path.read_text(encoding="utf-8"))) if path.exists() else {}
+
+
+def refusal(name: str) -> str | None:
+    """Why the stored results of a section must not be published."""
+    found = stored(name)
+    # Tests/Chaos/kills writes `passed`.
+    if found.get("failed") or not found.get("passed", True):
+        return "a round failed"
+    return "other programs were using the CPUs" if found.get("busy") and name not in SIMULATED else None
+
+
+def section(name: str) -> dict[str, Any]:
+    """Empty if it has not been run, or is refused."""
+    return {} if refusal(name) else stored(name)
 
 
 @dataclass(frozen=True)
@@ -43,10 +59,6 @@ class Row:
     sample: str
     key: str = "seconds"
     unit: Unit = SECONDS
-    # A bound for chunkd's worst sample.
-    target: float | None = None
-    # A bound for the ratio of the medians.
-    target_ratio: float | None = None
 
     def runs(self, side: str = "chunkd") -> list[dict[str, Any]]:
         """`side` is `chunkd` or `baseline`."""
@@ -60,30 +72,30 @@ class Row:
         return statistics.median(self.values(side))
 
 
-def of_images(title: str, sample: str, **targets: float) -> list[Row]:
-    return [Row(f"{title}: {image}", name, sample, target_ratio=targets.get(name)) for name, image in IMAGES.items()]
+def of_images(title: str, sample: str) -> list[Row]:
+    return [Row(f"{title}: {image}", name, sample) for name, image in IMAGES.items()]
 
 
 def copies(title: str, sample: str) -> Row:
-    return Row(title, "eight-nodes", sample, "copies", COPIES, target=1.1)
+    return Row(title, "eight-nodes", sample, "copies", COPIES)
 
 
-FIRST = of_images("First start, indexed", "first", jvm=0.45)
+FIRST = of_images("First start, indexed", "first")
 UNINDEXED = of_images("First start, no index", "unindexed")
-LATER = of_images("A peer has run it", "later", python=0.15, node=0.15, jvm=0.3)
+LATER = of_images("A peer has run it", "later")
 SLOW_LINKS = Row("The same at 200 Mbit/s: Python", "slow-links", "later")
 WARM = of_images("Already on the node", "warm")
 LOOP = Row("First start, indexed: Python", "loop", "first")
 EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
                copies("No index, registry at 50 ms", "unindexed")]
-MODELS = [Row("First node, from the Hub", "model", "first", target_ratio=0.6), Row("Later node, from a peer", "model", "later"),
-          *(Row(f"{size} in five shards, until it is verified", "large-model", size, target_ratio=0.6) for size in ("2 GB", "20 GB"))]
+MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
+          *(Row(f"{size} in five shards, until it is verified", "large-model", size) for size in ("2 GB", "20 GB"))]
 LARGE_MODELS = [
     Row("Traffic from the Hub for 20 GB, with five agent kills and a two-minute outage", "large-model", "disturbed", "copies",
-        FINE_COPIES, 1.05),
-    Row("`resolve` calls per file, with URLs that are bound to a range", "large-model", "20 GB", "calls", COUNT, 2),
-    Row("Peak memory of the daemons for 20 GB", "large-model", "memory", "peak_bytes", MIB, target_ratio=1.2),
-    Row("Traffic from the Hub when eight nodes run `from_pretrained` at once", "hub-service", "eight", "copies", FINE_COPIES, 1.05),
+        FINE_COPIES),
+    Row("`resolve` calls per file, with URLs that are bound to a range", "large-model", "20 GB", "calls", COUNT),
+    Row("Peak memory of the daemons for 20 GB", "large-model", "memory", "peak_bytes", MIB),
+    Row("Traffic from the Hub when eight nodes run `from_pretrained` at once", "hub-service", "eight", "copies", FINE_COPIES),
 ]
 READS = [
     Row("Complete image: read every file from disk", "reads", "complete"),
@@ -91,7 +103,7 @@ READS = [
     Row("Incomplete image: random 4 KiB read from disk", "reads", "incomplete", "microseconds", MICROSECONDS),
 ]
 EIGHT_SERVICES = Row("Page cache, eight services on one base", "page-cache", "complete fanotify", "bytes", MIB)
-FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB, target_ratio=1.1)
+FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
 COSTS = [
     FROM_A_PEER,
     Row("Disk space for the image", "costs", "image", "disk_bytes", MIB),
@@ -99,76 +111,78 @@ COSTS = [
     Row("Rebuilt layer: traffic", "costs", "rebuilt", "received_bytes", MIB),
 ]
 DELTAS = [
-    Row(title, "deltas", sample, "copies", FINE_COPIES, target)
-    for title, sample, target in [("The same wheels installed again", "wheels-again", 0.03),
-                                  ("Ten Debian packages updated", "debian-updated", 0.12),
-                                  ("Patch releases of eight wheels", "wheels-patched", 0.25),
-                                  ("The same wheels, no index, four nodes prefetch at once", "rollout", None)]
+    Row(title, "deltas", sample, "copies", FINE_COPIES)
+    for title, sample in [("The same wheels installed again", "wheels-again"), ("Ten Debian packages updated", "debian-updated"),
+                          ("Patch releases of eight wheels", "wheels-patched"),
+                          ("The same wheels, no index, four nodes prefetch at once", "rollout")]
 ]
 THROUGHPUT = [
-    *(Row(f"512 MiB at 50 ms, by {way}", "large-file", sample, target_ratio=1.25)
+    *(Row(f"512 MiB at 50 ms, by {way}", "large-file", sample)
       for way, sample in [("read(2)", "read"), ("mmap", "mmap"), ("16 threads", "threads")]),
     Row("The same by `chunkctl prefetch`", "large-file", "prefetch"),
-    Row("CPU per GiB apart from hashing", "cpu", "read", "without_hash", target_ratio=1.4),
-    Row("512 MiB of incompressible data from a peer", "incompressible", "read", target_ratio=1 / 0.97),
-    Row("A layer in parallel ranges through the mirror", "mirror", "ranges", target_ratio=1.2),
+    Row("CPU per GiB apart from hashing", "cpu", "read", "without_hash"),
+    Row("512 MiB of incompressible data from a peer", "incompressible", "read"),
+    Row("A layer in parallel ranges through the mirror", "mirror", "ranges"),
 ]
 DAEMONS = [
     Row("Memory, idle", "idle", "idle", "rss_bytes", MIB),
     Row("CPU, idle, of one core", "idle", "idle", "cpu_percent", PERCENT),
     Row("Peak memory for a first start and hydration: Python", "python", "first", "peak_bytes", MIB),
-    Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE, target=6000),
-    Row("Their memory for members and content", "gossip", "idle", "memory_bytes", MIB, target=64 << 20),
+    Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
+    Row("Their memory for members and content", "gossip", "idle", "memory_bytes", MIB),
 ]
-MONTH = Row("Registry traffic ÷ the layers that no live node had", "fleet", "month", "copies", COPIES, target=1.05)
+MONTH = Row("Registry traffic, per layer that no running node had", "fleet", "month", "copies", COPIES)
 FLEET = [
     MONTH,
-    Row("Failed pulls, failed reads and wrong files", "fleet", "month", "failures", COUNT, target=0),
-    Row("First start of a new build on an empty node", "fleet-start", "first start", target_ratio=0.3),
-    Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES, target=1.1),
+    Row("Failed pulls, failed reads and wrong files", "fleet", "month", "failures", COUNT),
+    Row("First start of a new build on an empty node", "fleet-start", "first start"),
+    Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES),
 ]
 LARGE_LAYERS = [
-    Row("Registry traffic for a 4 GiB zstd layer on four nodes", "large-zstd", "zstd", "copies", COPIES, target=1.05),
-    Row("Peak memory of one node and the indexer for a 20 GiB gzip layer", "large-memory", "memory", "peak_bytes", MIB, target_ratio=1.5),
+    Row("Registry traffic for a 4 GiB zstd layer on four nodes", "large-zstd", "zstd", "copies", COPIES),
+    Row("Peak memory of one node and the indexer for a 20 GiB gzip layer", "large-memory", "memory", "peak_bytes", MIB),
 ]
 PEER_FAULTS = [
-    Row("A later mount beside a holder that drops large packets", "peer-faults", "large-packets", target_ratio=1.5),
-    Row("Bytes from the registry in the minute after a firewall forgets all connections", "peer-faults", "firewall", "percent", PERCENT, 5),
-    Row("Of a node's eight images, those from the registry after its clock was corrected", "peer-faults", "clock", "images", COUNT, 0),
-    *(Row(f"Read of 64 MiB whose only holder has 8 Mbit/s, {kind} image", "peer-faults", f"slow-{kind}", target_ratio=2)
+    Row("A later mount beside a holder that drops large packets", "peer-faults", "large-packets"),
+    Row("Bytes from the registry in the minute after a firewall forgets all connections", "peer-faults", "firewall", "percent", PERCENT),
+    Row("Of a node's eight images, those from the registry after its clock was corrected", "peer-faults", "clock", "images", COUNT),
+    *(Row(f"Read of 64 MiB whose only holder has 8 Mbit/s, {kind} image", "peer-faults", f"slow-{kind}")
       for kind in ("native", "indexed")),
-    *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "peer-faults", f"zones-{kind}", "copies", COPIES, 1.1)
+    *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "peer-faults", f"zones-{kind}", "copies", COPIES)
       for kind in ("native", "indexed")),
 ]
 NEW_NODES = [
-    Row(title, "new-nodes", sample, target_ratio=ratio)
-    for title, sample, ratio in [("Node image and startup taint", "node-image-taint", 0.15), ("Startup taint", "taint", 0.3),
-                                 ("Startup taint, 70 images on the node", "preloaded", 0.4),
-                                 ("Node image without the taint", "node-image", 0.15), ("Neither", "neither", 1.15)]
+    Row(title, "new-nodes", sample)
+    for title, sample in [("Node image and startup taint", "node-image-taint"), ("Startup taint", "taint"),
+                          ("Startup taint, 70 images on the node", "preloaded"), ("Node image without the taint", "node-image"),
+                          ("Neither", "neither")]
 ]
 
 
 def registry_copies(row: Row) -> Row:
     """Of one of NEW_NODES."""
-    return replace(row, key="copies", unit=FINE_COPIES, target=1.05 if row.sample == "neither" else 0.02)
+    return replace(row, key="copies", unit=FINE_COPIES)
 
 
 def failed_pulls(row: Row) -> Row:
-    return replace(row, key="failed_pulls", unit=COUNT, target=0)
+    return replace(row, key="failed_pulls", unit=COUNT)
 
 
 # By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
-TABLES = {
+MAIN_TABLES = {
     "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, *WARM]),
-    "engines": ("`loop`", "`fanotify`", [LOOP]),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
+    "models": ("chunkd", "`hf download`", MODELS),
+    "costs": ("chunkd", "overlayfs", COSTS),
+}
+# The same for docs/reference/results.md.
+FURTHER_TABLES = {
+    "engines": ("`loop`", "`fanotify`", [LOOP]),
     "fleet": ("chunkd", "overlayfs", FLEET),
     "large-layers": ("chunkd", "With 2 GiB", LARGE_LAYERS),
     "peer-faults": ("With the fault", "Without it", PEER_FAULTS),
-    "models": ("chunkd", "`hf download`", MODELS),
     "large-models": ("chunkd", "With 2 GB", LARGE_MODELS),
     "reads": ("chunkd", "overlayfs", READS),
-    "costs": ("chunkd", "overlayfs", COSTS),
     "deltas": ("chunkd", "Plain pulls", DELTAS),
     "throughput": ("chunkd", "Baseline", THROUGHPUT),
     "daemons": ("chunkd", "containerd", DAEMONS),

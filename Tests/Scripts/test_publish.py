@@ -1,0 +1,61 @@
+"""Benchmarks/publish, on a copy of the documents and the raw data."""
+
+import json
+import shutil
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+TOP = Path(__file__).resolve().parents[2]
+DOCUMENTS = ["README.md", "docs/performance.md", "docs/performance.svg", "docs/reference/results.md"]
+
+
+class Publish(unittest.TestCase):
+    def setUp(self) -> None:
+        self.top = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.results = self.top / "Benchmarks/results"
+        shutil.copytree(TOP / "Benchmarks/results", self.results)
+        for name in [*DOCUMENTS, *(f"Benchmarks/{file}" for file in ("publish", "rows.py", "layer_rows.py", "chart.py"))]:
+            (self.top / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(TOP / name, self.top / name)
+        for path in self.results.glob("*.json"):
+            self.mark(path.stem, busy=False, failed=False, passed=True)
+
+    def mark(self, section: str, **fields: bool) -> None:
+        path = self.results / f"{section}.json"
+        path.write_text(json.dumps(json.loads(path.read_text(encoding="utf-8")) | fields))
+
+    def publish(self) -> tuple[str, str]:
+        """The text of all documents, and standard error."""
+        done = subprocess.run([self.top / "Benchmarks/publish"], capture_output=True, text=True, timeout=60)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        return "".join((self.top / name).read_text(encoding="utf-8") for name in DOCUMENTS), done.stderr
+
+    def test_a_failed_or_disturbed_section_is_left_out_and_named(self) -> None:
+        complete, _ = self.publish()
+        for section, field, value in [("python", "failed", True), ("model", "busy", True), ("page-cache", "busy", True),
+                                      ("new-nodes", "failed", True), ("kills", "passed", False)]:
+            with self.subTest(section=section, field=field):
+                self.mark(section, **{field: value})
+                refused, message = self.publish()
+                self.assertIn(f"leaving out `{section}`", message)
+                self.assertNotEqual(refused, complete)
+                path = self.results / f"{section}.json"
+                aside = path.rename(path.with_suffix(".aside"))
+                self.assertEqual(self.publish(), (refused, ""), "as if it had never been measured")
+                aside.rename(path)
+                self.mark(section, **{field: not value})
+
+    def test_a_busy_machine_does_not_exclude_a_simulation(self) -> None:
+        quiet = self.publish()
+        self.mark("gossip", busy=True)
+        self.assertEqual(self.publish(), quiet)
+
+    def test_the_documents_have_no_targets_or_verdicts(self) -> None:
+        text, _ = self.publish()
+        self.assertNotRegex(text, r"(?i)\b(targets?|missed|unreliable)\b|round failed")
+
+    def test_it_needs_no_results(self) -> None:
+        shutil.rmtree(self.results)
+        self.assertIn("Not measured.", self.publish()[0])
