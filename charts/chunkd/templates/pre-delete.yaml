@@ -1,4 +1,4 @@
-{{- /* docs/install/kubernetes.md applies this file by name to remove a rendered installation. */}}
+{{- /* docs/install/gitops.md applies this file by name to remove a rendered installation. */}}
 {{- if include "chunkd.hasHooks" . }}
 {{- include "chunkd.hookJob" (dict "root" . "action" "leave" "events" "pre-delete") }}
 {{- end }}

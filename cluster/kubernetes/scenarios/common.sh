@@ -38,11 +38,11 @@ documented() {
     command=${command%%#*}
     eval "${command//registry.example/registry.test}" '"${@:2}"'
 }
-# documented_block HEADING NUMBER: prints that code block of a section of docs/install/kubernetes.md, for this cluster's registry.
+# documented_block HEADING NUMBER PAGE: prints that code block of a section of the page, for this cluster's registry.
 documented_block() {
     awk -v heading="$1" -v wanted="$2" '/^##/ { inside = index($0, "# " heading) } inside && /^```/ { fences++; next }
         inside && fences == 2 * wanted - 1 { gsub(/registry.example/, "registry.test"); print; found = 1 } END { exit !found }' \
-        docs/install/kubernetes.md || fail "docs/install/kubernetes.md has no block $2 under $1"
+        "$3" || fail "$3 has no block $2 under $1"
 }
 rolled_out() { PAGE='' documented 'kubectl -n chunkd rollout status' --timeout=300s >/dev/null || fail "the DaemonSet does not roll out"; }
 # upgrade HELM-OPTION…: keeps the other values.

@@ -26,7 +26,7 @@ remove_node() {
 # add_to_node_image NODE: runs the manual's commands on a node that `node prepare` has started.
 add_to_node_image() {
     local commands
-    commands=$(documented_block 'Prepare a node image' 1)
+    commands=$(documented_block 'Prepare a node image' 1 docs/install/autoscaling.md)
     on "$1" sh -ec "${commands//VERSION/$(umoci list --layout "$state/chunkd-image" | head -n 1)}" >"$state/log/node-image.log" 2>&1 ||
         fail "the node image cannot be prepared: $(tail -n 5 "$state/log/node-image.log")"
 }
