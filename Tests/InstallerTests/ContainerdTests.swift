@@ -39,6 +39,31 @@ import Testing
         )
     }
 
+    @Test func containerdKeepsItsDefaultEntryForEROFSImages() throws {
+        func entries(_ text: String) throws -> [TOML] {
+            let config = try Derivation(Layout(name: "", release: "2.3.4", settings: text).config(), settings).config
+            return config[["plugins", "io.containerd.transfer.v1.local", "unpack_config"]]?.items ?? []
+        }
+        let defaults = try entries("version = 4")
+        try #require(defaults.map { $0[["snapshotter"]]?.scalar } == ["overlayfs", "erofs", "chunkd"])
+        #expect(defaults[1][["platform"]]?.scalar?.hasPrefix("linux(+erofs)/") == true)
+        #expect(defaults[1][["optional"]] == .literal("true"), "most nodes cannot load that snapshotter")
+        let own = try entries(
+            "version = 4\n[[plugins.'io.containerd.transfer.v1.local'.unpack_config]]\nsnapshotter = 'native'")
+        #expect(own.map { $0[["snapshotter"]]?.scalar } == ["native", "chunkd"])
+    }
+
+    @Test func theDefaultsDoNotReplaceAMissingConfigurationFile() throws {
+        for arguments in [["--config", "/late.toml"], ["-c=/late.toml"]] {
+            let command = ["containerd"] + arguments
+            try ContainerdConfig.requireFile(of: command) { $0 == "/late.toml" }
+            #expect(throws: InstallError("containerd's configuration file /late.toml does not exist")) {
+                try ContainerdConfig.requireFile(of: command) { _ in false }
+            }
+        }
+        try ContainerdConfig.requireFile(of: ["containerd"]) { _ in false }
+    }
+
     @Test func inlineHostsKeepTheirMeaning() throws {
         let layout = Layout(
             name: "", release: "1.7.24",

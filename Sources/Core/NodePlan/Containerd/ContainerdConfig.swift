@@ -8,12 +8,20 @@ package struct ContainerdConfig: Equatable, Sendable {
 
     package init(_ tree: TOML) { self.tree = tree }
 
+    /// containerd exits if the file that its command line names is missing, but its dump then has the defaults.
+    package static func requireFile(of command: [String], exists: (String) -> Bool) throws(InstallError) {
+        guard let path = command.flag("c", "config"), !exists(path) else { return }
+        throw InstallError("containerd's configuration file \(path) does not exist")
+    }
+
     package func value(_ path: [String]) -> String? { tree[path]?.scalar }
 
     private func setting(_ path: [String]) -> String? { value(path).flatMap { $0.isEmpty ? nil : $0 } }
 
-    /// Up to version 2, the CRI's images and runtimes share a table. containerd 2.x prints version 3 or later.
-    package var isModern: Bool { value(["version"]).flatMap { Int($0) } ?? 0 >= 3 }
+    /// containerd 1.7 prints version 2, containerd 2.0 version 3, and containerd 2.3 version 4.
+    var version: Int { value(["version"]).flatMap { Int($0) } ?? 0 }
+    /// Up to version 2, the CRI's images and runtimes share a table.
+    package var isModern: Bool { version >= 3 }
     package var imagePlugin: [String] {
         ["plugins", isModern ? "io.containerd.cri.v1.images" : "io.containerd.grpc.v1.cri"]
     }

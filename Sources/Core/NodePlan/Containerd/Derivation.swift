@@ -11,10 +11,18 @@ package struct Derivation: Equatable, Sendable {
         "# Derived by chunkd at each start of containerd. Change the node's own configuration, not this file.\n"
 
     #if arch(arm64)
-        private static let platform = "linux/arm64"
+        private static let architecture = "arm64"
     #else
-        private static let platform = "linux/amd64"
+        private static let architecture = "amd64"
     #endif
+
+    /// The second entry of containerd 2.3's `defaultUnpackConfig`, which a dump does not show.
+    private static var erofsEntry: TOML {
+        .table([
+            "platform": .string("linux(+erofs)/" + architecture), "snapshotter": .string("erofs"),
+            "differ": .string("erofs"), "optional": .literal("true"),
+        ])
+    }
 
     /// - Parameter canDrop: false if the node's settings stay in force, as they do below an imported file.
     package init(_ node: ContainerdConfig, _ settings: ContainerdSettings, canDrop: Bool = true) throws(InstallError) {
@@ -54,11 +62,12 @@ package struct Derivation: Equatable, Sendable {
         if usesTransferService(node) {
             plugin[["exports", "enable_remote_snapshot_annotations"]] = .string("true")
             let path = ["plugins", "io.containerd.transfer.v1.local", "unpack_config"]
-            let entry = ["platform": TOML.string(platform), "snapshotter": .string(snapshotter)]
+            let entry = ["platform": TOML.string("linux/" + architecture), "snapshotter": .string(snapshotter)]
             let ours = entry.merging(["snapshotter": .string("chunkd"), "differ": .string("walking")]) { $1 }
             // Any entry replaces the default list.
-            let listed = node.tree[path]?.items ?? []
-            changes[path] = .array((listed.isEmpty ? [.table(entry)] : listed) + [.table(ours)])
+            var listed = node.tree[path]?.items ?? []
+            if listed.isEmpty { listed = [.table(entry)] + (node.version >= 4 ? [erofsEntry] : []) }
+            changes[path] = .array(listed + [.table(ours)])
         } else {
             changes[node.images + ["disable_snapshot_annotations"]] = .literal("false")
         }

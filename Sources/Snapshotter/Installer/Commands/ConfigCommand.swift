@@ -51,6 +51,8 @@ struct ConfigCommand {
 
     /// Writes the files for one start. containerd parses the result first: if it exited on it, the node would be down.
     private func prepare(_ text: String, importing file: String?, command: [String]) throws {
+        // k3s writes its file after this step, and its containerd reads that file itself.
+        if file == nil { try ContainerdConfig.requireFile(of: command) { access($0, F_OK) == 0 } }
         let (settings, dump) = (try settings(text), try files.dump(command))
         let node = try config(dump)
         let derivation = try Derivation(node, settings, canDrop: file == nil)
