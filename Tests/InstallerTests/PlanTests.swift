@@ -92,7 +92,7 @@ import Testing
             let node = try ModelNode(.kubeadm)
             (node.change, node.stepsLeft) = (change, 0)
             let failure = try await node.run(.install, ["CONTAINERD_REGISTER": "true"]).failure
-            #expect(failure.contains(reason) && failure.contains("Nothing was changed"))
+            #expect(failure.contains(reason) && failure.contains(". Nothing was changed on this node"))
         }
         var old = Layout.k3s
         old.settings = ""

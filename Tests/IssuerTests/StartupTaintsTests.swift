@@ -78,6 +78,26 @@ import Testing
         #expect(step(180).first?.message.hasSuffix("container install (CrashLoopBackOff)") == true)
     }
 
+    @Test mutating func aRefusedNodeIsReleasedAtOnce() throws {
+        let refused = #"{"terminated":{"message":"SELinux is enforcing. Nothing was changed on this node: see docs"}}"#
+        let states = [
+            "first": #""state":\#(refused)"#,
+            "again": #""state":{"waiting":{"reason":"CrashLoopBackOff"}},"lastState":\#(refused)"#,
+            "repaired": #""state":{"terminated":{"reason":"Completed"}},"lastState":\#(refused)"#,
+            "failed": #""state":{"terminated":{"message":"systemd has closed the connection"}}"#,
+        ]
+        for (name, state) in states {
+            try note(Fixture.node(name))
+            try note(pod: Fixture.pod(on: name, status: #""initContainerStatuses":[{"name":"install",\#(state)}],"#))
+        }
+        let removals = step(1, .unavailable("connect"))
+        #expect(removals.map(\.node) == ["again", "first"])
+        for removal in removals {
+            #expect(removal.reason == .refused && removal.message.hasSuffix("node: SELinux is enforcing"))
+            #expect(String(decoding: try removal.event(at: ""), as: UTF8.self).contains("Warning"))
+        }
+    }
+
     @Test mutating func anOverdueNodeIsAskedFirstAndALaterTaintGetsTheWholeLimit() throws {
         try note(Fixture.node("old"), age: 9000)
         try note(Fixture.node("late", taints: []), age: 9000)

@@ -60,13 +60,14 @@ struct Pod: Decodable, Sendable {
     }
 
     struct Container: Decodable, Sendable {
-        struct Waiting: Decodable, Sendable { let reason: String? }
-        struct State: Decodable, Sendable { let waiting: Waiting? }
+        struct Detail: Decodable, Sendable { let reason: String?, message: String? }
+        struct State: Decodable, Sendable { let waiting: Detail?, terminated: Detail? }
 
         let name: String
         let ready: Bool?
         let imageID: String?
         let state: State?
+        let lastState: State?
     }
 
     struct Status: Decodable, Sendable {
@@ -93,6 +94,16 @@ struct Pod: Decodable, Sendable {
     var isReady: Bool { status?.conditions?.contains { $0.type == "Ready" && $0.status == "True" } ?? false }
     var isUnschedulable: Bool { status?.conditions?.contains { $0.reason == "Unschedulable" } ?? false }
     var isLeaving: Bool { metadata.annotations?[Self.leavingAnnotation] == "true" }
+
+    /// Why the installer has refused the node in its latest run: its termination message, up to the words with which
+    /// `Installation.plan` ends every refusal.
+    var refusal: String? {
+        guard let installer = status?.initContainerStatuses?.first(where: { $0.name == "install" }),
+            let message = (installer.state?.terminated ?? installer.lastState?.terminated)?.message,
+            let end = message.firstRange(of: ". Nothing was changed on this node")
+        else { return nil }
+        return String(message[..<end.lowerBound])
+    }
 
     /// How far the pod has started, for people.
     var progress: String {

@@ -7,6 +7,8 @@ struct AgentPods {
         /// Nil before the pod has one, and while it is being deleted.
         let address: String?
         let progress: String
+        /// Why the installer has refused the node.
+        let refusal: String?
         /// Nil unless the pod is ready.
         let readySince: Duration?
     }
@@ -24,6 +26,7 @@ struct AgentPods {
         let isDeleted = pod.metadata.deletionTimestamp != nil
         byName[name] = Agent(
             name: name, node: node, address: isDeleted ? nil : pod.status?.podIP, progress: pod.progress,
+            refusal: isDeleted ? nil : pod.refusal,
             readySince: pod.isReady && !isDeleted ? old?.readySince ?? now : nil)
         byNode[node, default: []].insert(name)
         if old == nil { lastArrival = now }

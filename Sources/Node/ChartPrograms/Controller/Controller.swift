@@ -197,7 +197,7 @@ package final class Controller: Sendable {
         cluster.withLock { _ = $0.taints.patched(removal, isRemoved: true, now: now) }
         metrics.removals[removal.reason.rawValue].increment()
         logger.log(
-            level: removal.reason == .timedOut ? .warning : .info, "startup taint removed",
+            level: removal.reason.isFailure ? .warning : .info, "startup taint removed",
             metadata: [
                 "node": "\(removal.node)", "reason": "\(removal.reason.rawValue)", "detail": "\(removal.message)",
             ])

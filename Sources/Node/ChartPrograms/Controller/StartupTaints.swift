@@ -130,6 +130,7 @@ struct StartupTaints {
             }
             return now >= entry.deadline ? (.timedOut, "the time limit passed, and the node has no agent") : nil
         }
+        if let refusal = agent.refusal { return (.refused, "the installer has refused this node: " + refusal) }
         if case .unavailable(let cause) = entry.answer, let ready = agent.readySince,
             now - max(ready, entry.lastResponse) >= Self.fallbackDelay
         {

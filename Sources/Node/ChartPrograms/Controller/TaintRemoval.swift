@@ -8,6 +8,10 @@ struct TaintRemoval: Equatable, Sendable {
         case podReady = "pod_ready"
         case notScheduled = "not_scheduled"
         case timedOut = "timed_out"
+        case refused
+
+        /// Whether the node's pods start without the chunkd that it should have had.
+        var isFailure: Bool { self == .timedOut || self == .refused }
 
         /// docs/install/autoscaling.md lists these.
         var eventReason: String {
@@ -16,6 +20,7 @@ struct TaintRemoval: Equatable, Sendable {
             case .podReady: "ChunkdPodReady"
             case .notScheduled: "ChunkdNotScheduled"
             case .timedOut: "ChunkdTimedOut"
+            case .refused: "ChunkdRefused"
             }
         }
     }
@@ -69,7 +74,7 @@ struct TaintRemoval: Equatable, Sendable {
         let event = Event(
             metadata: ["generateName": "chunkd-"],
             involvedObject: ["apiVersion": "v1", "kind": "Node", "name": node, "uid": uid],
-            type: reason == .timedOut ? "Warning" : "Normal", reason: reason.eventReason, message: message,
+            type: reason.isFailure ? "Warning" : "Normal", reason: reason.eventReason, message: message,
             firstTimestamp: time, lastTimestamp: time)
         return Array(try JSONEncoder().encode(event))
     }
