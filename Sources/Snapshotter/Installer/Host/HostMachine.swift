@@ -203,7 +203,7 @@ final class HostMachine: Machine {
             let systemd = try Systemd(files)
             try systemd.resetFailed(unit)
             // The start of k3s ends long after containerd's, and images must be adopted meanwhile.
-            try systemd.run(.restart, unit, waits: false)
+            try systemd.restartAlone(unit)
         } catch  where purpose == .removal {
             throw InstallError("containerd did not restart without chunkd: \(error)")
         }

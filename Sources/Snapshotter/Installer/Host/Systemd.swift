@@ -108,8 +108,16 @@ final class Systemd {
 
     enum Job: String { case start = "Start", restart = "Restart", reload = "Reload", stop = "Stop" }
 
-    func run(_ job: Job, _ unit: String, waits: Bool = true) throws {
-        let reply = try call(job.rawValue + "Unit", [.string(unit), .string("replace")])
+    /// Begins a restart that leaves the units running that have `Requires=` on this one. systemd would restart them too,
+    /// and leave them stopped if the start fails.
+    func restartAlone(_ unit: String) throws {
+        try run(.restart, unit, waits: false, mode: "ignore-requirements")
+        // That mode also skips the units that this one wants. This job merges with the restart, and adds them.
+        try run(.start, unit, waits: false)
+    }
+
+    func run(_ job: Job, _ unit: String, waits: Bool = true, mode: String = "replace") throws {
+        let reply = try call(job.rawValue + "Unit", [.string(unit), .string(mode)])
         if job == .stop, reply.errorName == "org.freedesktop.systemd1.NoSuchUnit" { return }
         let path = try result(reply)
         guard waits else { return }
