@@ -7,7 +7,8 @@
 #   K8S_DISK           the size of each node's /var/lib; default 6G
 #   CHUNKD_CONTAINERD  a directory with the containerd of all nodes, such as an unpacked upstream release
 #   CHUNKD_PROGRAMS    chunkd's programs; default .build/release
-# `up` records all but the first.
+#   K8S_GUEST          the system of a node in an emulator, from `programs guest`
+# `up` records all but the first and the last.
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 repository=$(cd "$here/../.." && pwd)
 state=${K8S_STATE:-/var/tmp/chunkd-kubernetes}
@@ -108,10 +109,27 @@ enter() {
     K8S_INSIDE=1 exec nsenter -t "$(first_process)" -m -n -p --wd="$PWD" -- bash "$0" "$@"
 }
 
+is_guest() { [ -e "$state/node$1/vmlinuz" ]; }
+guest_port=2222
+# on_guest NODE COMMAND…: the command gets no input, and its errors are part of its output.
+on_guest() (
+    local word command=
+    for word in "${@:2}"; do command+=" '${word//\'/\'\\\'\'}'"; done
+    exec 3<>"/dev/tcp/$(address $((10 + $1)))/$guest_port" || exit
+    printf '%s </dev/null 2>&1; printf "\\n%%d" $?; exit\n' "$command" >&3
+    [[ $(timeout 300 cat <&3) =~ ^(.*)$'\n'([0-9]+)$ ]] || exit 255
+    printf %s "${BASH_REMATCH[1]}"
+    exit "${BASH_REMATCH[2]}"
+)
+
 # on NODE COMMAND…
 on() {
     local pid
-    pid=$(only_child "$(cat "$state/node$1/nspawn.pid")")
+    if is_guest "$1"; then
+        on_guest "$@"
+        return
+    fi
+    pid=$(only_child "$(cat "$state/node$1/pid")")
     shift
     nsenter -t "$pid" -a env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin "$@"
 }

@@ -226,12 +226,13 @@ hold() {
 }
 is_asleep() { kubectl exec "$1" -- cat /proc/1/task/1/children | grep -q .; }
 
-# reader NAME NODE IMAGE [MORE OF THE SPEC]: reads /data/big from its end, and logs the hash of each megabyte.
+# reader NAME NODE IMAGE [MORE OF THE SPEC] [MORE OF THE CONTAINER]: reads /data/big from its end, and logs the hash of each megabyte.
 reader() {
     local pieces
     pieces=$(($(stat -c %s "$(source_of "$3")/top/data/big") / 1000000))
     pod "$1" "$2" "$3" "${4:-}" "command: [sh, -c, 'trap exit TERM; i=$pieces; while [ \$i -gt 0 ]; do i=\$((i - 1)); \
-dd if=/data/big bs=1000000 skip=\$i count=1 status=none | sha256sum; done; echo end; sleep 100000 & wait']"
+dd if=/data/big bs=1000000 skip=\$i count=1 status=none | sha256sum; done; echo end; sleep 100000 & wait']
+      ${5:-}"
 }
 # finish NAME IMAGE: waits for the reader, and compares all that it has read with the source.
 finish() {

@@ -18,6 +18,14 @@ join() {
     "$here/node" boot "$@"
     within 120 kubectl get node "node$1" || fail "node $1 does not register"
 }
+# patiently COMMAND…: like `within`, for a node in an emulator, which frequent attempts would keep busy.
+patiently() {
+    local end=$((SECONDS + 1200))
+    until "$@" >/dev/null 2>&1; do
+        [ $SECONDS -lt $end ] || return 1
+        sleep 10
+    done
+}
 remove_node() {
     "$here/node" remove "$1"
     find_nodes
