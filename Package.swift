@@ -303,9 +303,8 @@ let package = Package(
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
-        tests("ChunkStoreTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
+        tests("ClusterSimulatorTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
-        tests("ContentIndexTests", ["ChunkModel", "Gossip", "TestSupport"]),
         tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
             "ControlToolTests",
@@ -320,7 +319,6 @@ let package = Package(
                 "ChunkModel", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
                 "LinuxSystem", "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
-        tests("ErofsFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         .testTarget(
             name: "FuzzTests",
             dependencies: [
@@ -330,7 +328,8 @@ let package = Package(
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
-        tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
+        tests("GateTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
+        tests("GossipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Membership/Transcripts"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
         tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),
         tests(
@@ -339,6 +338,7 @@ let package = Package(
                 "ChunkModel", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport",
             ]),
+        tests("ImageFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests("InstallerTests", ["Installer", "NodePlan", "TOMLReading"]),
         tests("IntegrityTests", ["ChunkModel", "Integrity", "PEMText"]),
         tests(
@@ -354,9 +354,7 @@ let package = Package(
                 "CLinux", "ChunkModel", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
                 "LinuxSystem", "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
             ]),
-        tests("LayerFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
-        tests("MembershipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Transcripts"]),
         tests(
             "MirrorTests",
             [
@@ -365,25 +363,16 @@ let package = Package(
             ]),
         tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
         tests(
-            "PeerExchangeTests",
+            "PeerNetworkTests",
             [
-                "ChunkModel", "Concurrency", "HTTPTransfer", "LinuxSystem", "PeerNetwork", "PeerTestSupport",
-                "TestSupport", "Zstandard", nioCore,
-                nioPosix,
+                "ChunkModel", "Concurrency", "Gossip", "HTTPTransfer", "Integrity", "LinuxSystem", "PKI", "PeerNetwork",
+                "PeerTestSupport", "TestSupport", "Zstandard", nioCore, nioPosix,
             ]),
-        tests(
-            "PeerTransportTests",
-            [
-                "ChunkModel", "Gossip", "HTTPTransfer", "Integrity", "PKI", "PeerNetwork", "PeerTestSupport",
-                "TestSupport", nioCore,
-            ]),
-        tests("PeerWireTests", ["ChunkModel", "Gossip", "PeerNetwork", "TestSupport"]),
         tests(
             "RegistryClientTests",
             ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),
         tests("RepositoryTests", []),
         tests("SettingsTests", ["OCISpec", "RegistryClient", "Settings"]),
-        tests("SimulationTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
         tests(
             "SnapshotterTests",
             [
