@@ -42,11 +42,11 @@ func executable(
 func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
     .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict + unoptimized)
 }
-/// Fixtures that several test targets share.
+/// Fixtures that several test targets share. Those that expose a module's internal types need `@testable import`.
 func support(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
     .target(
-        name: name, dependencies: dependencies, path: path(name), exclude: exclude, swiftSettings: strict + unoptimized,
-        linkerSettings: [.unsafeFlags(["-use-ld=lld"])])
+        name: name, dependencies: dependencies, path: path(name), exclude: exclude,
+        swiftSettings: strict + testable + unoptimized, linkerSettings: [.unsafeFlags(["-use-ld=lld"])])
 }
 
 /// The programs contain the Swift runtime. `--static-swift-stdlib` would apply to the tests too, and the testing library
@@ -291,6 +291,12 @@ let package = Package(
         support(
             "PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
         support("ContainerTestSupport", ["Containerd", nioCore, protobuf], exclude: ["Protos"]),
+        support(
+            "IssuerTestSupport",
+            [
+                "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork",
+                "PeerTestSupport", "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
+            ]),
         tests(
             "AgentTests",
             [
@@ -301,6 +307,12 @@ let package = Package(
                 "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
+        tests(
+            "ChartProgramsTests",
+            [
+                "ChartPrograms", "ChunkModel", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "Kubernetes",
+                "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
+            ]),
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
         tests("ClusterSimulatorTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
@@ -342,13 +354,6 @@ let package = Package(
         tests("InstallerTests", ["Installer", "NodePlan", "TOMLReading"]),
         tests("IntegrityTests", ["ChunkModel", "Integrity", "PEMText"]),
         tests(
-            "IssuerTests",
-            [
-                "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes",
-                "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", http1, logging,
-                nioPosix, nioSSL,
-            ]),
-        tests(
             "KernelTests",
             [
                 "CLinux", "ChunkModel", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
@@ -362,6 +367,12 @@ let package = Package(
                 "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
         tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
+        tests(
+            "PKITests",
+            [
+                "ChunkModel", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "LinuxSystem", "PKI", "PeerNetwork",
+                "PeerTestSupport", "Telemetry", "TestSupport",
+            ]),
         tests(
             "PeerNetworkTests",
             [

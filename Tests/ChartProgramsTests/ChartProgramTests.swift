@@ -7,6 +7,7 @@ import TestSupport
 import Testing
 
 @testable import ChartPrograms
+@testable import IssuerTestSupport
 @testable import PKI
 
 @Suite(.serialized, .timeLimit(.minutes(2))) struct ChartProgramTests {

@@ -6,6 +6,8 @@ import LinuxSystem
 import TestSupport
 import Testing
 
+@testable import IssuerTestSupport
+
 /// The three roles of the real program, as the chart runs them.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct IssuerProgramTests {
     private struct Pod {

@@ -6,6 +6,7 @@ import Telemetry
 import TestSupport
 import Testing
 
+@testable import IssuerTestSupport
 @testable import PKI
 
 @Suite(.serialized, .timeLimit(.minutes(2))) struct IssuerServiceTests {

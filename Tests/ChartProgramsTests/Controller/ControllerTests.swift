@@ -8,6 +8,7 @@ import TestSupport
 import Testing
 
 @testable import ChartPrograms
+@testable import IssuerTestSupport
 @testable import Kubernetes
 
 @Suite(.serialized, .timeLimit(.minutes(2))) struct ControllerTests {

@@ -1,6 +1,7 @@
 import Testing
 
 @testable import ChartPrograms
+@testable import IssuerTestSupport
 
 @Suite struct StartupTaintsTests {
     private var taints = StartupTaints(keys: [Fixture.taint, "example.com/wait"], limit: .seconds(180))

@@ -4,6 +4,7 @@ import PeerNetwork
 import TestSupport
 import Testing
 
+@testable import IssuerTestSupport
 @testable import PKI
 
 @Suite(.serialized, .timeLimit(.minutes(2))) struct EnrollmentTests {
