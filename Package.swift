@@ -297,14 +297,14 @@ let package = Package(
                 "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
             ]),
+        support("NodeTestSupport", ["NodePlan", "TOMLReading"]),
         tests(
             "AgentTests",
             [
                 "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
                 "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "ImageFormat", "Images", "Integrity", "LazyIndex",
-                "LinuxSystem",
-                "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient", "Settings", "Telemetry",
-                "TestSupport", "Zstandard", logging, nioCore, nioPosix,
+                "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient",
+                "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
         tests(
@@ -316,7 +316,15 @@ let package = Package(
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
         tests("ClusterSimulatorTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
+        tests(
+            "ClusterTests",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Fetching", "Gossip",
+                "ImageFormat", "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
+                "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
+            ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
+        tests("ContainerdTests", ["Containerd"]),
         tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
             "ControlToolTests",
@@ -330,6 +338,12 @@ let package = Package(
             [
                 "ChunkModel", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
                 "LinuxSystem", "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
+            ]),
+        tests(
+            "FetchingTests",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Fetching", "HTTPTransfer", "Integrity",
+                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         .testTarget(
             name: "FuzzTests",
@@ -351,13 +365,26 @@ let package = Package(
                 "TestSupport",
             ]),
         tests("ImageFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
-        tests("InstallerTests", ["Installer", "NodePlan", "TOMLReading"]),
-        tests("IntegrityTests", ["ChunkModel", "Integrity", "PEMText"]),
+        tests(
+            "ImagesTests",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkModel", "Concurrency", "ControlAPI", "Fetching", "ImageFormat",
+                "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
+                "TestSupport", logging,
+            ]),
+        tests("InstallerTests", ["Installer", "NodePlan", "NodeTestSupport"]),
+        tests("IntegrityTests", ["ChunkModel", "Integrity"]),
         tests(
             "KernelTests",
             [
                 "CLinux", "ChunkModel", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
                 "LinuxSystem", "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
+            ]),
+        tests(
+            "LazyIndexTests",
+            [
+                "ChunkModel", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient",
+                "TestSupport", "Zstandard",
             ]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
         tests(
@@ -366,7 +393,9 @@ let package = Package(
                 "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror",
                 "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
+        tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),
         tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
+        tests("PEMTextTests", ["ChunkModel", "Integrity", "PEMText"]),
         tests(
             "PKITests",
             [
@@ -379,6 +408,7 @@ let package = Package(
                 "ChunkModel", "Concurrency", "Gossip", "HTTPTransfer", "Integrity", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "TestSupport", "Zstandard", nioCore, nioPosix,
             ]),
+        tests("PreContentTests", ["ChunkModel", "LinuxSystem", "PreContent"]),
         tests(
             "RegistryClientTests",
             ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),

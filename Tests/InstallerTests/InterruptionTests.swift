@@ -2,6 +2,8 @@ import Installer
 import NodePlan
 import Testing
 
+@testable import NodeTestSupport
+
 /// Kills the installer before each of its steps, with and without a boot.
 @Suite struct InterruptionTests {
     /// What is interrupted, and on which node.

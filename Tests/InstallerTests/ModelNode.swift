@@ -2,6 +2,8 @@ import Installer
 import NodePlan
 import Testing
 
+@testable import NodeTestSupport
+
 /// A node in memory: files, systemd, and a containerd that starts as the entry point `containerd-config` has it.
 final class ModelNode: Machine {
     struct Interruption: Error {}

@@ -2,6 +2,8 @@ import Installer
 import NodePlan
 import Testing
 
+@testable import NodeTestSupport
+
 @Suite struct PlanTests {
     private static let off = [
         "CONTAINERD_DEFAULT": "false", "CONTAINERD_RESTART": "false", "CONTAINERD_REGISTRY_ACCESS": "false",

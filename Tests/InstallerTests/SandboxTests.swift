@@ -1,6 +1,8 @@
 import NodePlan
 import Testing
 
+@testable import NodeTestSupport
+
 /// chunksnap has no privileges, and its unit hides the home directories.
 @Suite struct SandboxTests {
     private func dropIn(_ variables: [String: String], closed: String? = nil) async throws -> [String] {

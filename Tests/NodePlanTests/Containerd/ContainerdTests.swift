@@ -2,6 +2,8 @@ import NodePlan
 import TOMLReading
 import Testing
 
+@testable import NodeTestSupport
+
 @Suite struct ContainerdTests {
     private let settings = ContainerdSettings(
         socket: "/run/s.sock", stateDirectory: "/var/lib/s", hasClass: true, isDefault: true,
