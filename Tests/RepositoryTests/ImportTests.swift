@@ -22,6 +22,15 @@ struct ImportTests {
         #expect(try Repository.modules().filter { !names.contains($0) } == [])
     }
 
+    @Test("every unit test target is named after a module, which is how `make check` finds it")
+    func everyUnitTargetNamesAModule() throws {
+        let others: Set<String> = ["EndToEndTests", "FuzzTests", "KernelTests", "RepositoryTests"]
+        let allowed = others.union(try Repository.modules().map { $0 + "Tests" })
+        let names = try Imports.targets.get().filter { $0.type == "test" }.map(\.name)
+        #expect(names.contains("GateTests"))
+        #expect(names.filter { !allowed.contains($0) } == [])
+    }
+
     @Test("a file imports only what Package.swift lists for its target")
     func importsAreDeclared() throws {
         let targets = try Imports.targets.get()

@@ -4,6 +4,8 @@ import Foundation
 enum Imports {
     struct Target: Decodable {
         let name: String
+        /// `regular`, `executable`, `system` or `test`.
+        let type: String
         let path: String?
         /// SwiftPM's encoding: `{"byName": [NAME, …]}` or `{"product": [NAME, …]}`.
         let dependencies: [[String: [String?]]]
