@@ -16,6 +16,8 @@ let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration:
 
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
 let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
+/// Modules whose speed does not matter. scripts/check-size has the budget of the programs.
+let small: Set = ["NodePlan", "Installer", "Watchdog", "ChartPrograms"]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
 func path(_ name: String) -> String {
@@ -30,7 +32,8 @@ func ours(_ name: String, _ dependencies: [Target.Dependency] = [], exclude: [St
     .target(
         name: name, dependencies: dependencies, path: path(name), exclude: exclude,
         swiftSettings: strict + testable
-            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : []))
+            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : [])
+            + (small.contains(name) ? [.unsafeFlags(["-Osize"], .when(configuration: .release))] : []))
 }
 func executable(
     _ name: String, _ dependencies: [Target.Dependency], linkerSettings: [LinkerSetting] = []
