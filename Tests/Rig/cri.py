@@ -1,4 +1,4 @@
-"""A containerd on loopback, used as the kubelet uses it. Needs the distribution's Python, for gRPC."""
+"""A client that uses containerd as the kubelet does, and a containerd on loopback. Needs the distribution's Python, for gRPC."""
 
 import contextlib
 import ctypes
@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import grpc  # type: ignore[import-untyped]
 
@@ -140,52 +140,22 @@ class Container:
         return datetime.datetime.fromisoformat(timestamp).timestamp()
 
 
-class Containerd:
-    """With overlayfs, unless `derive` is called before `start`."""
+class Client:
+    """Of the containerd that listens on `socket`, and has its `state` and `logs` in the same directory."""
 
     numbers = itertools.count(1)
 
-    def __init__(self, directory: Path, registry: MemoryRegistry) -> None:
-        self.directory, self.snapshotter = directory, "overlayfs"
-        self.config = directory / "config.toml"
-        # For a containerd in another mount namespace: the command that enters it, and its root as this process sees it.
-        self.prefix: list[str] = []
+    def __init__(self, socket: Path, snapshotter: str) -> None:
+        self.socket, self.directory, self.snapshotter = socket, socket.parent, snapshotter
+        # For a containerd in another mount namespace: its root as this process sees it.
         self.root = ""
         self.pods: dict[bool, tuple[str, Any]] = {}
-        self.pause = registry.push("unpacked/pause:1", [Layer.of_files({"busybox": busybox(), "pause": b""})], Entrypoint=SLEEP)
-        for name in ("cni", "logs", f"hosts/{registry.host}"):
-            (directory / name).mkdir(parents=True)
-        url = f"http://{registry.host}"
-        (directory / "hosts" / registry.host / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\n')
-        (directory / "cni/net.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "net", "plugins": [{"type": "none"}]}))
-        for name in ("none", "loopback"):
-            (directory / "cni" / name).write_text(CNI_PLUGIN)
-            (directory / "cni" / name).chmod(0o755)
-        self.config.write_text(CONFIG.format(directory=directory, pause=self.pause.reference))
-        self.config.write_text(rig.run("containerd", "--config", self.config, "config", "dump"))
 
-    def derive(self, socket: Path, state: Path) -> None:
-        """Makes chunkd the default snapshotter, as the chart does."""
-        settings = self.directory / "settings"
-        settings.write_text(f"SOCKET={socket}\nSTATE_DIR={state}\nHOSTS_DIR=\nCLASS=false\nDEFAULT=true\n")
-        self.config.write_text(rig.run(f"{rig.PROGRAMS}/chunksnap", "installer", "config", "derive", self.config, settings))
-        self.snapshotter = "chunkd"
-
-    def start(self) -> None:
-        self.process = rig.Process([*self.prefix, "containerd", "--config", self.config], self.directory / "containerd.log")
+    def connect(self) -> Self:
         # By default, gRPC reuses its connection to an earlier containerd with the same socket path.
         options = [("grpc.use_local_subchannel_pool", 1), *((f"grpc.{name}_reconnect_backoff_ms", 100) for name in ("initial", "max"))]
-        self.channel = grpc.insecure_channel(f"unix:{self.directory}/sock", options)
-        self.retry(lambda: self.cri("Runtime", "Status"))
-
-    def stop(self) -> None:
-        """Also removes the pods, whose shims would outlive it."""
-        if self.process.child.poll() is None:
-            try:
-                self.remove_pods()
-            finally:
-                self.channel.close()
-                self.process.stop()
+        self.channel = grpc.insecure_channel(f"unix:{self.socket}", options)
+        return self
 
     @staticmethod
     def retry(action: Any) -> Any:
@@ -233,13 +203,6 @@ class Containerd:
 
     def remove(self, image: Image) -> None:
         self.cri("Image", "RemoveImage", image={"image": image.reference})
-
-    def remove_all(self) -> None:
-        """Removes the pods, and all images but theirs."""
-        self.remove_pods()
-        for image in self.cri("Image", "ListImages").images:
-            if self.pause.reference not in image.repo_tags:
-                self.cri("Image", "RemoveImage", image={"image": image.id})
 
     def usage(self, image: Image) -> tuple[int, int]:
         """The bytes and inodes that the kubelet is told of."""
@@ -319,6 +282,60 @@ class Containerd:
         if response.exit_code != 0:
             raise rig.Failed(f"{' '.join(command)}: status {response.exit_code}: {response.stderr.decode()}")
         return str(response.stdout.decode())
+
+
+def of_node(directory: Path | str, snapshotter: str) -> Client:
+    """Connects to the containerd that `cluster/containerd` runs for the node in this directory."""
+    return Client(Path(directory, "containerd/containerd.sock"), snapshotter).connect()
+
+
+class Containerd(Client):
+    """With overlayfs, unless `derive` is called before `start`."""
+
+    def __init__(self, directory: Path, registry: MemoryRegistry) -> None:
+        super().__init__(directory / "sock", "overlayfs")
+        self.config = directory / "config.toml"
+        # For a containerd in another mount namespace: the command that enters it.
+        self.prefix: list[str] = []
+        self.pause = registry.push("unpacked/pause:1", [Layer.of_files({"busybox": busybox(), "pause": b""})], Entrypoint=SLEEP)
+        for name in ("cni", "logs", f"hosts/{registry.host}"):
+            (directory / name).mkdir(parents=True)
+        url = f"http://{registry.host}"
+        (directory / "hosts" / registry.host / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\n')
+        (directory / "cni/net.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "net", "plugins": [{"type": "none"}]}))
+        for name in ("none", "loopback"):
+            (directory / "cni" / name).write_text(CNI_PLUGIN)
+            (directory / "cni" / name).chmod(0o755)
+        self.config.write_text(CONFIG.format(directory=directory, pause=self.pause.reference))
+        self.config.write_text(rig.run("containerd", "--config", self.config, "config", "dump"))
+
+    def derive(self, socket: Path, state: Path) -> None:
+        """Makes chunkd the default snapshotter, as the chart does."""
+        settings = self.directory / "settings"
+        settings.write_text(f"SOCKET={socket}\nSTATE_DIR={state}\nHOSTS_DIR=\nCLASS=false\nDEFAULT=true\n")
+        self.config.write_text(rig.run(f"{rig.PROGRAMS}/chunksnap", "installer", "config", "derive", self.config, settings))
+        self.snapshotter = "chunkd"
+
+    def start(self) -> None:
+        self.process = rig.Process([*self.prefix, "containerd", "--config", self.config], self.directory / "containerd.log")
+        self.connect()
+        self.retry(lambda: self.cri("Runtime", "Status"))
+
+    def stop(self) -> None:
+        """Also removes the pods, whose shims would outlive it."""
+        if self.process.child.poll() is None:
+            try:
+                self.remove_pods()
+            finally:
+                self.channel.close()
+                self.process.stop()
+
+    def remove_all(self) -> None:
+        """Removes the pods, and all images but theirs."""
+        self.remove_pods()
+        for image in self.cri("Image", "ListImages").images:
+            if self.pause.reference not in image.repo_tags:
+                self.cri("Image", "RemoveImage", image={"image": image.id})
 
     def __enter__(self) -> "Containerd":
         self.start()
