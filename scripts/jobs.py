@@ -5,6 +5,7 @@ from job_queue import Job, Needs
 ROOT, FANOTIFY = Needs.ROOT, Needs.FANOTIFY
 PROGRAMS = '"$CHUNKD_PROGRAMS"'
 HISTORIES = "Tests/Histories/run --containerd"
+PYTEST = "scripts/pytest Tests/System"
 OLDER_ENGINES = ("fuse", "loop", "tree")
 
 SYSTEM = "^(KernelTests|EndToEndTests)[.]"
@@ -69,7 +70,7 @@ TEST = [
     Job("history-rules", 5, "python3 -m unittest discover --start-directory Tests/Histories"),
     *(Job(f"histories-{version}", 60, f"{HISTORIES} {version} --regressions --seconds 35", ROOT) for version in ("1.7", "2.1")),
     Job("fleet", 130, "Tests/Fleet/run", ROOT),
-    Job("peers", 30, "Tests/Peers/run late_certificate forgotten_connections", ROOT),
+    Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
     Job("first-round", 40, "Tests/FirstRound/run", ROOT),
     Job("readme", 60, "Tests/Readme/run", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
@@ -106,7 +107,7 @@ LONG = [
     *from_releases("layers-upgrade", 'Tests/Layers/upgrade --previous "$(Tests/Chaos/previous {commit})"'),
     Job("model-loaders", 260, "Tests/Models/run loaders", ROOT, downloads=True),
     Job("hub-histories-long", 1000, "Tests/Models/histories --long --seconds 900", FANOTIFY, downloads=True),
-    Job("peers", 150, "Tests/Peers/run", ROOT),
+    Job("peers", 150, f"{PYTEST}/test_peers.py", ROOT),
     Job("sources-upgrade", 2400, 'Tests/Tenants/sources --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
         downloads=True),
     Job("fleet-zstd", 90, "Tests/Fleet/run large_zstd", ROOT),

@@ -1,20 +1,15 @@
-#!/usr/bin/python3
-"""Tests three real nodes with late and renewed certificates, and on faulty networks. Needs root.
+"""Three real nodes with late and renewed certificates, and on faulty networks. Every byte that is read is compared."""
 
-Without a CHECK, all run. Every byte that is read is compared.
-"""
-
-import argparse
 import contextlib
 import json
 import os
 import random
-import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
+import harness
+import pytest
 import rig
 from rig import nodes
 
@@ -27,7 +22,8 @@ class Cluster(nodes.Cluster):
 
     def new_image(self, holders, mebibytes=2):
         name = f"image-{len(os.listdir(self.sources))}"
-        self.push(name, mebibytes * MEBIBYTE, lambda path, size: Path(path).write_bytes(random.randbytes(size)))
+        generator = random.Random(f"{rig.SEED} {name}")
+        self.push(name, mebibytes * MEBIBYTE, lambda path, size: Path(path).write_bytes(generator.randbytes(size)))
         for node in holders:
             self.control(node, "prefetch", f"{nodes.REGISTRY}/{name}:1")
         return name
@@ -63,8 +59,26 @@ class Cluster(nodes.Cluster):
     def tls(self, node, name):
         return Path(self.directory(node), "tls", name)
 
+    def print_state(self):
+        for node in self.nodes:
+            with contextlib.suppress(rig.Failed):
+                log = Path(self.directory(node), "agent.log").read_text().splitlines()
+                print(*log[-10:], self.control(node, "peers"), sep="\n")
 
-def late_certificate(cluster):
+
+@pytest.fixture(scope="module")
+def shared():
+    with harness.Shared() as found:
+        yield found
+
+
+@pytest.fixture
+def cluster(request, shared):
+    with shared.use(request, lambda: Cluster(3)) as found, harness.on_failure(request, found.print_state):
+        yield found
+
+
+def test_late_certificate(cluster):
     key = cluster.tls(3, "node-3.key")
     key.rename(key.with_suffix(".late"))
     cluster.scenario("restart", 3)
@@ -79,7 +93,54 @@ def late_certificate(cluster):
     assert cluster.from_registry(3, cluster.new_image([2])) == 0
 
 
-def new_ca_key(cluster):
+def test_forgotten_connections(cluster):
+    first, second = cluster.new_image([1], 16), cluster.new_image([1])
+    assert cluster.from_registry(2, first) == 0
+    # Connections count as idle after a second.
+    time.sleep(1.5)
+    cluster.scenario("forget", "now")
+    # A reader's single chunk may be requested from the registry as well.
+    assert cluster.from_registry(2, second) < 0.5
+    assert not [peer for peer in cluster.peers(2) if peer.get("failures")]
+    cluster.scenario("forget", "off")
+
+
+def test_large_packets(cluster):
+    first, second = cluster.new_image([2]), cluster.new_image([2])
+    cluster.scenario("mtu", 2)
+    assert cluster.from_registry(3, first) > 0.9
+    problem = cluster.await_problem(3, "large_packets_dropped")
+    assert problem["node"] == "node-2" and "MTU" in cluster.doctor(3)
+    cluster.scenario("mtu", "off")
+    rig.until(60, "node 2 is used again", lambda: not cluster.problems(3))
+    assert cluster.from_registry(3, second) == 0
+
+
+def test_slow_holder(cluster):
+    read, prefetched = cluster.new_image([3], 32), cluster.new_image([3])
+    cluster.scenario("rate", 3, "8mbit")
+    assert cluster.from_registry(2, read) > 0.5
+    assert cluster.problems(2)["slow_link"]["node"] == "node-3"
+    before = cluster.registry_stat([2])
+    cluster.control(2, "prefetch", f"{nodes.REGISTRY}/{prefetched}:1")
+    assert cluster.registry_stat([2]) == before
+    cluster.scenario("rate", 3, "off")
+    cluster.control(2, "prefetch", f"{nodes.REGISTRY}/{cluster.new_image([3], 16)}:1")
+    assert "slow_link" not in cluster.problems(2)
+
+
+def test_wrong_address(cluster):
+    config = Path(cluster.directory(3), "config.yaml")
+    right = config.read_text()
+    config.write_text(right.replace("  seeds:", "  advertise: 10.77.0.12:4710\n  seeds:"))
+    cluster.scenario("restart", 3)
+    assert "cluster.advertise" in cluster.await_problem(1, "wrong_address")["advice"]
+    config.write_text(right)
+    cluster.scenario("restart", 3)
+    cluster.await_union()
+
+
+def test_new_ca_key(cluster):
     """Files as cert-manager's CSI driver makes them, written one by one as spiffe-helper does."""
     def openssl(*arguments):
         return rig.run("openssl", *arguments, cwd=rig.WORK)
@@ -106,83 +167,3 @@ def new_ca_key(cluster):
     cluster.scenario("restart", "all")
     cluster.await_union()
     assert cluster.from_registry(1, cluster.new_image([2])) == 0
-
-
-def forgotten_connections(cluster):
-    first, second = cluster.new_image([1], 16), cluster.new_image([1])
-    assert cluster.from_registry(2, first) == 0
-    # Connections count as idle after a second.
-    time.sleep(1.5)
-    cluster.scenario("forget", "now")
-    # A reader's single chunk may be requested from the registry as well.
-    assert cluster.from_registry(2, second) < 0.5
-    assert not [peer for peer in cluster.peers(2) if peer.get("failures")]
-    cluster.scenario("forget", "off")
-
-
-def large_packets(cluster):
-    first, second = cluster.new_image([2]), cluster.new_image([2])
-    cluster.scenario("mtu", 2)
-    assert cluster.from_registry(3, first) > 0.9
-    problem = cluster.await_problem(3, "large_packets_dropped")
-    assert problem["node"] == "node-2" and "MTU" in cluster.doctor(3)
-    cluster.scenario("mtu", "off")
-    rig.until(60, "node 2 is used again", lambda: not cluster.problems(3))
-    assert cluster.from_registry(3, second) == 0
-
-
-def slow_holder(cluster):
-    read, prefetched = cluster.new_image([3], 32), cluster.new_image([3])
-    cluster.scenario("rate", 3, "8mbit")
-    assert cluster.from_registry(2, read) > 0.5
-    assert cluster.problems(2)["slow_link"]["node"] == "node-3"
-    before = cluster.registry_stat([2])
-    cluster.control(2, "prefetch", f"{nodes.REGISTRY}/{prefetched}:1")
-    assert cluster.registry_stat([2]) == before
-    cluster.scenario("rate", 3, "off")
-    cluster.control(2, "prefetch", f"{nodes.REGISTRY}/{cluster.new_image([3], 16)}:1")
-    assert "slow_link" not in cluster.problems(2)
-
-
-def wrong_address(cluster):
-    config = Path(cluster.directory(3), "config.yaml")
-    right = config.read_text()
-    config.write_text(right.replace("  seeds:", "  advertise: 10.77.0.12:4710\n  seeds:"))
-    cluster.scenario("restart", 3)
-    assert "cluster.advertise" in cluster.await_problem(1, "wrong_address")["advice"]
-    config.write_text(right)
-    cluster.scenario("restart", 3)
-    cluster.await_union()
-
-
-CHECKS = {check.__name__: check
-          for check in (late_certificate, forgotten_connections, large_packets, slow_holder, wrong_address, new_ca_key)}
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, epilog=f"checks: {' '.join(CHECKS)}")
-    parser.add_argument("checks", nargs="*", metavar="CHECK")
-    names = parser.parse_args().checks or list(CHECKS)
-    if unknown := set(names) - set(CHECKS):
-        parser.error(f"unknown checks: {' '.join(sorted(unknown))}")
-    if os.geteuid() != 0:
-        rig.skip("these tests need root")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    os.umask(0o022)
-    with rig.workspace(), Cluster(3) as cluster:
-        for name in names:
-            start = time.monotonic()
-            try:
-                CHECKS[name](cluster)
-            except Exception:
-                for node in cluster.nodes:
-                    with contextlib.suppress(rig.Failed):
-                        log = Path(cluster.directory(node), "agent.log").read_text().splitlines()
-                        print(*log[-10:], cluster.control(node, "peers"), sep="\n")
-                raise
-            print(f"ok: {name} ({time.monotonic() - start:.0f} s)", flush=True)
-    print(f"{len(names)} passed, 0 failed")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,0 +1,80 @@
+"""What the fixtures of the scenarios are made of."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+import rig
+from rig import cri
+from rig.containers import Disk
+
+SKIPPED = 77
+# "passed", "failed" or "skipped". A test that was interrupted has none.
+OUTCOME = pytest.StashKey[str]()
+
+
+def has_passed(request):
+    return request.node.stash.get(OUTCOME, None) == "passed"
+
+
+@contextlib.contextmanager
+def on_failure(request, action):
+    """For a test's fixture. Calls `action` if the test fails or is interrupted, or if the fixture's own checks fail."""
+    try:
+        yield
+    except BaseException:
+        action()
+        raise
+    if request.node.stash.get(OUTCOME, "failed") == "failed":
+        action()
+
+
+class Shared(contextlib.ExitStack):
+    """Nodes that consecutive tests of one kind share. After a failure, the next test gets new ones."""
+
+    def __init__(self):
+        super().__init__()
+        self.value, self.kind, self.count = None, None, 0
+
+    @contextlib.contextmanager
+    def use(self, request, create, kind=None):
+        """`create` returns a context manager. It may use `count` to name a directory."""
+        if self.value is None or kind != self.kind:
+            self.close()
+            self.count += 1
+            self.value, self.kind = self.enter_context(create()), kind
+            self.callback(setattr, self, "value", None)
+        # The rig's nodes keep their logs when they end with an exception.
+        with on_failure(request, lambda: self.__exit__(rig.Failed, rig.Failed(f"{request.node.name} has failed"), None)):
+            yield self.value
+
+
+@contextlib.contextmanager
+def container_disk(config, gibibytes):
+    """The directory of a new file system, with the containerd of --containerd on PATH."""
+    disk = Disk(f"{rig.WORK}/disk")
+    disk.SIZE = gibibytes << 30
+    with contextlib.ExitStack() as ending:
+        try:
+            ending.enter_context(cri.using_release(config.option.containerd))
+        except rig.Failed as error:
+            pytest.skip(str(error))
+        print(f"containerd {cri.version()}")
+        yield Path(ending.enter_context(disk).directory)
+
+
+def first_programs(request):
+    """For a module's fixture: those of --previous if one of the module's tests is going to upgrade them."""
+    is_upgraded = any(item.module is request.module and "previous" in item.fixturenames for item in request.session.items)
+    return request.config.option.previous if is_upgraded else rig.PROGRAMS
+
+
+def arrange(items, package, modules, key=lambda item: ()):
+    """Sorts the tests of a package by `key`, and then by these names of modules. Other modules come last."""
+    def position(item):
+        module = item.path.stem.removeprefix("test_")
+        return key(item), modules.index(module) if module in modules else len(modules)
+
+    places = [place for place, item in enumerate(items) if item.module.__package__ == package]
+    for place, item in zip(places, sorted((items[place] for place in places), key=position), strict=True):
+        items[place] = item
