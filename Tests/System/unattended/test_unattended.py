@@ -1,10 +1,5 @@
-#!/usr/bin/python3
-"""Pulls through the CRI of a real containerd while the agent is frozen, displaced or gone. Needs root.
+"""Each test continues on the node as the last has left it, so they run together, and only until one fails."""
 
-It runs the programs in CHUNKD_PROGRAMS (default: .build/release). No other cluster may be up.
-"""
-
-import argparse
 import contextlib
 import gzip
 import hashlib
@@ -15,19 +10,19 @@ import pwd
 import random
 import shutil
 import signal
-import sys
 import tarfile
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
-import images
+import harness
+import pytest
 import rig
-from rig import nodes
-from rig.containers import IMAGES, PODS, Containerd
+from rig import cri
 from rig.hub_cluster import TIMEOUT, Cluster, network_namespace
-from stand_ins import PASSWORD, PRIVATE, USER, Private, Squatter
+from tenants import images
+
+from .stand_ins import PASSWORD, PRIVATE, USER, Private, Squatter
 
 SETTINGS = 'snapshotter.enabled: true\nmirror.registries: "*"\ncredentials.fromPulls: disk'
 PORT = 4712
@@ -71,8 +66,9 @@ class Node(contextlib.ExitStack):
         self.publisher, self.base = images.Publisher(cluster, random.Random(rig.SEED)), busybox_layer()
         self.pool = self.enter_context(ThreadPoolExecutor())
         self.registry = self.enter_context(Private())
-        nodes.DIRECTORY = str(cluster.directory)
-        self.runtime = Containerd(1, "chunkd")
+        cluster.script("containerd", "start", 1, "chunkd")
+        self.runtime = cri.of_node(self.directory, "chunkd")
+        self.runtime.pod()
         self.hosts, self.watchdog = self.directory / "containerd/hosts", None
         self.callback(self.stop_watchdog)
         if uses_transfer:
@@ -127,20 +123,20 @@ class Node(contextlib.ExitStack):
         grpc.channel_ready_future(self.runtime.channel).result(TIMEOUT)
 
         def is_ready():
-            with contextlib.suppress(grpc.RpcError):
-                return self.runtime.call(IMAGES, "ListImages")
+            with contextlib.suppress(rig.Failed):
+                return self.runtime.cri("Image", "ListImages")
 
         rig.until(TIMEOUT, "containerd lists its images", is_ready)
 
     def begin_pull(self, image, password=PASSWORD):
         auth = {"username": USER, "password": password} if password else None
-        return self.pool.submit(self.runtime.call, IMAGES, "PullImage", image={"image": image.name}, auth=auth)
+        return self.pool.submit(self.runtime.cri, "Image", "PullImage", image={"image": image.name}, auth=auth)
 
     def pull(self, image):
         self.begin_pull(image).result(PULL_SECONDS)
 
     def has(self, image):
-        return any(image.name in entry.repo_tags for entry in self.runtime.call(IMAGES, "ListImages").images)
+        return any(image.name in entry.repo_tags for entry in self.runtime.cri("Image", "ListImages").images)
 
     def mounted(self, image):
         return next((entry for entry in self.agent.images() if entry["manifestDigest"] == image.manifest and entry["mounted"]), None)
@@ -150,25 +146,45 @@ class Node(contextlib.ExitStack):
         rig.until(TIMEOUT, "the image completes", lambda: all(blob["graduated"] for blob in self.mounted(image)["blobs"]))
 
     def start(self, image):
-        namespaces = {"network": self.runtime.cri.NODE, "pid": self.runtime.cri.CONTAINER}
-        config = {"metadata": {"name": f"c{next(self.runtime.names)}"}, "image": {"image": image.name},
-                  "command": ["/busybox", "sleep", "1000"],
-                  "linux": {"security_context": {"namespace_options": namespaces}}}
-        container = self.runtime.call(PODS, "CreateContainer", pod_sandbox_id=self.runtime.pod, config=config,
-                                      sandbox_config=self.runtime.pod_config).container_id
-        self.runtime.call(PODS, "StartContainer", container_id=container)
-        return container
+        return self.runtime.run_reference(image.name)
 
     def execute(self, container, *command):
-        return self.runtime.call(PODS, "ExecSync", container_id=container, cmd=["/busybox", *command], timeout=TIMEOUT).stdout.decode()
+        return self.runtime.execute(container, "/busybox", *command)
 
     def check_data(self, image):
         container = self.start(image)
         assert self.execute(container, "sha256sum", "/data").split()[0] == image.checksum
-        self.runtime.call(PODS, "RemoveContainer", container_id=container)
+        self.runtime.end(container)
 
 
-def check_foreign_listener(node):
+@pytest.fixture(scope="module")
+def shared_node(pytestconfig):
+    """From 2.1 on, containerd pulls with the transfer service."""
+    try:
+        directory = rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "containerd", pytestconfig.option.containerd).strip()
+    except rig.Failed as error:
+        pytest.skip(str(error))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", directory, prepend=":")
+        version = tuple(map(int, cri.version().split(".")[:2]))
+        with Cluster(1, SETTINGS) as cluster, Node(cluster, version >= (2, 1)) as found:
+            yield found
+
+
+@pytest.fixture
+def node(request, shared_node):
+    def give_up():
+        for log in sorted(shared_node.directory.glob("*.log")):
+            print(f"--- {log.name}", *log.read_text().splitlines()[-15:], sep="\n")
+        # This ends the pulls that still wait.
+        shared_node.runtime.channel.close()
+        request.session.shouldfail = "the remaining tests need the node"
+
+    with harness.on_failure(request, give_up):
+        yield shared_node
+
+
+def test_foreign_listener(node):
     """This comes first: once the agent has had the port, chunkgate reserves it."""
     waiting, later = Image(node, "waiting", is_indexed=False), Image(node, "later", is_indexed=False)
     with network_namespace("chunkd-n1"), Squatter(PORT) as squatter:
@@ -190,12 +206,12 @@ def check_foreign_listener(node):
         assert "mirror port" not in node.agent.attempt("doctor").stdout.decode()
     # The other checks need the shared layer to be mounted, not unpacked.
     for image in (waiting, later):
-        node.runtime.call(IMAGES, "RemoveImage", image={"image": image.name})
+        node.runtime.cri("Image", "RemoveImage", image={"image": image.name})
     rig.until(TIMEOUT, "the layers are removed", lambda: node.base.diff_id not in rig.run(
         "ctr", "-a", node.directory / "containerd/containerd.sock", "-n", "k8s.io", "snapshots", "--snapshotter", "chunkd", "ls"))
 
 
-def check_frozen_agent(node):
+def test_frozen_agent(node):
     """One pull is in the middle of a layer, one waits for the agent's own download, and one begins after the freeze."""
     first, streaming = Image(node, "first"), Image(node, "chunkd/unpacked", is_indexed=False)
     downloading, new = Image(node, "downloading", is_indexed=False), Image(node, "new")
@@ -219,7 +235,7 @@ def check_frozen_agent(node):
     node.await_mirror(True)
 
 
-def check_base_without_agent(node):
+def test_base_without_agent(node):
     """The layer below a new image came with a larger one, and nothing has needed it alone so far."""
     base = images.tar_layer({"other": node.publisher.random.randbytes(4 << 20)})
     old, early, new = (Image(node, name, base=base) for name in ("old", "early", "new"))
@@ -240,7 +256,7 @@ def check_base_without_agent(node):
     node.await_mirror(True)
     assert node.mounted(old)
     for image in (old, early, new):
-        node.runtime.call(IMAGES, "RemoveImage", image={"image": image.name})
+        node.runtime.cri("Image", "RemoveImage", image={"image": image.name})
     rig.until(TIMEOUT, "the image and its base are removed", lambda: not any(map(node.mounted, (old, early, new)))
               and not (node.directory / "state/gate/layers" / base.diff_id.removeprefix("sha256:")).exists())
 
@@ -267,7 +283,7 @@ def check_lazy(node, image):
     node.check_data(image)
 
 
-def check_retries(node):
+def test_retries(node):
     node.stop_watchdog()
     image = Image(node, "manifest-only")
     kill_pull(node, image, image.config)
@@ -283,7 +299,7 @@ def check_retries(node):
     check_lazy(node, image)
 
 
-def check_absent_agent(node):
+def test_absent_agent(node):
     whole, unused, used, new = (Image(node, name) for name in ("whole", "unused", "used", "new"))
     node.pull(whole)
     node.complete(whole)
@@ -302,7 +318,7 @@ def check_absent_agent(node):
     assert "is incomplete, and chunkd is not running" in str(refusal), refusal
     assert node.execute(old, "ls", "/data") == "/data\n"
     # The kubelet keeps a stopped container.
-    node.runtime.call(PODS, "StopContainer", container_id=old)
+    node.runtime.cri("Runtime", "StopContainer", container_id=old.name)
     rig.until(TIMEOUT, "the image of the stopped container is forgotten", lambda: not node.has(used))
     rig.until(TIMEOUT, "the watchdog's pass ends", lambda: "chunkwatch" not in rig.run(
         "ctr", "-a", node.directory / "containerd/containerd.sock", "-n", "k8s.io", "leases", "ls"))
@@ -310,7 +326,7 @@ def check_absent_agent(node):
         node.pull(image)
     for image in (whole, unused, used, new):
         node.check_data(image)
-    node.runtime.call(PODS, "RemoveContainer", container_id=old)
+    node.runtime.end(old)
     assert node.pid("containerd") == containerd
 
     node.start_agent()
@@ -319,7 +335,7 @@ def check_absent_agent(node):
     check_lazy(node, Image(node, "afterwards"))
 
 
-def check_provider(node):
+def test_provider(node):
     """The plugin and the file that it reads exist only in the node's root."""
     root, shared = Path(rig.WORK, "root"), Path("/run/chunkd-doctor")
     version = "credentialprovider.kubelet.k8s.io/v1"
@@ -346,40 +362,3 @@ def check_provider(node):
     node.agent.control("prefetch", Image(node, "provided").name)
     report = node.agent.attempt("doctor").stdout.decode()
     assert "kernel" in report and "`gate` does not respond" not in report, report
-
-
-CHECKS = [check_foreign_listener, check_frozen_agent, check_base_without_agent, check_retries, check_absent_agent, check_provider]
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("containerd", help="1.7, 2.1, or the directory of a release; from 2.1 on, it pulls with the transfer service")
-    options = parser.parse_args()
-    if os.geteuid() != 0:
-        rig.skip("these tests need root")
-    sys.stdout.reconfigure(line_buffering=True)
-    try:
-        directory = rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "containerd", options.containerd).strip()
-    except rig.Failed as error:
-        rig.skip(error)
-    os.environ["PATH"] = f"{directory}:{os.environ['PATH']}"
-    version = tuple(map(int, rig.run("containerd", "--version").split()[2].lstrip("v").split(".")[:2]))
-    print(f"CHUNKD_TEST_SEED={rig.SEED}")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    os.umask(0o022)
-    with rig.workspace(), Cluster(1, SETTINGS) as cluster, Node(cluster, version >= (2, 1)) as node:
-        try:
-            for check in CHECKS:
-                start = time.monotonic()
-                check(node)
-                print(f"ok: {check.__name__} ({time.monotonic() - start:.0f} s)")
-        except BaseException:
-            for log in sorted(node.directory.glob("*.log")):
-                print(f"--- {log.name}", *log.read_text().splitlines()[-15:], sep="\n")
-            # This ends the pulls that still wait.
-            node.runtime.channel.close()
-            raise
-
-
-if __name__ == "__main__":
-    main()
