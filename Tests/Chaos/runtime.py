@@ -1,39 +1,31 @@
 """A node's containerd, used as the kubelet and a container's shim use it."""
 
 import contextlib
-import os
 import re
 import shutil
-import struct
 import subprocess
-import urllib.parse
 from pathlib import Path
 
 import rig
+from rig import cri
 
 TIMEOUT = 120
-
-
-def field(data: bytes) -> bytes:
-    """The first field of a protobuf message, of less than 128 bytes."""
-    return b"\n" + bytes([len(data)]) + data
 
 
 class Containerd:
     def __init__(self, directory: str) -> None:
         self.socket = f"{directory}/containerd/containerd.sock"
         self.downloads = Path(directory, "containerd/root/io.containerd.content.v1.content/ingest")
+        # Before the readers' threads need them.
+        cri.messages()
 
     def call(self, method: str, reference: str) -> None:
         """Calls the CRI's image service: only its pulls are lazy."""
-        message = field(field(reference.encode()))
-        head = rig.run("curl", "-sS", "--http2-prior-knowledge", "--unix-socket", self.socket, "-o", os.devnull, "-D", "-",
-                       "-H", "content-type: application/grpc", "-H", "te: trailers", "--data-binary", "@-",
-                       f"http://containerd/runtime.v1.ImageService/{method}",
-                       input=b"\0" + struct.pack(">I", len(message)) + message, timeout=TIMEOUT)
-        fields = dict(line.split(": ", 1) for line in head.splitlines() if ": " in line)
-        if fields.get("grpc-status") != "0":
-            raise rig.Failed(f"{method} {reference}: {urllib.parse.unquote(fields.get('grpc-message', head))}")
+        request = cri.messages()[f"{method}Request"](image={"image": reference})
+        # A new connection for each call, since faults restart containerd.
+        client = cri.Client(Path(self.socket), "chunkd").connect()
+        with client.channel:
+            client.call(f"/runtime.v1.ImageService/{method}", request, TIMEOUT)
 
     def pull(self, reference: str) -> None:
         """Deletes a download with wrong bytes, as an operator must. containerd, which asks the registry directly here, would
