@@ -2,10 +2,11 @@
 
 import concurrent.futures
 
+import pytest
 import rig
 from rig.fleet import Fleet
-from scene import MEBIBYTE, Scene
-from versions import equal
+
+from .scene import MEBIBYTE, Scene, equal
 
 
 def check_both_directions(scene, old, new):
@@ -44,14 +45,12 @@ def check_upgraded_holder(scene, old, new):
     scene.check_not_downloaded(base)
 
 
-def run(directory, registries, previous):
-    for name, indexer in (("older", previous), ("newer", rig.PROGRAMS)):
-        with Fleet(directory / name, registries, indexer) as fleet:
-            scene, old, new = Scene(fleet), fleet.add(previous), fleet.add()
-            fleet.add()
-            check_both_directions(scene, old, new)
-            check_at_once(scene)
-            check_upgraded_holder(scene, old, new)
-        print(f"ok: a mixed cluster with the {name} indexer")
-    print("2 passed, 0 failed")
-    return 0
+@pytest.mark.parametrize("indexer", ["older", "newer"])
+def test_mixed_cluster(shared, disk, registries, previous, indexer):
+    shared.close()
+    with Fleet(disk / indexer, registries, previous if indexer == "older" else rig.PROGRAMS) as fleet:
+        scene, old, new = Scene(fleet), fleet.add(previous), fleet.add()
+        fleet.add()
+        check_both_directions(scene, old, new)
+        check_at_once(scene)
+        check_upgraded_holder(scene, old, new)

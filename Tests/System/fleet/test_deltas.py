@@ -6,8 +6,8 @@ import os
 
 import rig
 from rig.memory_registry import Layer, busybox
-from scene import MEBIBYTE
-from versions import equal, without_indexer
+
+from .scene import MEBIBYTE, equal, without_indexer
 
 SIZE = 12 * MEBIBYTE
 WIRE, APPLIED, FAILED = "chunkd_peer_received_wire_bytes_total", *(f'chunkd_peer_deltas_total{{result="{result}"}}'
@@ -36,7 +36,7 @@ def prefetch(node, image):
     return {name: node.metric(name) - value for name, value in before.items()}
 
 
-def check_deltas(scene):
+def test_deltas(scene):
     """With an index, for a private image, and from what the nodes had before a restart."""
     first, second, third = scene.nodes
     old, new = builds(scene, "private/deltas")
@@ -58,7 +58,7 @@ def check_deltas(scene):
     assert "ON THE WIRE" in second.text("stat", "--cluster")
 
 
-def check_no_deltas_across_repositories(scene):
+def test_no_deltas_across_repositories(scene):
     first, second, _ = scene.nodes
     old, new = builds(scene, "theirs", "mine")
     for node, image in ((first, old), (first, new), (second, old)):
@@ -66,7 +66,7 @@ def check_no_deltas_across_repositories(scene):
     equal(prefetch(second, new)[APPLIED], 0)
 
 
-def check_deltas_in_a_rollout(scene):
+def test_deltas_in_a_rollout(scene):
     """Without an index, one node downloads the layer, and the others wait for it."""
     old, new = builds(scene, "rollout")
     with without_indexer(scene):
@@ -79,7 +79,7 @@ def check_deltas_in_a_rollout(scene):
         equal(sorted(scene.run(node, new) for node in scene.nodes), [["download"], ["peers"], ["peers"]])
 
 
-def check_damaged_base(scene):
+def test_damaged_base(scene):
     """Neither the pull nor the innocent peer suffers, with an index or without."""
     first, second, _ = scene.nodes
     for is_indexed in (True, False):
@@ -98,6 +98,3 @@ def check_damaged_base(scene):
             assert grown[FAILED] > 0 and grown[WIRE] < SIZE / 3, grown
             equal(second.metric("chunkd_peer_quarantines_total"), quarantines)
             equal(scene.run(second, new), ["lazy" if is_indexed else "peers"])
-
-
-CHECKS = [check_deltas, check_no_deltas_across_repositories, check_deltas_in_a_rollout, check_damaged_base]

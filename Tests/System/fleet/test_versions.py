@@ -1,27 +1,16 @@
 """The registry serves a layer once, whichever image lists it and whatever happens to the indexer."""
 
 import concurrent.futures
-import contextlib
 import os
 
+import pytest
 import rig
-from scene import MEBIBYTE, SAMPLE
+
+from .scene import MEBIBYTE, SAMPLE, equal, without_indexer
 
 
-def equal(found, expected):
-    assert found == expected, f"expected {expected}, found {found}"
-
-
-@contextlib.contextmanager
-def without_indexer(scene):
-    scene.indexer.stop()
-    try:
-        yield
-    finally:
-        scene.indexer.start()
-
-
-def check_new_version(scene):
+@pytest.mark.healthy
+def test_new_version(scene):
     """An empty node waits only for the new layer. Each version has the other visibility than the one before."""
     first, second, third = scene.nodes
     base = [scene.layer(6 * MEBIBYTE), scene.layer_without_data(), scene.layer(MEBIBYTE, is_zstd=True)]
@@ -31,7 +20,8 @@ def check_new_version(scene):
     scene.check_not_downloaded(*base, nodes=2)
 
 
-def check_new_version_without_holders(scene):
+@pytest.mark.healthy
+def test_new_version_without_holders(scene):
     """The indexer still has the index, so only what is read has to come from the registry."""
     first, second, _ = scene.nodes
     base = scene.layer(MEBIBYTE)
@@ -42,7 +32,8 @@ def check_new_version_without_holders(scene):
     equal(scene.run(second, scene.image("private/gone", base, scene.layer())), ["lazy", "download"])
 
 
-def check_two_images_at_once(scene):
+@pytest.mark.healthy
+def test_two_images_at_once(scene):
     base = scene.layer(24 * MEBIBYTE)
     images = [scene.image(name, base, scene.layer()) for name in ("private/one", "private/two", "three")]
     with concurrent.futures.ThreadPoolExecutor(3) as pool:
@@ -51,67 +42,8 @@ def check_two_images_at_once(scene):
     assert scene.registry.sent[base.digest] < 1.5 * len(base.blob), f"{scene.registry.sent[base.digest] / len(base.blob):.2f} copies"
 
 
-def check_lost_indexer(scene):
-    first, second, _ = scene.nodes
-    image = scene.image("private/kept", scene.layer(5 * MEBIBYTE), scene.layer())
-    scene.seed(first, image)
-    with without_indexer(scene):
-        equal(scene.run(second, image), ["lazy", "lazy"])
-    equal(sum(scene.registry.sent[layer.digest] for layer in image.layers), 0)
-
-
-def check_no_index(scene):
-    """The layers come from a peer's chunks, and are indexed from the stored copy once there is an indexer."""
-    first, second, third = scene.nodes
-    image = scene.image("private/late", scene.layer(9 * MEBIBYTE), scene.layer_without_data(), scene.layer(is_zstd=True))
-    with without_indexer(scene):
-        scene.seed(first, image, is_indexed=False)
-        equal(scene.run(second, image), ["peers"] * 3)
-        equal({layer["whyNotLazy"] for layer in second.pulled(image).values()}, {"index_unavailable"})
-        assert "from peers' chunks" in second.text("explain", image.reference)
-        scene.fleet.restart(second)
-    first.await_attestations(image)
-    equal(scene.run(third, image), ["lazy"] * 3)
-    scene.check_not_downloaded(*image.layers)
-
-
-def check_damaged_copy(scene):
-    """The only holder has a damaged chunk, so the layer is downloaded after all."""
-    first, second, _ = scene.nodes
-    image = scene.image("damaged", scene.layer(5 * MEBIBYTE))
-    with without_indexer(scene):
-        scene.seed(first, image, is_indexed=False)
-        data = max(first.state.glob("gate/blobs/*/data"), key=lambda path: path.stat().st_mtime_ns)
-        with data.open("r+b") as file:
-            os.pwrite(file.fileno(), b"damage", 4 * MEBIBYTE + 100)
-        equal(scene.run(second, image), ["download"])
-    assert second.metric("chunkd_peer_quarantines_total") > 0
-    # That ends the quarantine.
-    scene.fleet.restart(second)
-
-
-def check_large_zstd(scene):
-    """It starts lazily while a peer has it, and is completed from the registry when that peer is gone."""
-    first, second, third = scene.nodes
-    layer = scene.layer(260 * MEBIBYTE, is_zstd=True)
-    image = scene.image("large", layer)
-    scene.seed(first, image)
-    second.containerd.pull(image)
-    equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
-    assert scene.registry.sent[layer.digest] <= SAMPLE
-    with first.agent_stopped():
-        assert not second.is_complete(image)
-        with second.containerd.container(image) as container:
-            scene.check_files(container.root, image)
-    for node in (first, second):
-        node.containerd.remove_all()
-    scene.fleet.await_members()
-    rig.until(30, "the holders have withdrawn it", lambda: not any(image.manifest in node.images() for node in (first, second)))
-    equal(scene.run(third, image), ["download"])
-    equal(third.pulled(image)[layer.diff_id]["whyNotLazy"], "large_layer")
-
-
-def check_trace_of_previous_build(scene):
+@pytest.mark.healthy
+def test_trace_of_previous_build(scene):
     """The second node has run the old build lazily. Its pull of the new one passes the trace on to an empty node."""
     first, second, third = scene.nodes
     base = scene.layer(8 * MEBIBYTE)
@@ -128,7 +60,53 @@ def check_trace_of_previous_build(scene):
     rig.until(30, "the trace is replayed", lambda: third.metric(replays) > before)
 
 
-def check_earlier_images(scene):
+@pytest.mark.healthy
+def test_reason_of_containerd(scene):
+    image = scene.image("unpacked/app", scene.layer())
+    scene.nodes[0].containerd.pull(image)
+    assert "snapshotter.unpacked" in scene.nodes[0].text("explain", image.reference)
+
+
+def test_lost_indexer(scene):
+    first, second, _ = scene.nodes
+    image = scene.image("private/kept", scene.layer(5 * MEBIBYTE), scene.layer())
+    scene.seed(first, image)
+    with without_indexer(scene):
+        equal(scene.run(second, image), ["lazy", "lazy"])
+    equal(sum(scene.registry.sent[layer.digest] for layer in image.layers), 0)
+
+
+def test_no_index(scene):
+    """The layers come from a peer's chunks, and are indexed from the stored copy once there is an indexer."""
+    first, second, third = scene.nodes
+    image = scene.image("private/late", scene.layer(9 * MEBIBYTE), scene.layer_without_data(), scene.layer(is_zstd=True))
+    with without_indexer(scene):
+        scene.seed(first, image, is_indexed=False)
+        equal(scene.run(second, image), ["peers"] * 3)
+        equal({layer["whyNotLazy"] for layer in second.pulled(image).values()}, {"index_unavailable"})
+        assert "from peers' chunks" in second.text("explain", image.reference)
+        scene.fleet.restart(second)
+    first.await_attestations(image)
+    equal(scene.run(third, image), ["lazy"] * 3)
+    scene.check_not_downloaded(*image.layers)
+
+
+def test_damaged_copy(scene):
+    """The only holder has a damaged chunk, so the layer is downloaded after all."""
+    first, second, _ = scene.nodes
+    image = scene.image("damaged", scene.layer(5 * MEBIBYTE))
+    with without_indexer(scene):
+        scene.seed(first, image, is_indexed=False)
+        data = max(first.state.glob("gate/blobs/*/data"), key=lambda path: path.stat().st_mtime_ns)
+        with data.open("r+b") as file:
+            os.pwrite(file.fileno(), b"damage", 4 * MEBIBYTE + 100)
+        equal(scene.run(second, image), ["download"])
+    assert second.metric("chunkd_peer_quarantines_total") > 0
+    # That ends the quarantine.
+    scene.fleet.restart(second)
+
+
+def test_earlier_images(scene):
     """containerd pulled them itself, and kept their layers. The installer's part is left to the Kubernetes tests."""
     first, second, third = scene.nodes
     base = scene.layer(9 * MEBIBYTE)
@@ -150,13 +128,23 @@ def check_earlier_images(scene):
     scene.check_not_downloaded(*earlier.layers, nodes=2)
 
 
-def check_reason_of_containerd(scene):
-    image = scene.image("unpacked/app", scene.layer())
-    scene.nodes[0].containerd.pull(image)
-    assert "snapshotter.unpacked" in scene.nodes[0].text("explain", image.reference)
-
-
-HEALTHY = [check_new_version, check_new_version_without_holders, check_two_images_at_once, check_trace_of_previous_build,
-           check_reason_of_containerd]
-CHECKS = [*HEALTHY, check_lost_indexer, check_no_index, check_damaged_copy, check_earlier_images]
-LONG = [check_large_zstd]
+@pytest.mark.long
+def test_large_zstd(scene):
+    """It starts lazily while a peer has it, and is completed from the registry when that peer is gone."""
+    first, second, third = scene.nodes
+    layer = scene.layer(260 * MEBIBYTE, is_zstd=True)
+    image = scene.image("large", layer)
+    scene.seed(first, image)
+    second.containerd.pull(image)
+    equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
+    assert scene.registry.sent[layer.digest] <= SAMPLE
+    with first.agent_stopped():
+        assert not second.is_complete(image)
+        with second.containerd.container(image) as container:
+            scene.check_files(container.root, image)
+    for node in (first, second):
+        node.containerd.remove_all()
+    scene.fleet.await_members()
+    rig.until(30, "the holders have withdrawn it", lambda: not any(image.manifest in node.images() for node in (first, second)))
+    equal(scene.run(third, image), ["download"])
+    equal(third.pulled(image)[layer.diff_id]["whyNotLazy"], "large_layer")

@@ -2,8 +2,7 @@
 
 import contextlib
 
-from scene import MEBIBYTE
-from versions import equal
+from .scene import MEBIBYTE, equal
 
 
 def forge(scene, registry, repository, layer, content):
@@ -14,7 +13,7 @@ def forge(scene, registry, repository, layer, content):
     return image
 
 
-def check_tenant_with_all_digests(scene):
+def test_tenant_with_all_digests(scene):
     """The tenant's registry even serves the right sample. containerd itself gives the layer out on the node that has it."""
     first, second, _ = scene.nodes
     secret = scene.layer(MEBIBYTE)
@@ -44,7 +43,7 @@ def cluster_settings(scene, **settings):
         apply(lambda old: {key: value for key, value in old.items() if key not in settings})
 
 
-def check_protected_repositories(scene):
+def test_protected_repositories(scene):
     first, second, _ = scene.nodes
     with cluster_settings(scene, keyed=[f"{scene.registry.host}/keyed"], unshared=[f"{scene.registry.host}/unshared"]):
         for repository, reason in (("keyed", "keyed"), ("unshared", "policy")):
@@ -56,7 +55,7 @@ def check_protected_repositories(scene):
             assert scene.registry.sent[base.digest] >= 2 * len(base.blob)
 
 
-def check_outage(scene):
+def test_outage(scene):
     first, second, _ = scene.nodes
     public, private, deleted = (scene.image(name, scene.layer(MEBIBYTE), scene.layer()) for name in ("open", "private/closed", "old"))
     for image in (private, deleted):
@@ -73,7 +72,7 @@ def check_outage(scene):
     scene.fleet.restart(*scene.nodes)
 
 
-def check_tags_in_an_outage(scene):
+def test_tags_in_an_outage(scene):
     """The indexer is down too, and no mirror has the config."""
     first, second, third = scene.nodes
     with cluster_settings(scene, tagFallback="1h"):
@@ -89,6 +88,3 @@ def check_tags_in_an_outage(scene):
         events = second.request("/v1/events")["events"]
         assert any(event["kind"] == "tagFallback" and event["subject"] == image.reference for event in events), events
         scene.indexer.start()
-
-
-CHECKS = [check_tenant_with_all_digests, check_protected_repositories, check_outage, check_tags_in_an_outage]

@@ -1,5 +1,6 @@
 """A cluster of three nodes, and the images that the checks in this directory have in common."""
 
+import contextlib
 import dataclasses
 import itertools
 import random
@@ -77,3 +78,16 @@ class Scene:
         except rig.Failed:
             return
         raise AssertionError(f"{node.name} has pulled {image.reference}")
+
+
+def equal(found, expected):
+    assert found == expected, f"expected {expected}, found {found}"
+
+
+@contextlib.contextmanager
+def without_indexer(scene):
+    scene.indexer.stop()
+    try:
+        yield
+    finally:
+        scene.indexer.start()

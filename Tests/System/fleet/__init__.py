@@ -1,0 +1,1 @@
+"""How nodes share layers, through the CRI of real containerds and with the chart's settings."""
