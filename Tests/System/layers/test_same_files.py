@@ -5,11 +5,15 @@ import itertools
 import tarfile
 from pathlib import Path
 
-from listing import differences, listing
+import pytest
 from rig import cri
 from rig.memory_registry import Layer
-from scene import served
-from stacks import Generator
+
+from .listing import differences, listing
+from .scene import served, user_namespaces
+from .stacks import Generator
+
+pytestmark = pytest.mark.healthy
 
 
 def pull_mixed(scene, host, layers, plan, **config):
@@ -38,7 +42,7 @@ def compare(ours, theirs, layers, plan):
     assert not found, "\n".join([*itertools.islice(describe(layers, plan), 120), *found[:20]])
 
 
-def check_random_stacks(scene, host):
+def test_random_stacks(scene, host):
     # A snapshot stays as it was first made, and stacks can begin with the same empty layers.
     known = {}
     for _ in range(scene.stacks):
@@ -53,6 +57,23 @@ def check_random_stacks(scene, host):
             # containerd does not tell of an image whose layers it already has.
             if plan[-1] and (summary := host.images().get(image.manifest)):
                 compare(summary["mountPath"], theirs, layers, plan)
+
+
+def test_containers(scene, host):
+    plans = [[True] * 5, [False, False, True, True, True], [True, False, True, True, False]]
+    plans += [[scene.random.random() < 0.6 for _ in range(6)] for _ in range(scene.stacks // 25)]
+    for plan in plans:
+        compare_containers(scene, host, len(plan), plan, user_namespaces()[-1:])
+
+
+def test_single_layer(scene, host):
+    """containerd maps the owners of a single lower directory in another way."""
+    image = scene.image(scene.base())
+    host.containerd.pull(image)
+    for has_user_namespace in user_namespaces():
+        with host.containerd.container(image, has_user_namespace=has_user_namespace) as container:
+            scene.check_files(container.root, image.layers)
+            assert host.containerd.execute(container, "/busybox", "stat", "-c", "%u:%g", "/", "/base").split() == ["0:0", "0:0"]
 
 
 def volume_layer(scene):
@@ -83,30 +104,6 @@ def compare_containers(scene, host, depth, plan, user_namespaces):
             assert host.containerd.execute(ours, "/busybox", "sh", "-ec", script).split() == ["0:0", "999:998", "0:10008"]
 
 
-def user_namespaces():
-    return [False, True] if cri.version() >= "2" else [False]
-
-
-def check_127_layers(scene, host):
+def test_127_layers(scene, host):
     unpacked = scene.random.sample(range(127), 2)
     compare_containers(scene, host, 127, [number not in unpacked for number in range(127)], user_namespaces())
-
-
-def check_containers(scene, host):
-    plans = [[True] * 5, [False, False, True, True, True], [True, False, True, True, False]]
-    plans += [[scene.random.random() < 0.6 for _ in range(6)] for _ in range(scene.stacks // 25)]
-    for plan in plans:
-        compare_containers(scene, host, len(plan), plan, user_namespaces()[-1:])
-
-
-def check_single_layer(scene, host):
-    """containerd maps the owners of a single lower directory in another way."""
-    image = scene.image(scene.base())
-    host.containerd.pull(image)
-    for has_user_namespace in user_namespaces():
-        with host.containerd.container(image, has_user_namespace=has_user_namespace) as container:
-            scene.check_files(container.root, image.layers)
-            assert host.containerd.execute(container, "/busybox", "stat", "-c", "%u:%g", "/", "/base").split() == ["0:0", "0:0"]
-
-
-CHECKS = [check_random_stacks, check_containers, check_single_layer, check_127_layers]

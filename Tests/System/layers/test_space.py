@@ -4,17 +4,46 @@ import contextlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pytest
 import rig
 from rig.cri import TIMEOUT
 from rig.memory_registry import Layer
-from scene import MEBIBYTE
+
+from .scene import MEBIBYTE
 
 SIZE = 16 * MEBIBYTE
 # docs/reference/timers.md
 IDLE_MOUNTS = 128
 
 
-def check_removal_frees_space(scene, host):
+@pytest.mark.healthy
+def test_reported_usage(scene, host):
+    """It is asked once, right after the pull, and must hold for the complete image."""
+    sizes = [int(scene.random.lognormvariate(8, 2)) % MEBIBYTE for _ in range(400)]
+    files = Layer.of_files({f"{number % 20}/{number}": scene.random.randbytes(size) for number, size in enumerate(sizes)})
+    image = scene.image(scene.base(), files, is_indexed=True)
+    with scene.registry.holding(*image.layers):
+        host.containerd.pull(image)
+        ours = host.containerd.usage(image)
+    scene.baseline.pull(image)
+    theirs = scene.baseline.usage(image)
+    assert all(0.9 < one / other < 1.1 for one, other in zip(ours, theirs, strict=True)), f"{ours}, and with overlayfs {theirs}"
+
+
+@pytest.mark.healthy
+def test_mount_table(scene, host):
+    running = scene.image(scene.base(), scene.layer("app"))
+    host.containerd.pull(running)
+    container = host.containerd.run(running)
+    images = [scene.image(scene.base(), *(scene.layer(f"file-{number}", 100) for number in range(49))) for _ in range(3)]
+    for image in images:
+        host.containerd.pull(image)
+    rig.until(TIMEOUT, "idle layers are unmounted", lambda: len(host.mounts()) <= IDLE_MOUNTS + len(running.layers))
+    scene.check_files(container.root, running.layers)
+    scene.check_start(host, images[0])
+
+
+def test_removal_frees_space(scene, host):
     for state in (contextlib.nullcontext, host.agent_frozen, host.agent_stopped):
         images = [scene.image(scene.base(SIZE), is_indexed=is_indexed) for is_indexed in (False, True)]
         before = scene.used_bytes()
@@ -30,7 +59,7 @@ def check_removal_frees_space(scene, host):
         assert left < SIZE / 4, f"{state.__name__}: {left} bytes are left"
 
 
-def check_removal_beside_a_monitor(scene, host):
+def test_removal_beside_a_monitor(scene, host):
     """A pod that binds a parent of the state directory without propagation has copies of all mounts, as this process does."""
     image, before = scene.image(scene.base(SIZE), scene.layer("app")), scene.used_bytes()
     host.containerd.pull(image)
@@ -46,7 +75,7 @@ def check_removal_beside_a_monitor(scene, host):
         monitor.kill()
 
 
-def check_interrupted_pull_leaves_nothing(scene, host):
+def test_interrupted_pull_leaves_nothing(scene, host):
     """chunkd writes one layer, and containerd unpacks the image in the end."""
     for is_gate_killed in (False, True):
         image = scene.image(scene.base(), scene.layer("app"))
@@ -63,7 +92,7 @@ def check_interrupted_pull_leaves_nothing(scene, host):
             assert host.stored() == before, f"left: {set(host.stored()) - set(before)}"
 
 
-def check_pinned_image_stays(scene, host):
+def test_pinned_image_stays(scene, host):
     for state in (contextlib.nullcontext, host.agent_stopped):
         image = scene.image(scene.base(), scene.layer("app"))
         host.containerd.pull(image)
@@ -76,32 +105,3 @@ def check_pinned_image_stays(scene, host):
         scene.check_start(host, image)
         assert scene.sent(*image.layers) == sent, "the pinned image was downloaded again"
         host.control("unpin", image.reference)
-
-
-def check_reported_usage(scene, host):
-    """It is asked once, right after the pull, and must hold for the complete image."""
-    sizes = [int(scene.random.lognormvariate(8, 2)) % MEBIBYTE for _ in range(400)]
-    files = Layer.of_files({f"{number % 20}/{number}": scene.random.randbytes(size) for number, size in enumerate(sizes)})
-    image = scene.image(scene.base(), files, is_indexed=True)
-    with scene.registry.holding(*image.layers):
-        host.containerd.pull(image)
-        ours = host.containerd.usage(image)
-    scene.baseline.pull(image)
-    theirs = scene.baseline.usage(image)
-    assert all(0.9 < one / other < 1.1 for one, other in zip(ours, theirs, strict=True)), f"{ours}, and with overlayfs {theirs}"
-
-
-def check_mount_table(scene, host):
-    running = scene.image(scene.base(), scene.layer("app"))
-    host.containerd.pull(running)
-    container = host.containerd.run(running)
-    images = [scene.image(scene.base(), *(scene.layer(f"file-{number}", 100) for number in range(49))) for _ in range(3)]
-    for image in images:
-        host.containerd.pull(image)
-    rig.until(TIMEOUT, "idle layers are unmounted", lambda: len(host.mounts()) <= IDLE_MOUNTS + len(running.layers))
-    scene.check_files(container.root, running.layers)
-    scene.check_start(host, images[0])
-
-
-CHECKS = [check_reported_usage, check_mount_table, check_removal_frees_space, check_removal_beside_a_monitor,
-          check_interrupted_pull_leaves_nothing, check_pinned_image_stays]

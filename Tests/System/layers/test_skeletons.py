@@ -7,10 +7,12 @@ import shutil
 import tarfile
 from pathlib import Path
 
+import pytest
 import rig
-from listing import differences, listing
 from rig import cri
 from rig.memory_registry import Layer
+
+from .listing import differences, listing
 
 # More than the 256 bytes that overlayfs records by default for a renamed file.
 DEEP = "/".join(["n" * 100] * 4)
@@ -75,7 +77,8 @@ def layer_of(containerd, key):
                 for entry in tar]
 
 
-def check_commits(scene, host):
+@pytest.mark.healthy
+def test_commits(scene, host):
     """A snapshot is changed, compared with its parent, committed, and used as a parent."""
     def history(containerd, client):
         key, name = key_of(client, scene), key_of(client, scene)
@@ -102,7 +105,20 @@ def check_commits(scene, host):
         assert our_layer == their_layer, f"{client}: {[entry[:6] for entry in set(our_layer) ^ set(their_layer)]}"
 
 
-def check_mount_of_buildkit_outlives_the_worker(scene, host):
+@pytest.mark.healthy
+def test_attributes_of_overlayfs(scene, host):
+    """An image cannot make a file or a directory show another one."""
+    entries = [(tarfile.TarInfo(name), content) for name, content in (("redirected", b""), ("stub", b"x" * 5000), ("d", b""))]
+    entries[2][0].type = tarfile.DIRTYPE
+    for (entry, _), target in zip(entries, ("/d/kept", "/d/kept", f"/{DEEP[:100]}"), strict=True):
+        marks = {"metacopy": "", "redirect": target, "opaque": "y", "whiteout": "y"}
+        entry.pax_headers = {f"SCHILY.xattr.trusted.overlay.{name}": value for name, value in marks.items()}
+    chain = pull(scene, host, Layer.of_entries(entries)).chains[-1]
+    with host.containerd.files(chain) as ours, scene.baseline.files(chain) as theirs:
+        require_same(listing(ours), listing(theirs))
+
+
+def test_mount_of_buildkit_outlives_the_worker(scene, host):
     """BuildKit asks once for a snapshot's mount, and keeps the answer."""
     image = pull(scene, host)
     with host.containerd.snapshot(image.chains[-1], key_of("BuildKit", scene)) as found:
@@ -116,19 +132,7 @@ def check_mount_of_buildkit_outlives_the_worker(scene, host):
     host.await_agent()
 
 
-def check_attributes_of_overlayfs(scene, host):
-    """An image cannot make a file or a directory show another one."""
-    entries = [(tarfile.TarInfo(name), content) for name, content in (("redirected", b""), ("stub", b"x" * 5000), ("d", b""))]
-    entries[2][0].type = tarfile.DIRTYPE
-    for (entry, _), target in zip(entries, ("/d/kept", "/d/kept", f"/{DEEP[:100]}"), strict=True):
-        marks = {"metacopy": "", "redirect": target, "opaque": "y", "whiteout": "y"}
-        entry.pax_headers = {f"SCHILY.xattr.trusted.overlay.{name}": value for name, value in marks.items()}
-    chain = pull(scene, host, Layer.of_entries(entries)).chains[-1]
-    with host.containerd.files(chain) as ours, scene.baseline.files(chain) as theirs:
-        require_same(listing(ours), listing(theirs))
-
-
-def check_file_that_no_skeleton_can_hold(scene, host):
+def test_file_that_no_skeleton_can_hold(scene, host):
     """ext4 has one block for the attributes of a file."""
     entry = tarfile.TarInfo("large")
     entry.pax_headers = {"SCHILY.xattr.user.large": "x" * 20_000}
@@ -146,7 +150,7 @@ def skeleton_of(host, image):
         return Path(cri.lower_directories(found, with_skeletons=True)[0])
 
 
-def check_unsynced_skeletons(scene, host):
+def test_unsynced_skeletons(scene, host):
     """A power cut can keep a file's size and lose its mark. A new worker alone loses nothing, and a container may use them."""
     image = pull(scene, host)
     host.await_complete(image)
@@ -169,7 +173,3 @@ def check_unsynced_skeletons(scene, host):
     shutil.rmtree(skeleton)
     with host.containerd.files(image.chains[-1]) as root:
         require_same(listing(root), expected)
-
-
-HEALTHY = [check_commits, check_attributes_of_overlayfs]
-CHECKS = [*HEALTHY, check_mount_of_buildkit_outlives_the_worker, check_file_that_no_skeleton_can_hold, check_unsynced_skeletons]

@@ -1,5 +1,4 @@
-#!/usr/bin/python3
-"""Runs containerd's own snapshotter suite on overlayfs, on chunkd through containerd, and on chunksnap's socket. Needs root.
+"""Runs containerd's own snapshotter suite on overlayfs, on chunkd through containerd, and on chunksnap's socket.
 
 The suite and Go are Debian's packages, which the first run downloads. It makes its own layers, so it meets no EROFS mount.
 """
@@ -9,16 +8,17 @@ import re
 import subprocess
 from pathlib import Path
 
+import pytest
 import rig
-import scene as scenes
-from rig.container_host import Host
+
+pytestmark = pytest.mark.long
 
 
 def build():
     try:
         packages = Path(rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "containerd-suite", timeout=1800).strip())
     except rig.Failed as error:
-        rig.skip(error)
+        pytest.skip(str(error))
     (go,) = packages.glob("usr/lib/go-*/bin/go")
     variables = {"GOPATH": f"{packages}/usr/share/gocode", "GOCACHE": f"{packages}/cache", "GO111MODULE": "off", "CGO_ENABLED": "0",
                  "GOTOOLCHAIN": "local"}
@@ -35,22 +35,20 @@ def results(scene, socket, name):
     return {test: verdict for verdict, test in re.findall(r"--- (\w+): TestSuite/(\S+)", done.stdout)}
 
 
-def main():
-    options = scenes.parser(__doc__).parse_args()
-    with scenes.staged(options.containerd) as scene:
-        build()
-        with Host(scene.disk / "node", scene.registry) as host:
-            expected = results(scene, host.containerd.directory / "sock", "overlayfs")
-            passed = list(expected.values()).count("PASS")
-            assert passed >= 20, expected
-            assert results(scene, host.containerd.directory / "sock", "chunkd") == expected
-            print(f"ok: {passed} tests through containerd, as on overlayfs")
-            # The suite needs chunksnap for itself: containerd's collector removes the snapshots that it does not know.
-            host.containerd.remove_all()
-            host.containerd.stop()
-            assert results(scene, host.sockets / "snapshotter.sock", "chunkd") == expected
-            print(f"ok: {passed} tests on chunksnap's socket")
+@pytest.fixture
+def host(use_host):
+    build()
+    with use_host("containerd-suite") as found:
+        yield found
 
 
-if __name__ == "__main__":
-    main()
+def test_containerd_suite(scene, host):
+    expected = results(scene, host.containerd.directory / "sock", "overlayfs")
+    passed = list(expected.values()).count("PASS")
+    assert passed >= 20, expected
+    assert results(scene, host.containerd.directory / "sock", "chunkd") == expected
+    print(f"{passed} tests through containerd, as on overlayfs")
+    # The suite needs chunksnap for itself: containerd's collector removes the snapshots that it does not know.
+    host.containerd.remove_all()
+    host.containerd.stop()
+    assert results(scene, host.sockets / "snapshotter.sock", "chunkd") == expected

@@ -1,31 +1,15 @@
-"""The beginning and the end of the programs in this directory, and the images that they have in common."""
+"""The images that the tests in this directory have in common."""
 
-import argparse
-import contextlib
 import itertools
 import os
 import random
-import signal
-import sys
-from pathlib import Path
 
 import rig
 from rig import cri
 from rig.container_host import index
-from rig.containers import Disk
-from rig.memory_registry import Layer, MemoryRegistry, busybox
+from rig.memory_registry import Layer, busybox
 
 MEBIBYTE = 1 << 20
-
-
-class SmallDisk(Disk):
-    SIZE = 4 << 30
-
-
-def parser(description):
-    found = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
-    found.add_argument("--containerd", default="2.1", help="1.7, 2.1, or the directory of a release (default: %(default)s)")
-    return found
 
 
 class Scene:
@@ -74,18 +58,5 @@ def served(found):
     return ["/gate/lower/" in path for path in reversed(cri.lower_directories(found))]
 
 
-@contextlib.contextmanager
-def staged(release):
-    if os.geteuid() != 0:
-        rig.skip("these tests need root")
-    sys.stdout.reconfigure(line_buffering=True)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    os.umask(0o022)
-    with rig.workspace(), contextlib.ExitStack() as ending:
-        try:
-            ending.enter_context(cri.using_release(release))
-        except rig.Failed as error:
-            rig.skip(error)
-        print(f"CHUNKD_TEST_SEED={rig.SEED}, containerd {cri.version()}, engine {os.environ.get('CHUNKD_ENGINE', 'auto')}")
-        with SmallDisk(f"{rig.WORK}/disk") as disk, MemoryRegistry() as registry:
-            yield Scene(registry, Path(disk.directory))
+def user_namespaces():
+    return [False, True] if cri.version() >= "2" else [False]

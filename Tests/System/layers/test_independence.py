@@ -4,12 +4,15 @@ import errno
 import os
 from pathlib import Path
 
+import pytest
 import rig
 from rig import cri
-from scene import MEBIBYTE, served
+
+from .scene import MEBIBYTE, served
 
 
-def check_base_of_a_retired_image(scene, host):
+@pytest.mark.healthy
+def test_base_of_a_retired_image(scene, host):
     layer = scene.base()
     base, old, new = scene.image(layer), scene.image(layer, scene.layer("app")), scene.image(layer, scene.layer("app"))
     host.containerd.pull(old)
@@ -24,7 +27,27 @@ def check_base_of_a_retired_image(scene, host):
     assert scene.sent(layer) == len(layer.blob)
 
 
-def check_next_version_without_the_agent(scene, host):
+def layer_directories(host, image):
+    """chunkgate's directory for each layer, lowest first."""
+    with host.containerd.snapshot(image.chains[-1]) as found:
+        return [Path(path).resolve().parent.parent for path in reversed(cri.lower_directories(found))]
+
+
+def test_unmounted_layer(scene, host):
+    image = scene.image(scene.base(), scene.layer("middle"), scene.layer("top"))
+    host.containerd.pull(image)
+    for directory in layer_directories(host, image):
+        with host.containerd.snapshot(image.chains[-1]) as found:
+            rig.run("umount", "--lazy", directory / "mnt")
+            try:
+                with host.containerd.mounted(found) as root:
+                    raise AssertionError(f"the overlay is mounted without a layer, and has {os.listdir(root)}")
+            except OSError as error:
+                assert error.errno == errno.ENOENT, error
+        scene.check_start(host, image)
+
+
+def test_next_version_without_the_agent(scene, host):
     """On a complete base, and on an incomplete one, which the agent completes when it is back."""
     complete, incomplete = scene.base(), scene.layer("data", MEBIBYTE)
     olds = [scene.image(complete, scene.layer("app")), scene.image(complete, incomplete, scene.layer("app"), is_indexed=True)]
@@ -41,7 +64,7 @@ def check_next_version_without_the_agent(scene, host):
     scene.check_files(container.root, news[1].layers)
 
 
-def check_update_of_an_unpacked_image(scene, host):
+def test_update_of_an_unpacked_image(scene, host):
     base = scene.base(16 * MEBIBYTE)
     with host.agent_stopped():
         host.containerd.pull(scene.image(base, scene.layer("app", MEBIBYTE)))
@@ -58,7 +81,7 @@ def check_update_of_an_unpacked_image(scene, host):
         assert sent < 1.5 * MEBIBYTE and used < 3 * MEBIBYTE, f"downloaded {sent} bytes and stored {used}"
 
 
-def check_incomplete_base_through_a_second_image(scene, host):
+def test_incomplete_base_through_a_second_image(scene, host):
     for is_restarted in (False, True):
         base = scene.base(MEBIBYTE)
         first, second = (scene.image(base, scene.layer("app"), is_indexed=True) for _ in range(2))
@@ -75,7 +98,7 @@ def check_incomplete_base_through_a_second_image(scene, host):
         host.await_complete(second)
 
 
-def check_reboot_without_the_agent_or_the_registry(scene, host):
+def test_reboot_without_the_agent_or_the_registry(scene, host):
     layers = [scene.base(), *(scene.layer(f"file-{number}") for number in range(4))]
     images = [scene.image(*layers[:2], is_indexed=True), scene.image(*layers[:3], repository="unpacked/app"), scene.image(*layers)]
     for image in images:
@@ -97,7 +120,39 @@ def check_reboot_without_the_agent_or_the_registry(scene, host):
             host.start("chunkd")
 
 
-def check_mount_path(scene, host):
+def overwrite(path, offset):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(b"damaged" * 20)
+
+
+def test_damaged_layers(scene, host):
+    """Each image is damaged in another way while the node is off."""
+    def blob(image):
+        """The backing file of its middle layer."""
+        content = scene.files[image.layers[1]]["data"]
+        (path,) = (path for path in host.state.glob("gate/blobs/*/data") if content[:100] in path.read_bytes())
+        return path
+
+    base = scene.base()
+    images = [scene.image(base, scene.layer("data", 100_000), scene.layer("top"), is_indexed=True) for _ in range(4)]
+    for image in images:
+        host.containerd.pull(image)
+    for image in images:
+        host.await_complete(image)
+    directories = [layer_directories(host, image)[1] for image in images]
+    host.power_off()
+    overwrite(directories[0] / "bootstrap.erofs", 1200)
+    (directories[1] / "bootstrap.erofs").unlink()
+    blob(images[2]).unlink()
+    overwrite(blob(images[3]), 50_000)
+    host.power_on()
+    host.control("verify", "--repair", images[3].manifest)
+    for image in images:
+        scene.check_start(host, image)
+
+
+def test_mount_path(scene, host):
     """The path that `chunkctl images` reports shows the image's files, and costs no mount until it is used."""
     def read():
         try:
@@ -125,60 +180,3 @@ def check_mount_path(scene, host):
     host.containerd.retry(read)
     host.containerd.remove(image)
     assert not path.exists()
-
-
-def layer_directories(host, image):
-    """chunkgate's directory for each layer, lowest first."""
-    with host.containerd.snapshot(image.chains[-1]) as found:
-        return [Path(path).resolve().parent.parent for path in reversed(cri.lower_directories(found))]
-
-
-def check_unmounted_layer(scene, host):
-    image = scene.image(scene.base(), scene.layer("middle"), scene.layer("top"))
-    host.containerd.pull(image)
-    for directory in layer_directories(host, image):
-        with host.containerd.snapshot(image.chains[-1]) as found:
-            rig.run("umount", "--lazy", directory / "mnt")
-            try:
-                with host.containerd.mounted(found) as root:
-                    raise AssertionError(f"the overlay is mounted without a layer, and has {os.listdir(root)}")
-            except OSError as error:
-                assert error.errno == errno.ENOENT, error
-        scene.check_start(host, image)
-
-
-def overwrite(path, offset):
-    with path.open("r+b") as file:
-        file.seek(offset)
-        file.write(b"damaged" * 20)
-
-
-def check_damaged_layers(scene, host):
-    """Each image is damaged in another way while the node is off."""
-    def blob(image):
-        """The backing file of its middle layer."""
-        content = scene.files[image.layers[1]]["data"]
-        (path,) = (path for path in host.state.glob("gate/blobs/*/data") if content[:100] in path.read_bytes())
-        return path
-
-    base = scene.base()
-    images = [scene.image(base, scene.layer("data", 100_000), scene.layer("top"), is_indexed=True) for _ in range(4)]
-    for image in images:
-        host.containerd.pull(image)
-    for image in images:
-        host.await_complete(image)
-    directories = [layer_directories(host, image)[1] for image in images]
-    host.power_off()
-    overwrite(directories[0] / "bootstrap.erofs", 1200)
-    (directories[1] / "bootstrap.erofs").unlink()
-    blob(images[2]).unlink()
-    overwrite(blob(images[3]), 50_000)
-    host.power_on()
-    host.control("verify", "--repair", images[3].manifest)
-    for image in images:
-        scene.check_start(host, image)
-
-
-CHECKS = [check_base_of_a_retired_image, check_unmounted_layer, check_next_version_without_the_agent, check_update_of_an_unpacked_image,
-          check_incomplete_base_through_a_second_image, check_reboot_without_the_agent_or_the_registry, check_damaged_layers,
-          check_mount_path]

@@ -1,5 +1,4 @@
-#!/usr/bin/python3
-"""Pulls and removes thousands of tiny builds on one node, and fails if it logs a problem or if the daemons grow. Needs root.
+"""Pulls and removes thousands of tiny builds on one node, and fails if it logs a problem or if the daemons grow.
 
 Every file of every build is compared. The daemons are killed at random moments during the first tenth of the pulls, and
 again at the end. In between they run on, since a restart would hide a leak. Their anonymous memory and their descriptors
@@ -13,9 +12,11 @@ import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 import rig
-import scene as scenes
-from rig.container_host import DAEMONS, Host, index
+from rig.container_host import DAEMONS, index
+
+pytestmark = pytest.mark.long
 
 REPOSITORIES, ON_THE_NODE = 30, 20
 # One in so many pulls.
@@ -110,30 +111,27 @@ def is_of_a_kill(line):
     return fields.get("message", "").startswith(OF_KILLS) or fields.get("error", "").startswith("no connection to chunkgate")
 
 
-def main():
-    parser = scenes.parser(__doc__)
-    parser.add_argument("--pulls", type=int, default=5000, help="default: %(default)s")
-    options = parser.parse_args()
-    if options.pulls < 100:
-        parser.error("--pulls must be at least 100")
-    with scenes.staged(options.containerd) as scene, Host(scene.disk / "node", scene.registry) as host:
-        soak = Soak(scene, host)
-        soak.run(options.pulls // 10, has_kills=True)
-        early, late = soak.measure(options.pulls // 5), soak.measure(options.pulls)
-        soak.run(3 * KILLED, has_kills=True)
-        host.containerd.remove_all()
-        failures = [f"left after the removal of all images: {name}" for name in host.stored() + host.mounts()]
-        print(f"{soak.count} pulls; kills: {dict(soak.kills)}")
-        for unit in ("KiB", "descriptors"):
-            names = [name for name in early if name.endswith(unit)]
-            ratio = sum(map(late.get, names)) / sum(map(early.get, names))
-            print(f"{ratio:.2f} times: " + ", ".join(f"{early[name]} to {late[name]} {name}" for name in names))
-            failures += [f"the daemons have {ratio:.2f} times the {unit}"] * (ratio > GROWTH)
-        counts = collections.Counter(json.loads(line)["message"] if line.startswith("{") else line for line in soak.problems)
-        failures += [f"logged {count} times: {next(line for line in soak.problems if text in line)}" for text, count in counts.items()]
-        if failures:
-            raise SystemExit("\n".join(["FAILED:", *failures[:30]]))
+@pytest.fixture
+def host(use_host):
+    with use_host("soak") as found:
+        yield found
 
 
-if __name__ == "__main__":
-    main()
+def test_soak(scene, host, pytestconfig):
+    pulls = pytestconfig.option.pulls
+    assert pulls >= 100, "--pulls must be at least 100"
+    soak = Soak(scene, host)
+    soak.run(pulls // 10, has_kills=True)
+    early, late = soak.measure(pulls // 5), soak.measure(pulls)
+    soak.run(3 * KILLED, has_kills=True)
+    host.containerd.remove_all()
+    failures = [f"left after the removal of all images: {name}" for name in host.stored() + host.mounts()]
+    print(f"{soak.count} pulls; kills: {dict(soak.kills)}")
+    for unit in ("KiB", "descriptors"):
+        names = [name for name in early if name.endswith(unit)]
+        ratio = sum(map(late.get, names)) / sum(map(early.get, names))
+        print(f"{ratio:.2f} times: " + ", ".join(f"{early[name]} to {late[name]} {name}" for name in names))
+        failures += [f"the daemons have {ratio:.2f} times the {unit}"] * (ratio > GROWTH)
+    counts = collections.Counter(json.loads(line)["message"] if line.startswith("{") else line for line in soak.problems)
+    failures += [f"logged {count} times: {next(line for line in soak.problems if text in line)}" for text, count in counts.items()]
+    assert not failures, "\n".join(failures[:30])

@@ -1,20 +1,18 @@
-#!/usr/bin/python3
-"""Upgrades a node from an earlier release, and rolls it back, under running containers. Needs root.
+"""Upgrades a node from the release of --previous, and rolls it back, under running containers.
 
-It follows docs/install/upgrading.md. The first run builds the last release, unless --previous is given.
+It follows docs/install/upgrading.md.
 """
 
 import errno
 import shutil
 from pathlib import Path
 
+import pytest
 import rig
-import scene as scenes
-from rig.container_host import Host
 from rig.cri import TIMEOUT
-from scene import MEBIBYTE, served
 
-RELEASE = "41d11131"
+from .scene import MEBIBYTE, served
+
 PROGRAMS = Path(rig.WORK, "programs")
 
 
@@ -22,6 +20,15 @@ def install(source):
     PROGRAMS.mkdir(exist_ok=True)
     for name in ("chunkgate", "chunksnap", "chunkd", "chunkctl"):
         Path(shutil.copy(Path(source, name), PROGRAMS / "new")).rename(PROGRAMS / name)
+
+
+@pytest.fixture
+def host(use_host, shared, name, previous):
+    # The last test's node ends with the programs that it has.
+    shared.close()
+    install(previous)
+    with use_host(name, str(PROGRAMS)) as found:
+        yield found
 
 
 def switch(host, source):
@@ -68,7 +75,7 @@ def check_nothing_is_left(host):
         raise AssertionError(f"left after the removal of all images: {host.stored() + host.mounts()}") from None
 
 
-def upgrade(scene, host, previous):
+def test_upgrade(scene, host):
     work = Workload(scene, host)
     with scene.registry.holding(*work.late):
         work.pull()
@@ -90,7 +97,7 @@ def upgrade(scene, host, previous):
     check_nothing_is_left(host)
 
 
-def upgrade_and_remove(scene, host, previous):
+def test_upgrade_and_remove(scene, host):
     """The images go while the mounts of the earlier release are still there."""
     work = Workload(scene, host)
     with scene.registry.holding(*work.late):
@@ -100,7 +107,7 @@ def upgrade_and_remove(scene, host, previous):
     check_nothing_is_left(host)
 
 
-def roll_back(scene, host, previous):
+def test_roll_back(scene, host, previous):
     switch(host, rig.PROGRAMS)
     work = Workload(scene, host)
     with scene.registry.holding(*work.late):
@@ -122,7 +129,7 @@ def roll_back(scene, host, previous):
     check_nothing_is_left(host)
 
 
-def roll_back_without_the_step(scene, host, previous):
+def test_roll_back_without_the_step(scene, host, previous):
     """A running container cannot read missing data until a new one starts on its image. It never gets wrong bytes."""
     switch(host, rig.PROGRAMS)
     work = Workload(scene, host)
@@ -139,26 +146,3 @@ def roll_back_without_the_step(scene, host, previous):
     switch(host, rig.PROGRAMS)
     work.check()
     check_nothing_is_left(host)
-
-
-CHECKS = {check.__name__: check for check in (upgrade, upgrade_and_remove, roll_back, roll_back_without_the_step)}
-
-
-def main():
-    parser = scenes.parser(__doc__)
-    parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"default: {' '.join(CHECKS)}")
-    parser.add_argument("--previous", help=f"the directory of an earlier release's programs (default: those of {RELEASE})")
-    options = parser.parse_args()
-    if unknown := set(options.checks) - set(CHECKS):
-        parser.error(f"unknown checks: {' '.join(sorted(unknown))}")
-    previous = options.previous or rig.run(f"{rig.TOP}/Tests/Chaos/previous", RELEASE, timeout=7200).strip()
-    with scenes.staged(options.containerd) as scene:
-        for name in options.checks or CHECKS:
-            install(previous)
-            with Host(scene.disk / "node", scene.registry, programs=str(PROGRAMS)) as host:
-                CHECKS[name](scene, host, previous)
-            print(f"ok: {name}")
-
-
-if __name__ == "__main__":
-    main()

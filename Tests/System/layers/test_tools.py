@@ -1,22 +1,21 @@
-#!/usr/bin/python3
-"""Runs real tools in containers on chunkd and on overlayfs, and compares their output. Needs root.
+"""Runs real tools in containers on chunkd and on overlayfs, and compares their output.
 
-The first run builds an image from Debian's packages. Without a TOOL, all run.
+The first run builds an image from Debian's packages.
 """
 
 import difflib
 import hashlib
 import shutil
-import sys
 from pathlib import Path
 
+import pytest
 import rig
-import scene as scenes
 from rig import images
-from rig.container_host import Host
-from rig.cri import Containerd
 from rig.memory_registry import layers_of
-from same_files import user_namespaces
+
+from .scene import served, user_namespaces
+
+pytestmark = pytest.mark.long
 
 # Each project has a copy of hard links, as pnpm, uv and conda leave them.
 PROJECTS = r"""
@@ -115,34 +114,28 @@ def output(containerd, image, script, has_user_namespace):
         return containerd.execute(container, "bash", "-eo", "pipefail", "-c", PRELUDE + script).splitlines()
 
 
-def main():
-    parser = scenes.parser(__doc__)
-    parser.add_argument("tools", nargs="*", metavar="TOOL", help=" ".join(TOOLS))
-    options = parser.parse_args()
-    if unknown := set(options.tools) - set(TOOLS):
-        parser.error(f"unknown tools: {' '.join(sorted(unknown))}")
-    failed = 0
-    with (scenes.staged(options.containerd) as scene, Containerd(scene.disk / "overlayfs", scene.registry) as baseline,
-          Host(scene.disk / "node", scene.registry) as host):
-        image = scene.image(*layers(), is_indexed=True)
-        for containerd in (baseline, host.containerd):
-            containerd.pull(image)
-        with host.containerd.snapshot(image.chains[-1]) as found:
-            assert all(scenes.served(found)), found
-        for has_user_namespace in user_namespaces():
-            for tool in options.tools or TOOLS:
-                expected = output(baseline, image, TOOLS[tool], has_user_namespace)
-                assert expected, f"{tool} printed nothing"
-                try:
-                    ours = output(host.containerd, image, TOOLS[tool], has_user_namespace)
-                except rig.Failed as error:
-                    ours = str(error).splitlines()[-3:]
-                found = list(difflib.unified_diff(expected, ours, "overlayfs", "chunkd", n=0, lineterm=""))
-                name = tool + " in a user namespace" * has_user_namespace
-                print(f"{'FAILED' if found else 'ok'}: {name} ({len(expected)} lines)", *found[:12], sep="\n")
-                failed += bool(found)
-    sys.exit(1 if failed else 0)
+@pytest.fixture(scope="module")
+def image(scene, baseline):
+    found = scene.image(*layers(), is_indexed=True)
+    baseline.pull(found)
+    return found
 
 
-if __name__ == "__main__":
-    main()
+@pytest.fixture
+def host(use_host, image):
+    with use_host("tools") as found:
+        if image.manifest not in found.images():
+            found.containerd.pull(image)
+            with found.containerd.snapshot(image.chains[-1]) as mount:
+                assert all(served(mount)), mount
+        yield found
+
+
+@pytest.mark.parametrize("tool", TOOLS)
+def test_tool(baseline, host, image, tool):
+    for has_user_namespace in user_namespaces():
+        expected = output(baseline, image, TOOLS[tool], has_user_namespace)
+        assert expected, f"{tool} printed nothing"
+        ours = output(host.containerd, image, TOOLS[tool], has_user_namespace)
+        found = list(difflib.unified_diff(expected, ours, "overlayfs", "chunkd", n=0, lineterm=""))
+        assert not found, "\n".join([tool + " in a user namespace" * has_user_namespace, *found[:12]])
