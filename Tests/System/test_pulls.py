@@ -1,26 +1,17 @@
-#!/usr/bin/python3
-"""Tests that a slow pull delays only its own pod, through the CRI of a real containerd. Needs root.
+"""A slow pull delays only its own pod, through the CRI of a real containerd."""
 
-Each check runs on overlayfs and on chunkd, and must report the same of both. Without a CHECK, all run.
-"""
-
-import argparse
 import contextlib
 import itertools
-import os
 import random
 import re
 import signal
-import sys
-import time
-import traceback
 from concurrent.futures import ThreadPoolExecutor, wait
-from pathlib import Path
 
+import harness
+import pytest
 import rig
 from rig import cri
 from rig.container_host import Host, index
-from rig.containers import Disk
 from rig.memory_registry import Layer, busybox
 from rig.slow_registry import SlowRegistry
 
@@ -28,10 +19,6 @@ from rig.slow_registry import SlowRegistry
 LARGE = 4 << 20
 TIMEOUT = 90
 POOL = ThreadPoolExecutor(16)
-
-
-class SmallDisk(Disk):
-    SIZE = 2 << 30
 
 
 class Side:
@@ -89,6 +76,49 @@ class Side:
         self.containerd.start()
 
 
+@pytest.fixture(scope="module")
+def disk(pytestconfig):
+    with harness.container_disk(pytestconfig, 2) as directory:
+        yield directory
+
+
+@pytest.fixture(scope="module")
+def registry():
+    with SlowRegistry() as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def shared(disk, registry):
+    with harness.Shared() as found:
+        yield found
+
+
+@pytest.fixture
+def sides(request, shared, disk, registry):
+    @contextlib.contextmanager
+    def create():
+        with cri.Containerd(disk / f"plain-{shared.count}", registry) as plain, Host(disk / f"node-{shared.count}", registry) as host:
+            yield Side(registry, plain), Side(registry, host.containerd, host)
+
+    with shared.use(request, create) as found:
+        yield found
+
+
+def as_on_overlayfs(steps):
+    """Makes a test of a generator of steps and their results. It runs on overlayfs and on chunkd, and must yield the same."""
+    def test(sides):
+        reports = []
+        for side in sides:
+            reports.append(list(steps(side)))
+            side.containerd.remove_all()
+        assert reports[0] == reports[1], "\n".join(
+            f"{step}: {theirs} on overlayfs, {ours} on chunkd" for (step, theirs), (_, ours) in zip(*reports, strict=True))
+        print("; ".join(f"{step}: {result}" for step, result in reports[0]))
+
+    return test
+
+
 def outcome(future):
     if not wait([future], TIMEOUT).done:
         return "waits"
@@ -104,7 +134,8 @@ def attempt(action, *arguments):
     return outcome(POOL.submit(action, *arguments))
 
 
-def check_other_work(side):
+@as_on_overlayfs
+def test_other_work(side):
     """Removals make containerd collect garbage, which needs the lock of `Prepare`."""
     base, data = side.base(), side.layer("data", LARGE)
     present, old = side.image(side.base()), side.image(side.base())
@@ -128,7 +159,8 @@ def check_other_work(side):
         assert side.host.is_complete(large)
 
 
-def check_agent_fails(side):
+@as_on_overlayfs
+def test_agent_fails(side):
     """The pull that was waiting succeeds, without a retry."""
     data = side.layer("data", LARGE)
     image = side.image(side.base(), data)
@@ -142,7 +174,8 @@ def check_agent_fails(side):
         yield "its start", attempt(side.start, image)
 
 
-def check_interrupted_pulls(side):
+@as_on_overlayfs
+def test_interrupted_pulls(side):
     """A killed containerd keeps its record of a pending layer for as long as the pull's lease lasts."""
     for is_killed in (False, True):
         data = side.layer("data", LARGE, busybox=busybox())
@@ -160,7 +193,8 @@ def check_interrupted_pulls(side):
         side.ctr("leases", "rm", "--sync", lease)
 
 
-def check_false_name(side):
+@as_on_overlayfs
+def test_false_name(side):
     """A tenant's config claims the diff ID of another's layer, for a blob that is slow and has other content."""
     wanted, other = side.base(), side.layer("base", LARGE)
     false = Layer(other.blob, wanted.diff_id)
@@ -179,7 +213,8 @@ def check_false_name(side):
         side.containerd.remove_all()
 
 
-def check_silent_index(side):
+@as_on_overlayfs
+def test_silent_index(side):
     image = side.image(side.base())
     own = set(side.registry.content[image.repository])
     parts = [Layer(content, "") for name, content in side.registry.content[index(image).repository].items()
@@ -190,7 +225,8 @@ def check_silent_index(side):
     assert not side.host or any(part.digest in side.registry.requested for part in parts), "the index was not requested"
 
 
-def check_silent_registry(side):
+@as_on_overlayfs
+def test_silent_registry(side):
     usual = side.containerd.config.read_text()
     short, count = re.subn(r"(image_pull_progress_timeout = ).*", r'\1"2s"', usual)
     assert count > 0
@@ -207,7 +243,8 @@ def check_silent_registry(side):
     yield "its start", attempt(side.start, image)
 
 
-def check_lost_layer(side):
+@as_on_overlayfs
+def test_lost_layer(side):
     """Only chunkd can lose a layer and download it again. The container that needs it waits alone."""
     data = side.layer("data", LARGE)
     present, old, lost = side.image(side.base()), side.image(side.base()), side.image(side.base(), data)
@@ -227,54 +264,3 @@ def check_lost_layer(side):
         yield "a removal", attempt(side.containerd.remove, old)
         yield "another start", attempt(side.start, present)
     yield "the start", outcome(start)
-
-
-CHECKS = {name.removeprefix("check_"): check for name, check in list(globals().items()) if name.startswith("check_")}
-
-
-def compare(name, sides):
-    start, reports = time.monotonic(), []
-    for side in sides:
-        reports.append(list(CHECKS[name](side)))
-        side.containerd.remove_all()
-    if reports[0] != reports[1]:
-        pairs = zip(*reports, strict=True)
-        raise AssertionError("\n".join(f"{step}: {theirs} on overlayfs, {ours} on chunkd" for (step, theirs), (_, ours) in pairs))
-    print(f"ok: {name} ({time.monotonic() - start:.0f} s): {'; '.join(f'{step}: {result}' for step, result in reports[0])}")
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, epilog=f"checks: {' '.join(CHECKS)}")
-    parser.add_argument("--containerd", default="2.1", help="1.7, 2.1, or the directory of a release (default: %(default)s)")
-    parser.add_argument("checks", nargs="*", metavar="CHECK")
-    options = parser.parse_args()
-    if unknown := set(options.checks) - set(CHECKS):
-        parser.error(f"unknown checks: {' '.join(sorted(unknown))}")
-    if os.geteuid() != 0:
-        rig.skip("these tests need root")
-    sys.stdout.reconfigure(line_buffering=True)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    os.umask(0o022)
-    todo, failed = options.checks or list(CHECKS), 0
-    count = len(todo)
-    with rig.workspace(), cri.using_release(options.containerd), SmallDisk(f"{rig.WORK}/disk") as disk, SlowRegistry() as registry:
-        print(f"CHUNKD_TEST_SEED={rig.SEED}, containerd {cri.version()}")
-        # After a failure, the other checks get new nodes.
-        while todo:
-            try:
-                with cri.Containerd(Path(disk.directory, f"plain-{len(todo)}"), registry) as plain, \
-                        Host(Path(disk.directory, f"node-{len(todo)}"), registry) as host:
-                    sides = [Side(registry, plain), Side(registry, host.containerd, host)]
-                    while todo:
-                        compare(todo[0], sides)
-                        del todo[0]
-            except Exception:
-                traceback.print_exc()
-                print(f"FAILED: {todo.pop(0) if todo else 'the shutdown'}")
-                failed += 1
-    print(f"{count - failed} passed, {failed} failed")
-    sys.exit(1 if failed else 0)
-
-
-if __name__ == "__main__":
-    main()
