@@ -96,7 +96,7 @@ test-long: test-tools deps-package release-tests ## fuzzing, other kernels, engi
 
 # The jobs have no network. One whose tools could not be downloaded is skipped.
 test-tools:
-	@Tests/Models/prepare || true
+	@Tests/System/models/prepare || true
 	@for programs in kubernetes helm docker "containerd 1.7" "containerd 2.1"; do cluster/kubernetes/programs $$programs >/dev/null || true; done
 	@scripts/check-chart prepare || true
 

@@ -1,4 +1,4 @@
-"""Nodes from `cluster/up` beside the Hub stand-in, for the model benchmarks and for Tests/Models."""
+"""Nodes from `cluster/up` beside the Hub stand-in, for the model benchmarks and for Tests/System/models."""
 
 import contextlib
 import ctypes
@@ -28,7 +28,7 @@ TIMEOUT = 120
 
 def prepare(*parts: str) -> Path:
     """Installs the clients and downloads the test model. Call it before starting a cluster, which has no outside network."""
-    return Path(rig.run(f"{rig.TOP}/Tests/Models/prepare", *parts, timeout=1800).strip())
+    return Path(rig.run(f"{rig.TOP}/Tests/System/models/prepare", *parts, timeout=1800).strip())
 
 
 @contextlib.contextmanager

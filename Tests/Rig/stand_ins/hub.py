@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A local stand-in for the Hugging Face Hub and its CDN. Tests/Models/run checks it with the standard client.
+"""A local stand-in for the Hugging Face Hub and its CDN. Tests/System/models checks it with the standard client.
 
 It serves directories as commits, with branches, paged listings, gated and private repositories, signed redirects and rate
 limits. It announces Xet without implementing it, and takes no uploads. A dataset's name begins with `datasets/`.

@@ -1,13 +1,13 @@
 """Later nodes, which have the cluster's index."""
 
 import errno
-from unittest import TestCase
 
+import pytest
 import rig
 from rig.hub_cluster import TIMEOUT
-from support import (
-    MIB, MINILM, SAMPLES, SERVICE, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, scenario,
-    scenario_with, sha256)
+
+from .support import (
+    MIB, MINILM, SAMPLES, SERVICE, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, sha256)
 
 
 def index(bed: Testbed, reference: str, **variables: str) -> None:
@@ -18,8 +18,8 @@ def index(bed: Testbed, reference: str, **variables: str) -> None:
         bed.node.mount(reference, **variables)
 
 
-@scenario_with(rig.ON_DEMAND + SERVICE)
-def lazy_model(bed: Testbed) -> None:
+@pytest.mark.settings(rig.ON_DEMAND + SERVICE)
+def test_lazy_model(bed: Testbed) -> None:
     """MiniLM mounts without its weights, also in another layout, and then loads"""
     commit, later = bed.hub.commit(MINILM, bed.minilm), bed.nodes[1]
     index(bed, f"hf://{MINILM}")
@@ -29,8 +29,8 @@ def lazy_model(bed: Testbed) -> None:
     bed.client("from_cache", MINILM, commit, bed.minilm, HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1")
 
 
-@scenario_with(rig.ON_DEMAND + SERVICE)
-def lazy_revision(bed: Testbed) -> None:
+@pytest.mark.settings(rig.ON_DEMAND + SERVICE)
+def test_lazy_revision(bed: Testbed) -> None:
     """a revision with one unindexed file waits for that file only, and reads the other from a peer"""
     files, later = bed.model(12), bed.nodes[1]
     bed.publish(files)
@@ -45,8 +45,8 @@ def lazy_revision(bed: Testbed) -> None:
     bed.resume()
 
 
-@scenario_with(rig.ON_DEMAND + SERVICE)
-def lazy_gated(bed: Testbed) -> None:
+@pytest.mark.settings(rig.ON_DEMAND + SERVICE)
+def test_lazy_gated(bed: Testbed) -> None:
     """a gated model is lazy only with access, and is read from the origin after the agent restarts"""
     files, (first, second, third) = bed.model(9), bed.nodes
     bed.publish(files, "gated")
@@ -63,8 +63,7 @@ def lazy_gated(bed: Testbed) -> None:
     expect_files(target, files)
 
 
-@scenario
-def lazy_hydration(bed: Testbed) -> None:
+def test_lazy_hydration(bed: Testbed) -> None:
     """a model mounts while its origin is slow, and then becomes complete without a reader"""
     files, later = bed.model(24), bed.nodes[1]
     size = sum(map(len, files.values()))
@@ -80,8 +79,7 @@ def lazy_hydration(bed: Testbed) -> None:
     expect_files(target, files)
 
 
-@scenario
-def lazy_corrupt(bed: Testbed) -> None:
+def test_lazy_corrupt(bed: Testbed) -> None:
     """a corrupt chunk from the origin fails its read with EIO"""
     bed.is_reusable = False
     # Lets the read fail soon.
@@ -93,15 +91,15 @@ def lazy_corrupt(bed: Testbed) -> None:
     bed.node.clear()
     bed.hub.options.corrupt = [WEIGHTS]
     target = bed.nodes[2].mount(bed.reference)
-    with (target / WEIGHTS).open("rb", buffering=0) as file, TestCase().assertRaises(OSError) as raised:
+    with (target / WEIGHTS).open("rb", buffering=0) as file, pytest.raises(OSError) as raised:
         file.seek(len(files[WEIGHTS]) // 2)
         file.read(1)
-    expect_equal(raised.exception.errno, errno.EIO)
+    expect_equal(raised.value.errno, errno.EIO)
     assert bed.origin_bytes(client=bed.nodes[2].address, file=WEIGHTS) >= MIB
 
 
-@scenario_with(rig.ON_DEMAND + SERVICE)
-def service_beside_lazy_mount(bed: Testbed) -> None:
+@pytest.mark.settings(rig.ON_DEMAND + SERVICE)
+def test_service_beside_lazy_mount(bed: Testbed) -> None:
     """the Hub service completes a file that a lazy mount has begun"""
     files, later = bed.model(40), bed.nodes[1]
     bed.publish(files)

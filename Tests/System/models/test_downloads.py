@@ -6,10 +6,10 @@ import re
 from pathlib import Path
 
 import rig
-from access import post
 from rig.hub_cluster import TIMEOUT
-from support import (
-    MIB, OTHER_TOKEN, TOKEN, WEIGHTS, Files, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, invert_bytes, scenario)
+
+from .support import (
+    MIB, OTHER_TOKEN, TOKEN, WEIGHTS, Files, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, invert_bytes, post)
 
 KEPT = 16 * MIB
 
@@ -37,8 +37,7 @@ def interrupt(bed: Testbed, script: str, access: str = "public", **variables: st
     return files
 
 
-@scenario
-def resumed_downloads(bed: Testbed) -> None:
+def test_resumed_downloads(bed: Testbed) -> None:
     """a file continues where it was after a kill of the agent and after a reboot"""
     for script in ("kill", "reboot"):
         files = interrupt(bed, script)
@@ -47,8 +46,7 @@ def resumed_downloads(bed: Testbed) -> None:
         bed.node.clear()
 
 
-@scenario
-def damaged_unfinished_file(bed: Testbed) -> None:
+def test_damaged_unfinished_file(bed: Testbed) -> None:
     """what a power cut has left is continued up to its first hole, and wrong bytes in it never reach a mount"""
     files = interrupt(bed, "kill")
     rig.run("fallocate", "--punch-hole", "--offset", 9 * MIB, "--length", MIB, *unfinished(bed))
@@ -59,8 +57,7 @@ def damaged_unfinished_file(bed: Testbed) -> None:
     expect_files(bed.node.mount(bed.reference), files)
 
 
-@scenario
-def unfinished_file_of_another_tenant(bed: Testbed) -> None:
+def test_unfinished_file_of_another_tenant(bed: Testbed) -> None:
     """the beginning of a gated file does not complete an artifact that names its digest, and gc removes it"""
     files = interrupt(bed, "kill", "gated", HF_TOKEN=TOKEN)
     layers = bed.raw_layers({WEIGHTS: files[WEIGHTS]})
@@ -72,8 +69,7 @@ def unfinished_file_of_another_tenant(bed: Testbed) -> None:
     expect_equal(unfinished(bed), [])
 
 
-@scenario
-def visible_download(bed: Testbed) -> None:
+def test_visible_download(bed: Testbed) -> None:
     """images, stat, top and doctor show a download that the CDN refuses, and it ends when the CDN recovers"""
     files, target = bed.model(21), bed.node.mount_point()
     bed.publish(files)
@@ -100,8 +96,7 @@ def visible_download(bed: Testbed) -> None:
     assert "downloads" not in bed.node.control("images")
 
 
-@scenario
-def volumes_without_the_hub(bed: Testbed) -> None:
+def test_volumes_without_the_hub(bed: Testbed) -> None:
     """a public model on the node or, if it is pinned, on a peer becomes a volume while the Hub is down; a gated one does not"""
     files, gated, (first, second, _) = bed.model(5), f"{bed.reference}-gated", bed.nodes
     bed.publish(files)

@@ -6,15 +6,16 @@ import re
 import subprocess
 from contextlib import closing
 from pathlib import Path
-from unittest import TestCase
 
+import pytest
 import rig
 from rig.hub_cluster import SERVICE_PORT, TIMEOUT, Node, network_namespace
-from support import (
-    MIB, MINILM, OTHER_TOKEN, SERVICE, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, invert_bytes, is_intact,
-    scenario_with, sha256)
 
-scenario = scenario_with(SERVICE)
+from .support import (
+    MIB, MINILM, OTHER_TOKEN, SERVICE, TOKEN, WEIGHTS, Testbed, downloaded_bytes, expect_at_most, expect_equal, expect_files, invert_bytes,
+    is_intact, sha256)
+
+pytestmark = pytest.mark.settings(SERVICE)
 
 
 def hf_download(bed: Testbed, node: Node, *arguments: object, **variables: str) -> list[str]:
@@ -29,17 +30,11 @@ def weights(bed: Testbed, suffix: str = "") -> str:
     return f"/{bed.repository}{suffix}/resolve/main/{WEIGHTS}"
 
 
-def downloaded_bytes(bed: Testbed) -> int:
-    """The weights that the origin has sent, without the first 1,024 bytes, with which a node keeps a client waiting."""
-    return bed.origin_bytes(file=WEIGHTS) - bed.origin_bytes(file=WEIGHTS, range="bytes=0-1023")
-
-
 def bearer(token: str) -> dict[str, str]:
     return {"Authorization": f"Bearer {token}"}
 
 
-@scenario
-def standard_clients(bed: Testbed) -> None:
+def test_standard_clients(bed: Testbed) -> None:
     """versions 2 and 1 download a real model and a dataset through paged listings, and the second node's come from the first"""
     bed.hub.commit(MINILM, bed.minilm)
     source = bed.write({"README.md": b"# Rows\n", "empty": b"", "data/rows.bin": bed.weights(1)})
@@ -54,8 +49,7 @@ def standard_clients(bed: Testbed) -> None:
     expect_files(bed.nodes[2].mount(f"hf://datasets/{bed.repository}", "--include", "README.md"), {"README.md": b"# Rows\n"})
 
 
-@scenario
-def callers_own_token(bed: Testbed) -> None:
+def test_callers_own_token(bed: Testbed) -> None:
     """a gated file on the node goes only to callers whose token the Hub accepts now, and the token is not stored"""
     files = bed.model(5)
     bed.publish(files, "gated")
@@ -74,8 +68,7 @@ def callers_own_token(bed: Testbed) -> None:
                 expect_equal((reply.status, reply.headers["X-Error-Code"]), (status, "GatedRepo"))
 
 
-@scenario
-def only_local_reads(bed: Testbed) -> None:
+def test_only_local_reads(bed: Testbed) -> None:
     """other machines, writes, Xet and the mirror's routes are refused without a request to the Hub"""
     bed.publish(bed.model())
     api = f"/api/models/{bed.repository}"
@@ -91,8 +84,7 @@ def only_local_reads(bed: Testbed) -> None:
     assert reply.status == 429 and int(reply.headers["Retry-After"]) > 0, reply.headers
 
 
-@scenario
-def requests_in_a_row(bed: Testbed) -> None:
+def test_requests_in_a_row(bed: Testbed) -> None:
     """a client that asks again as soon as it has an answer keeps its connection"""
     files = bed.model()
     commit = bed.publish(files)
@@ -102,8 +94,7 @@ def requests_in_a_row(bed: Testbed) -> None:
             expect_equal(connection.getresponse().read(), files["config.json"])
 
 
-@scenario
-def cold_file(bed: Testbed) -> None:
+def test_cold_file(bed: Testbed) -> None:
     """a file is streamed while it arrives, bytes keep coming in an outage, and a range works as soon as that ends"""
     files = bed.model(13)
     bed.publish(files)
@@ -117,8 +108,7 @@ def cold_file(bed: Testbed) -> None:
     expect_equal(sha256(received + reply.read()), sha256(files[WEIGHTS]))
 
 
-@scenario
-def slow_first_piece(bed: Testbed) -> None:
+def test_slow_first_piece(bed: Testbed) -> None:
     """a response begins although no piece has arrived"""
     files = bed.model(5)
     bed.publish(files)
@@ -129,8 +119,7 @@ def slow_first_piece(bed: Testbed) -> None:
     expect_equal(sha256(first + reply.read()), sha256(files[WEIGHTS]))
 
 
-@scenario
-def slow_small_file(bed: Testbed) -> None:
+def test_slow_small_file(bed: Testbed) -> None:
     """a response begins although a file that git stores has not arrived"""
     bed.publish({"tokenizer.json": (content := bed.weights(5))})
     bed.hub.options.rate = 50_000
@@ -140,8 +129,7 @@ def slow_small_file(bed: Testbed) -> None:
     expect_equal(sha256(first + reply.read()), sha256(content))
 
 
-@scenario
-def ranges_and_conditions(bed: Testbed) -> None:
+def test_ranges_and_conditions(bed: Testbed) -> None:
     """cold and stored files, large and small, answer as RFC 9110 says"""
     files = bed.model(5) | {"empty": b""}
     bed.publish(files)
@@ -168,8 +156,7 @@ def ranges_and_conditions(bed: Testbed) -> None:
                   for wanted in ("bytes=0-", "bytes=-1")], [416, 200])
 
 
-@scenario
-def cold_header(bed: Testbed) -> None:
+def test_cold_header(bed: Testbed) -> None:
     """a header and a footer come while no piece can, and cause no download"""
     files = bed.model(13)
     bed.publish(files, "gated")
@@ -179,8 +166,7 @@ def cold_header(bed: Testbed) -> None:
     assert not bed.hub.is_holding.is_set() and not bed.node.control("images").get("downloads")
 
 
-@scenario
-def one_call_per_download(bed: Testbed) -> None:
+def test_one_call_per_download(bed: Testbed) -> None:
     """a link costs one call to the Hub, with the caller's token, and serves no other caller"""
     bed.hub.options.limits_anonymous = True
     for access in ("public", "gated"):
@@ -198,8 +184,7 @@ def one_call_per_download(bed: Testbed) -> None:
     expect_equal(bed.node.request("GET", re.sub("[0-9a-f]{32}", "0" * 32, link, count=1), **bearer(TOKEN)).status, 403)
 
 
-@scenario
-def damaged_copy(bed: Testbed) -> None:
+def test_damaged_copy(bed: Testbed) -> None:
     """ranges of a damaged copy are right, and repair it; a peer that serves its damage costs a client nothing"""
     files, (first, second, _) = bed.model(13), bed.nodes
     content = files[WEIGHTS]
@@ -213,8 +198,7 @@ def damaged_copy(bed: Testbed) -> None:
     expect_equal(sha256(second.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
 
 
-@scenario
-def wrong_bytes_are_not_resumed(bed: Testbed) -> None:
+def test_wrong_bytes_are_not_resumed(bed: Testbed) -> None:
     """a client that may have kept the origin's wrong byte cannot resume after it, whether or not it was there for the end"""
     files = bed.model(25)
     bed.publish(files)
@@ -223,15 +207,14 @@ def wrong_bytes_are_not_resumed(bed: Testbed) -> None:
     assert stays.read(20 * MIB) == leaves.read(20 * MIB) != files[WEIGHTS][:20 * MIB]
     leaves.close()
     bed.hub.options.corrupt, bed.hub.options.hold_from = [], None
-    with TestCase().assertRaises(http.client.IncompleteRead):
+    with pytest.raises(http.client.IncompleteRead):
         stays.read()
     for name, start, status in (("stays", 20, 409), ("leaves", 20, 409), ("leaves", 10, 206), ("other", 20, 206)):
         expect_equal(bed.node.request("GET", weights(bed), Range=f"bytes={start * MIB}-", **{"User-Agent": name}).status, status)
     expect_equal(sha256(bed.node.request("GET", weights(bed), **{"User-Agent": "stays"}).read()), sha256(files[WEIGHTS]))
 
 
-@scenario
-def no_wrong_byte(bed: Testbed) -> None:
+def test_no_wrong_byte(bed: Testbed) -> None:
     """a client that was sent corrupt bytes starts over, and fails if no source has the right ones"""
     for node, version in zip(bed.nodes, bed.versions(), strict=False):
         bed.publish(files := bed.model(25))

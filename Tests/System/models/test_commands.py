@@ -7,16 +7,16 @@ import re
 import signal
 from pathlib import Path
 
+import pytest
 import rig
 from rig import usage
 from rig.hub_cluster import ENDPOINT, TIMEOUT
-from support import (
-    DEBUG_LOG, MIB, MINILM, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes,
-    scenario, scenario_with)
+
+from .support import (
+    DEBUG_LOG, MIB, MINILM, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes)
 
 
-@scenario
-def real_model(bed: Testbed) -> None:
+def test_real_model(bed: Testbed) -> None:
     """MiniLM loads with safetensors, and with huggingface_hub from the hub-cache layout, online and offline"""
     commit = bed.hub.commit(MINILM, bed.minilm)
     bed.client("compare", bed.node.mount(f"hf://{MINILM}"), bed.minilm)
@@ -27,8 +27,7 @@ def real_model(bed: Testbed) -> None:
     expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
 
 
-@scenario
-def revisions(bed: Testbed) -> None:
+def test_revisions(bed: Testbed) -> None:
     """a branch and its commit have one digest on every node, and the printed reference survives a moved branch"""
     old, new = bed.model(), bed.model()
     commit = bed.publish(old)
@@ -48,8 +47,7 @@ def revisions(bed: Testbed) -> None:
     expect_refusal(bed.node, "private|not found|exist", f"{bed.reference}-absent")
 
 
-@scenario
-def selection(bed: Testbed) -> None:
+def test_selection(bed: Testbed) -> None:
     """--include and --exclude decide what is downloaded and shown"""
     files = bed.model() | {"onnx/model.onnx": bed.weights(1), "onnx/config.json": b"{}", "pooling/config.json": b"[]"}
     bed.publish(files)
@@ -60,8 +58,7 @@ def selection(bed: Testbed) -> None:
     expect_refusal(bed.node, "match|select", bed.reference, "--include", "*.gguf")
 
 
-@scenario
-def unmatched_pattern(bed: Testbed) -> None:
+def test_unmatched_pattern(bed: Testbed) -> None:
     """a pattern that selects no file causes a warning, in either layout"""
     bed.publish(bed.model())
     for layout in ("flat", "hub-cache"):
@@ -71,8 +68,8 @@ def unmatched_pattern(bed: Testbed) -> None:
             expect_equal((result.returncode, re.findall(rb"'(.*)' selects no file", result.stderr)), (0, [b"*.safetensor"]))
 
 
-@scenario_with(DEBUG_LOG)
-def token_origin(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_token_origin(bed: Testbed) -> None:
     """the error for a malformed or rejected token names its variable or file"""
     bed.publish(bed.model(), "private")
     file = bed.scratch / "token"
@@ -83,8 +80,7 @@ def token_origin(bed: Testbed) -> None:
         expect_refusal(bed.node, re.escape(f"from {file} {problem}"), bed.reference, HF_TOKEN_PATH=str(file))
 
 
-@scenario
-def readable_errors(bed: Testbed) -> None:
+def test_readable_errors(bed: Testbed) -> None:
     """errors of image ls and cat name the model once, and its files as they are spelled"""
     bed.publish({"模型.txt": b"a"})
     for command in ("ls", "cat"):
@@ -92,8 +88,7 @@ def readable_errors(bed: Testbed) -> None:
         assert message.count(bed.reference) == 1 and "'模型.txt'" in message, message
 
 
-@scenario
-def image_column(bed: Testbed) -> None:
+def test_image_column(bed: Testbed) -> None:
     """tables abbreviate a pinned reference, and JSON does not"""
     commit = bed.publish(bed.model())
     pinned = bed.nodes[1].control("prefetch", bed.reference)["pinnedReference"]
@@ -103,8 +98,7 @@ def image_column(bed: Testbed) -> None:
     assert pinned in json.dumps(bed.node.control("images"))
 
 
-@scenario
-def files_by_digest(bed: Testbed) -> None:
+def test_files_by_digest(bed: Testbed) -> None:
     """image cat reads a version by its digest after the branch has moved"""
     files = bed.model()
     bed.publish(files)
@@ -115,8 +109,7 @@ def files_by_digest(bed: Testbed) -> None:
     expect_equal(bed.node.attempt("image", "cat", digest, "config.json").stdout, files["config.json"])
 
 
-@scenario
-def unusual_files(bed: Testbed) -> None:
+def test_unusual_files(bed: Testbed) -> None:
     """empty files, equal files, sizes at block and chunk boundaries, and names that need escaping"""
     files = {f"{size}.bin": bed.generator.randbytes(size) for size in (0, 1, 55, 64, 4095, 4096, MIB - 1, MIB, MIB + 1, 4 * MIB)}
     files["copy/of.bin"] = files[f"{MIB + 1}.bin"]
@@ -129,8 +122,7 @@ def unusual_files(bed: Testbed) -> None:
         expect_files(node.mount(bed.reference), files)
 
 
-@scenario
-def many_files(bed: Testbed) -> None:
+def test_many_files(bed: Testbed) -> None:
     """a model has more files than an image may have layers, and a peer serves all of them"""
     files = {f"model-{number:05}.safetensors": bed.weights(0) for number in range(600)}
     bed.publish(files)
@@ -141,8 +133,7 @@ def many_files(bed: Testbed) -> None:
     expect_equal([log for log in bed.logs() if "cannot be served to peers" in log.read_text(errors="replace")], [])
 
 
-@scenario
-def lifecycle(bed: Testbed) -> None:
+def test_lifecycle(bed: Testbed) -> None:
     """prefetch, pin, verify, unpin and image rm take the reference"""
     node, files = bed.node, bed.model(3)
     size = len(files[WEIGHTS])
@@ -168,8 +159,7 @@ def lifecycle(bed: Testbed) -> None:
     rig.until(TIMEOUT, "the file is removed", lambda: not node.blobs(size))
 
 
-@scenario
-def without_mount(bed: Testbed) -> None:
+def test_without_mount(bed: Testbed) -> None:
     """image ls, inspect, cat and extract download only what they need"""
     files = bed.model() | {"sub/empty": b""}
     commit = bed.publish(files)
@@ -184,8 +174,7 @@ def without_mount(bed: Testbed) -> None:
     expect_files(bed.scratch / "out", files)
 
 
-@scenario
-def persist(bed: Testbed) -> None:
+def test_persist(bed: Testbed) -> None:
     """the fstab line of --persist mounts the same files after a reboot, while the Hub refuses every request"""
     node, files, fstab = bed.node, bed.model(), bed.scratch / "fstab"
     bed.publish(files)
@@ -206,8 +195,7 @@ def persist(bed: Testbed) -> None:
     expect_equal(fstab.read_text(), "")
 
 
-@scenario
-def preheat(bed: Testbed) -> None:
+def test_preheat(bed: Testbed) -> None:
     """the preheat list takes the reference"""
     def reload(extra: str) -> None:
         for node, config in configs.items():
@@ -231,8 +219,7 @@ def preheat(bed: Testbed) -> None:
     rig.until(TIMEOUT, "the model is no longer kept", is_emptied)
 
 
-@scenario
-def direct_io(bed: Testbed) -> None:
+def test_direct_io(bed: Testbed) -> None:
     """a complete large file supports O_DIRECT, and is in the page cache once"""
     files = bed.model(64)
     size = len(files[WEIGHTS])
@@ -249,8 +236,7 @@ def direct_io(bed: Testbed) -> None:
     expect_at_most(bed.origin_bytes(file=WEIGHTS), size)
 
 
-@scenario
-def disk_image(bed: Testbed) -> None:
+def test_disk_image(bed: Testbed) -> None:
     """with chunkd's rule, udev does not take a model's file for a disk of the host"""
     def probe(*rules: Path) -> list[str]:
         # udevadm writes links and a database even for a test.
@@ -271,8 +257,7 @@ def disk_image(bed: Testbed) -> None:
     expect_equal(probe(Path(rig.TOP, "packaging/systemd/59-chunkd.rules")), [])
 
 
-@scenario
-def pinned_revision_in_cache(bed: Testbed) -> None:
+def test_pinned_revision_in_cache(bed: Testbed) -> None:
     """offline code that pins the tag or the commit finds it, also by the printed reference and beside a second model"""
     commit, cache = bed.publish(bed.model(), ref="v2"), bed.scratch / "cache"
     bed.publish(bed.model(), suffix="-adapter")
@@ -287,8 +272,7 @@ def pinned_revision_in_cache(bed: Testbed) -> None:
     bed.client("pinned", f"{bed.repository}-adapter", "main", HF_HUB_CACHE=str(cache), HF_HUB_OFFLINE="1")
 
 
-@scenario
-def digest_of_earlier_release(bed: Testbed) -> None:
+def test_digest_of_earlier_release(bed: Testbed) -> None:
     """a reference that 45590e44 printed for the layout hub-cache gives the files that it gave then"""
     commit = bed.hub.commit("test/released", bed.write({"config.json": b"{}", WEIGHTS: b"weights"}), ref="v2")
     digest = "sha256:2dced5914bd99d826bc59bce7be5df31fffc49604ebaf40512f1f422658a2eba"

@@ -1,28 +1,16 @@
 """Models in an OCI registry. ORAS and Ollama use their real clients; the other formats are built from their specifications."""
 
 import gzip
-import io
 import json
 import shutil
-import tarfile
 
 import rig
 from rig.hub_cluster import REGISTRY, TIMEOUT
-from support import WEIGHTS, Files, Testbed, expect_equal, expect_files, expect_refusal, read_tree, scenario, sha256
+
+from .support import WEIGHTS, Files, Testbed, expect_equal, expect_files, expect_refusal, read_tree, sha256, tar
 
 
-def tar(files: Files) -> bytes:
-    output = io.BytesIO()
-    with tarfile.open(fileobj=output, mode="w") as archive:
-        for path, content in files.items():
-            entry = tarfile.TarInfo(path)
-            entry.size = len(content)
-            archive.addfile(entry, io.BytesIO(content))
-    return output.getvalue()
-
-
-@scenario
-def oras(bed: Testbed) -> None:
+def test_oras(bed: Testbed) -> None:
     """files and a directory pushed by oras mount under the published digest, and can be selected and extracted"""
     files, reference = bed.model(5) | {"pooling/config.json": b"{}", "empty": b""}, f"{REGISTRY}/{bed.repository}:1"
     pushed = json.loads(rig.run(bed.program("oras"), "push", "--plain-http", "--format", "json", reference,
@@ -42,8 +30,7 @@ def oras(bed: Testbed) -> None:
     expect_files(bed.scratch / "out", files)
 
 
-@scenario
-def ollama(bed: Testbed) -> None:
+def test_ollama(bed: Testbed) -> None:
     """MiniLM mounts as ollama pushes it: converted to GGUF, and with a layer per tensor"""
     def push(tag: str, *options: str) -> tuple[Files, list[tuple[str | None, bytes]]]:
         reference = f"{REGISTRY}/{bed.repository}:{tag}"
@@ -69,8 +56,7 @@ def ollama(bed: Testbed) -> None:
         assert len(layers) > 100 and all(mounted[name] == content for name, content in layers if name)
 
 
-@scenario
-def modelpack(bed: Testbed) -> None:
+def test_modelpack(bed: Testbed) -> None:
     """a ModelPack has raw, tar and gzip layers"""
     raw, plain, zipped = bed.model(), {"extra/adapter.bin": bed.weights(1)}, {"extra/notes.md": b"notes"}
     layers = [*bed.raw_layers(raw), bed.push_blob(tar(plain), "application/vnd.cncf.model.weight.v1.tar", *plain)]
@@ -81,8 +67,7 @@ def modelpack(bed: Testbed) -> None:
     expect_files(bed.nodes[1].mount(reference, "--include", "extra/*"), plain | zipped)
 
 
-@scenario
-def docker_model(bed: Testbed) -> None:
+def test_docker_model(bed: Testbed) -> None:
     """Docker Model Runner's layers are named after their media types"""
     shards, extra = [bed.weights(1), bed.weights(1)], {"config.json": b"{}"}
     for suffix, kind in (("gguf", "gguf.v3"), ("safetensors", "safetensors")):
@@ -93,8 +78,7 @@ def docker_model(bed: Testbed) -> None:
         expect_files(bed.node.mount(bed.push_manifest(config=config, layers=layers)), named | extra | {"LICENSE": b"terms"})
 
 
-@scenario
-def hostile_manifests(bed: Testbed) -> None:
+def test_hostile_manifests(bed: Testbed) -> None:
     """escaping paths, duplicates and false sizes are refused"""
     (layer,) = bed.raw_layers({"a": bed.weights(1)})
     for pattern, layers in [
@@ -108,8 +92,7 @@ def hostile_manifests(bed: Testbed) -> None:
     expect_equal(bed.node.images(), [])
 
 
-@scenario
-def kitops_and_early_modelpack(bed: Testbed) -> None:
+def test_kitops_and_early_modelpack(bed: Testbed) -> None:
     """the tar layers of a ModelKit, and of ModelPack under its earlier name, are unpacked"""
     for family, kind in (("kitops.modelkit", "model"), ("cnai.model", "weight")):
         files = bed.model()

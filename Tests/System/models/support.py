@@ -3,16 +3,19 @@
 import errno
 import hashlib
 import http.client
+import io
 import json
 import os
 import random
 import re
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator
+import tarfile
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+from unittest import SkipTest
 
 import rig
 from rig.hub_cluster import REGISTRY, SERVICE_PORT, TIMEOUT, Cluster, Node
@@ -20,7 +23,6 @@ from rig.stand_ins.hub import Options
 
 Files = dict[str, bytes]
 Json = dict[str, Any]
-Scenario = Callable[["Testbed"], None]
 
 MIB = 1 << 20
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"
@@ -34,22 +36,6 @@ MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
 # For scenarios with tokens or signed URLs, which must not appear even in this log.
 DEBUG_LOG = "log.level: debug\n"
 SERVICE = DEBUG_LOG + f"hub.listen: 0.0.0.0:{SERVICE_PORT}\n"
-# Each scenario, and the settings in which its nodes differ from the defaults.
-SCENARIOS: dict[Scenario, str] = {}
-
-
-def scenario_with(settings: str) -> Callable[[Scenario], Scenario]:
-    def register(function: Scenario) -> Scenario:
-        SCENARIOS[function] = settings
-        return function
-    return register
-
-
-scenario = scenario_with("")
-
-
-class Skipped(Exception):
-    pass
 
 
 def sha256(data: bytes) -> str:
@@ -89,6 +75,23 @@ def expect_refusal(node: Node, pattern: str, reference: str, *options: str, **va
     target = node.mount_point()
     expect_error(node, pattern, "mount", *options, reference, target, **variables)
     assert not os.path.ismount(target)
+
+
+def tar(files: Files) -> bytes:
+    output = io.BytesIO()
+    with tarfile.open(fileobj=output, mode="w") as archive:
+        for path, content in files.items():
+            entry = tarfile.TarInfo(path)
+            entry.size = len(content)
+            archive.addfile(entry, io.BytesIO(content))
+    return output.getvalue()
+
+
+def post(node: Node, route: str, body: Json) -> Json:
+    """The last line of the control API's reply."""
+    output = rig.run("curl", "-sS", "--unix-socket", node.directory / "run/control.sock", "--json", "@-", f"http://localhost/v1/{route}",
+                     input=json.dumps(body).encode(), env=node.cluster.environment, timeout=TIMEOUT)
+    return json.loads(output.splitlines()[-1])
 
 
 def invert_bytes(path: Path, *offsets: int) -> None:
@@ -206,7 +209,7 @@ class Testbed(Cluster):
 
     def program(self, name: str) -> str:
         if not (path := shutil.which(name, path=f"{self.tools}/clients/bin:{os.environ['PATH']}")):
-            raise Skipped(f"put {name} or micromamba on PATH")
+            raise SkipTest(f"put {name} or micromamba on PATH")
         return path
 
     @contextmanager
@@ -225,3 +228,8 @@ class Testbed(Cluster):
     def resume(self) -> None:
         with self.hub.lock:
             self.hub.options.stall_after = None
+
+
+def downloaded_bytes(bed: Testbed) -> int:
+    """The weights that the origin has sent, without the first 1,024 bytes, with which a node keeps a client waiting."""
+    return bed.origin_bytes(file=WEIGHTS) - bed.origin_bytes(file=WEIGHTS, range="bytes=0-1023")

@@ -2,12 +2,13 @@
 
 from contextlib import closing
 
+import pytest
 import rig
 from rig.hub_cluster import HOST, TIMEOUT
 from rig.stand_ins.hub import Hub
-from support import (
-    DEBUG_LOG, MIB, MINILM, OTHER_TOKEN, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal,
-    scenario, scenario_with, sha256)
+
+from .support import (
+    DEBUG_LOG, MIB, MINILM, OTHER_TOKEN, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal, sha256)
 
 
 def lfs_entry(path: str, size: object = 1, oid: str | None = None) -> Json:
@@ -15,8 +16,7 @@ def lfs_entry(path: str, size: object = 1, oid: str | None = None) -> Json:
     return {"type": "file", "path": path, "size": size, "oid": "1" * 40, "lfs": lfs}
 
 
-@scenario
-def stand_in(bed: Testbed) -> None:
+def test_stand_in(bed: Testbed) -> None:
     """the standard client works against the stand-in, and understands its errors"""
     commit = bed.hub.commit(MINILM, bed.minilm)
     bed.hub.commit(MINILM, bed.minilm, ref="refs/pr/1")
@@ -28,8 +28,8 @@ def stand_in(bed: Testbed) -> None:
     assert any("cursor=" in entry["path"] for entry in bed.hub.log)
 
 
-@scenario_with(DEBUG_LOG)
-def paging(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_paging(bed: Testbed) -> None:
     """a private repository that was renamed is listed in pages"""
     files = bed.model() | {f"part/{number}.bin": bed.weights(0) for number in range(6)}
     bed.publish(files, "private", suffix="-new")
@@ -37,8 +37,7 @@ def paging(bed: Testbed) -> None:
     expect_files(bed.node.mount(bed.reference, HF_TOKEN=TOKEN), files)
 
 
-@scenario
-def other_endpoint(bed: Testbed) -> None:
+def test_other_endpoint(bed: Testbed) -> None:
     """HF_ENDPOINT selects a mirror, which serves files without redirects"""
     files = bed.model(5)
     with closing(Hub(HOST)) as mirror:
@@ -48,8 +47,7 @@ def other_endpoint(bed: Testbed) -> None:
     expect_equal(bed.hub.log, [])
 
 
-@scenario
-def rate_limits(bed: Testbed) -> None:
+def test_rate_limits(bed: Testbed) -> None:
     """after a 429, the next request waits as long as RateLimit says"""
     files = {WEIGHTS: bed.weights(2)}
     bed.publish(files)
@@ -61,8 +59,8 @@ def rate_limits(bed: Testbed) -> None:
         assert retried["time"] - rejected["time"] >= 1, (rejected, retried)
 
 
-@scenario_with(DEBUG_LOG)
-def expired_redirect(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_expired_redirect(bed: Testbed) -> None:
     """a file costs one resolve call, and another when the CDN rejects its URL"""
     files = {WEIGHTS: bed.weights(17)}
     bed.publish(files)
@@ -75,8 +73,7 @@ def expired_redirect(bed: Testbed) -> None:
     expect_at_most(len(bed.requests(kind="resolve")), 2)
 
 
-@scenario
-def progress(bed: Testbed) -> None:
+def test_progress(bed: Testbed) -> None:
     """a slow mount reports progress, and shows nothing until its files are verified"""
     files, target = bed.model(9), bed.node.mount_point()
     bed.publish(files)
@@ -92,8 +89,8 @@ def progress(bed: Testbed) -> None:
     expect_files(target, files)
 
 
-@scenario_with(DEBUG_LOG)
-def hostile_listings(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_hostile_listings(bed: Testbed) -> None:
     """escaping paths, duplicates, absurd sizes and bad links are refused before any weights are downloaded"""
     files = bed.model(0)
     paths = ["../outside", "/absolute", "a/../../b", "a//b", "", "nul\0", "../\x1b[2J", "n" * 256]
@@ -116,8 +113,7 @@ def hostile_listings(bed: Testbed) -> None:
     expect_equal(bed.node.images(), [])
 
 
-@scenario
-def too_large(bed: Testbed) -> None:
+def test_too_large(bed: Testbed) -> None:
     """a model that exceeds the disk can be listed, and its mount fails before any download"""
     bed.publish({"config.json": b"{}"}, entries=[lfs_entry(f"{number}.safetensors", 40 << 30) for number in range(200)])
     expect_equal(len(bed.node.control("image", "ls", bed.reference)["entries"]), 201)

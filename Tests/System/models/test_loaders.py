@@ -1,11 +1,12 @@
 """Real loaders through the Hub service, and scenarios that wait for long timeouts."""
 
+import pytest
 import rig
 from rig.hub_cluster import TIMEOUT
-from service import downloaded_bytes
-from support import MINILM, SERVICE, TOKEN, WEIGHTS, Testbed, expect_equal, expect_files, scenario_with
 
-scenario = scenario_with(SERVICE)
+from .support import MINILM, SERVICE, TOKEN, WEIGHTS, Testbed, downloaded_bytes, expect_equal, expect_files
+
+pytestmark = [pytest.mark.long, pytest.mark.settings(SERVICE)]
 
 EMBED = """
 import sys, torch
@@ -17,8 +18,7 @@ assert torch.equal(*(AutoModel.from_pretrained(each).embeddings.word_embeddings.
 """
 
 
-@scenario
-def from_pretrained(bed: Testbed) -> None:
+def test_from_pretrained(bed: Testbed) -> None:
     """sentence-transformers and transformers give the output of the original files, from the service and from a mount"""
     bed.hub.commit(MINILM, bed.minilm)
     python = bed.tools / "loaders/bin/python3"
@@ -28,16 +28,14 @@ def from_pretrained(bed: Testbed) -> None:
     expect_equal(downloaded_bytes(bed), (bed.minilm / WEIGHTS).stat().st_size)
 
 
-@scenario
-def load_dataset(bed: Testbed) -> None:
+def test_load_dataset(bed: Testbed) -> None:
     """datasets finds and loads the files of a split"""
     bed.hub.commit(f"datasets/{bed.repository}", bed.write({"README.md": b"# Rows\n", "data/train.csv": b"a,b\n1,2\n3,4\n"}))
     code = f"import datasets; print(list(datasets.load_dataset('{bed.repository}', split='train')['b']))"
     expect_equal(rig.run(*bed.node.client(bed.tools / "loaders/bin/python3", "-c", code), timeout=TIMEOUT).strip(), "[2, 4]")
 
 
-@scenario
-def cold_proxy(bed: Testbed) -> None:
+def test_cold_proxy(bed: Testbed) -> None:
     """a mount waits for a proxy that needs longer for the commit, and then for the file, than all ordinary attempts together"""
     files = bed.model(5)
     bed.publish(files)
@@ -45,8 +43,7 @@ def cold_proxy(bed: Testbed) -> None:
     expect_files(bed.node.mount(bed.reference), files)
 
 
-@scenario
-def cold_proxy_and_token(bed: Testbed) -> None:
+def test_cold_proxy_and_token(bed: Testbed) -> None:
     """the same with a token, which makes the node ask for a byte of the file before it downloads it"""
     files = bed.model(5)
     bed.publish(files)

@@ -7,24 +7,17 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-import rig
-from artifacts import tar
-from rig.hub_cluster import HOST, REGISTRY, TIMEOUT, Node
+import pytest
+from rig.hub_cluster import HOST, REGISTRY, TIMEOUT
 from rig.stand_ins.hub import Hub
-from support import (
+
+from .support import (
     DEBUG_LOG, OTHER_TOKEN, SAMPLES, SECRET, TOKEN, WEIGHTS, Json, Testbed, expect_at_most, expect_equal, expect_files, expect_refusal,
-    scenario, scenario_with, sha256)
+    post, sha256, tar)
 
 
-def post(node: Node, route: str, body: Json) -> Json:
-    """The last line of the control API's reply."""
-    output = rig.run("curl", "-sS", "--unix-socket", node.directory / "run/control.sock", "--json", "@-", f"http://localhost/v1/{route}",
-                     input=json.dumps(body).encode(), env=node.cluster.environment, timeout=TIMEOUT)
-    return json.loads(output.splitlines()[-1])
-
-
-@scenario_with(DEBUG_LOG)
-def tokens(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_tokens(bed: Testbed) -> None:
     """the token comes from where the standard client looks, and appears in no output or world-readable file"""
     home = bed.write({".cache/huggingface/token": f"{TOKEN}\n".encode()})
     for number, variables in enumerate([
@@ -41,8 +34,8 @@ def tokens(bed: Testbed) -> None:
         assert not (path.is_file() and path.stat().st_mode & 0o044 and SECRET.encode() in path.read_bytes()), path
 
 
-@scenario_with(DEBUG_LOG)
-def gated_peers(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_gated_peers(bed: Testbed) -> None:
     """a node with its own access gets a gated model from a peer, and a node without gets nothing"""
     first, second, third = bed.nodes
     files = bed.model(9)
@@ -62,8 +55,7 @@ def gated_peers(bed: Testbed) -> None:
     expect_files(third.mount(f"{bed.reference}-masked", HF_TOKEN=TOKEN), files)
 
 
-@scenario
-def contradicted_pin(bed: Testbed) -> None:
+def test_contradicted_pin(bed: Testbed) -> None:
     """a cached digest is refused under another layout, selection, commit or repository"""
     files = bed.model(1)
     bed.publish(files)
@@ -79,8 +71,7 @@ def contradicted_pin(bed: Testbed) -> None:
     expect_refusal(bed.node, f"expected {narrow['manifestDigest']}", narrow["pinnedReference"].split("?")[0])
 
 
-@scenario
-def moved_branch(bed: Testbed) -> None:
+def test_moved_branch(bed: Testbed) -> None:
     """a version keeps its pinned reference when its branch moves, and is found by its commit"""
     files = bed.model(1)
     commit = bed.publish(files)
@@ -96,8 +87,7 @@ def moved_branch(bed: Testbed) -> None:
     bed.node.control("unpin", old["manifestDigest"])
 
 
-@scenario
-def claimed_digest(bed: Testbed) -> None:
+def test_claimed_digest(bed: Testbed) -> None:
     """an artifact that merely names a gated file's digest gets it neither from the node nor from a peer"""
     files = {WEIGHTS: bed.weights(5)}
     bed.publish(files, "gated")
@@ -116,8 +106,8 @@ def claimed_digest(bed: Testbed) -> None:
     expect_equal(len(bed.node.blobs(len(files[WEIGHTS]))), 1)
 
 
-@scenario_with(DEBUG_LOG)
-def volumes(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_volumes(bed: Testbed) -> None:
     """a volume needs its own valid token every time, although the node has both the model and a token"""
     def request(reference: str, token: str | None) -> Json:
         return post(node, "volumes", {"reference": reference} | ({"credentials": {"token": token}} if token else {}))
@@ -148,8 +138,7 @@ def volumes(bed: Testbed) -> None:
         expect_equal({entry["authorization"] for entry in other.log}, {None})
 
 
-@scenario
-def claimed_layer(bed: Testbed) -> None:
+def test_claimed_layer(bed: Testbed) -> None:
     """a volume gets a tar layer or a native blob from the node or a peer only if its own repository serves the data"""
     def archive(suffix: str, encode: Callable[[bytes], bytes]) -> str:
         layer = bed.push_blob(encode(tar(files)), f"application/vnd.cncf.model.weight.v1.{suffix}", WEIGHTS)
@@ -180,8 +169,7 @@ def claimed_layer(bed: Testbed) -> None:
             post(node, "umounts", {"manifestDigest": granted["manifestDigest"]})
 
 
-@scenario
-def container_pulls(bed: Testbed) -> None:
+def test_container_pulls(bed: Testbed) -> None:
     """an artifact that containerd pulls is left to containerd, even if the node has it"""
     artifact = bed.push_modelpack(bed.raw_layers(bed.model(0)))
     digest = bed.node.control("prefetch", artifact)["manifestDigest"]

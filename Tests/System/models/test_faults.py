@@ -2,15 +2,15 @@
 
 import re
 
+import pytest
 import rig
 from rig.hub_cluster import TIMEOUT
-from support import (
-    DEBUG_LOG, MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree, scenario,
-    scenario_with)
+
+from .support import DEBUG_LOG, MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree
 
 
-@scenario_with(DEBUG_LOG)
-def corrupt_origin(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_corrupt_origin(bed: Testbed) -> None:
     """one wrong byte from the origin fails mount, cat and extract; a later attempt succeeds"""
     files = bed.model(5)
     bed.publish(files)
@@ -24,8 +24,8 @@ def corrupt_origin(bed: Testbed) -> None:
     expect_files(bed.node.mount(bed.reference), files)
 
 
-@scenario_with(DEBUG_LOG)
-def outage_in_download(bed: Testbed) -> None:
+@pytest.mark.settings(DEBUG_LOG)
+def test_outage_in_download(bed: Testbed) -> None:
     """mount and prefetch name the error once while a download is retried, and finish after the outage"""
     files, target, log = bed.model(9), bed.node.mount_point(), bed.directory / "background.log"
     bed.publish(files)
@@ -43,8 +43,7 @@ def outage_in_download(bed: Testbed) -> None:
     assert "retrying a download" in (bed.node.directory / "agent.log").read_text()
 
 
-@scenario
-def outage_before_download(bed: Testbed) -> None:
+def test_outage_before_download(bed: Testbed) -> None:
     """mount suggests --wait, which names the error and includes the wait in the reported time"""
     files, target, log = bed.model(5), bed.node.mount_point(), bed.directory / "background.log"
     bed.publish(files)
@@ -66,8 +65,7 @@ def outage_before_download(bed: Testbed) -> None:
     expect_files(target, files)
 
 
-@scenario
-def interrupted_mount(bed: Testbed) -> None:
+def test_interrupted_mount(bed: Testbed) -> None:
     """an interrupted mount is not logged as an error, and the next one succeeds"""
     files, log = bed.model(9), bed.node.directory / "agent.log"
     bed.publish(files)
@@ -81,8 +79,7 @@ def interrupted_mount(bed: Testbed) -> None:
     expect_files(bed.node.mount(bed.reference), files)
 
 
-@scenario
-def restarts(bed: Testbed) -> None:
+def test_restarts(bed: Testbed) -> None:
     """a mount is readable without its agent, and the restarted agent serves peers again"""
     files = bed.model(9)
     bed.publish(files)
@@ -95,8 +92,7 @@ def restarts(bed: Testbed) -> None:
     expect_equal(bed.origin_bytes(file=WEIGHTS), 0)
 
 
-@scenario
-def killed_download(bed: Testbed) -> None:
+def test_killed_download(bed: Testbed) -> None:
     """a node that crashes in a shared download does not stop its peer, and mounts the model afterwards"""
     files, (first, second, _) = bed.model(33), bed.nodes
     bed.publish(files)
@@ -115,8 +111,7 @@ def killed_download(bed: Testbed) -> None:
     expect_files(first.mount(bed.reference), files)
 
 
-@scenario
-def corrupt_peer(bed: Testbed) -> None:
+def test_corrupt_peer(bed: Testbed) -> None:
     """a peer's damaged copy never reaches a reader, and the peer repairs it"""
     bed.is_reusable = False
     files, second = bed.model(9), bed.nodes[1]

@@ -1,10 +1,9 @@
 """A file is downloaded once and stored once."""
 
-from support import WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, scenario, sha256
+from .support import WEIGHTS, Testbed, expect_at_most, expect_equal, expect_files, sha256
 
 
-@scenario
-def cold_nodes(bed: Testbed) -> None:
+def test_cold_nodes(bed: Testbed) -> None:
     """nodes that mount at once download one copy between them"""
     files = bed.model(30) | {"second.safetensors": bed.weights(18)}
     bed.publish(files)
@@ -15,8 +14,7 @@ def cold_nodes(bed: Testbed) -> None:
     expect_at_most(len(bed.requests(kind="api")), 3 * len(bed.nodes))
 
 
-@scenario
-def second_revision(bed: Testbed) -> None:
+def test_second_revision(bed: Testbed) -> None:
     """only the changed file is downloaded, and removing the first revision leaves the second intact"""
     old = bed.model(6) | {"second.safetensors": bed.weights(4), "tokenizer.json": bed.weights(1)}
     new = old | {"second.safetensors": bed.weights(4)}
@@ -34,8 +32,7 @@ def second_revision(bed: Testbed) -> None:
     expect_at_most(bed.origin_bytes(), 1.05 * len(new["second.safetensors"]))
 
 
-@scenario
-def forks_and_formats(bed: Testbed) -> None:
+def test_forks_and_formats(bed: Testbed) -> None:
     """a fork and an artifact get a file from a peer that has it under another name"""
     files = bed.model(9)
     renamed = {"renamed.bin": files[WEIGHTS]}
@@ -52,8 +49,7 @@ def forks_and_formats(bed: Testbed) -> None:
     expect_equal(bed.origin_bytes(kind="cdn"), 0)
 
 
-@scenario
-def small_files(bed: Testbed) -> None:
+def test_small_files(bed: Testbed) -> None:
     """later nodes get the files that Git stores from a peer, which spares the Hub's rate limit"""
     files = {f"{number}.json": f"small file {number}".encode() for number in range(8)}
     bed.publish(files)
@@ -63,8 +59,7 @@ def small_files(bed: Testbed) -> None:
     expect_equal(bed.requests(kind="resolve"), [])
 
 
-@scenario
-def peer_traffic(bed: Testbed) -> None:
+def test_peer_traffic(bed: Testbed) -> None:
     """chunkctl peers counts the files of a model that has no index"""
     def traffic() -> list[int]:
         return [sum(peer[field] for peer in node.control("peers")["peers"])

@@ -5,12 +5,12 @@ import json
 import subprocess
 from pathlib import Path
 
+import pytest
 import rig
-from artifacts import tar
 from rig.hub_cluster import REGISTRY, TIMEOUT
-from support import (
-    MIB, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, scenario,
-    scenario_with, sha256)
+
+from .support import (
+    MIB, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, sha256, tar)
 
 PARTS = "dev.chunkd.lazy-index.parts"
 
@@ -52,8 +52,8 @@ def falsify(layout: Path, artifact: str, key: Path) -> None:
     (layout / "index.json").write_text(json.dumps(listing))
 
 
-@scenario_with(rig.ON_DEMAND)
-def indexed_artifact(bed: Testbed) -> None:
+@pytest.mark.settings(rig.ON_DEMAND)
+def test_indexed_artifact(bed: Testbed) -> None:
     """files and tar layers mount lazily, also as a selection, and with the index of a peer"""
     (first, second, third), raw, zipped = bed.nodes, bed.model(9) | {"empty": b""}, {"extra/adapter.bin": bed.weights(1)}
     layers = bed.raw_layers(raw)
@@ -76,8 +76,7 @@ def indexed_artifact(bed: Testbed) -> None:
     expect_files(from_peer, raw | zipped)
 
 
-@scenario
-def unverified_output(bed: Testbed) -> None:
+def test_unverified_output(bed: Testbed) -> None:
     """of a corrupt file, image cat writes nothing without an index, and only verified chunks with one"""
     weights, options = bed.weights(9), signer(bed)
     reference = bed.push_modelpack(bed.raw_layers({WEIGHTS: weights}))
@@ -94,8 +93,7 @@ def unverified_output(bed: Testbed) -> None:
     expect_error(bed.node, "hashes to", "image", "index", reference, *options)
 
 
-@scenario
-def index_advice(bed: Testbed) -> None:
+def test_index_advice(bed: Testbed) -> None:
     """image build and image index say what works for a model"""
     files, options = bed.model(1), signer(bed)
     bed.publish(files)
@@ -113,8 +111,7 @@ def index_advice(bed: Testbed) -> None:
     expect_refusal(bed.node, "helm.* neither an image nor", chart)
 
 
-@scenario
-def borrowed_index(bed: Testbed) -> None:
+def test_borrowed_index(bed: Testbed) -> None:
     """a manifest cannot obtain the index of another by claiming to be a selection of it"""
     layers = bed.raw_layers(bed.model(1))
     indexed = bed.node.control("image", "index", bed.push_modelpack(layers), *signer(bed))["manifestDigest"]
@@ -123,8 +120,7 @@ def borrowed_index(bed: Testbed) -> None:
     expect_refusal(bed.node, "annotation", claim)
 
 
-@scenario
-def invalid_index(bed: Testbed) -> None:
+def test_invalid_index(bed: Testbed) -> None:
     """a signed index that does not match its file taints the model, which then mounts again without the index"""
     # The node keeps its count of integrity gaps, and its distrust of the signer.
     bed.is_reusable = False
