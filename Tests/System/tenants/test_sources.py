@@ -1,31 +1,25 @@
-#!/usr/bin/python3
-"""Every successful pull leaves an image that can be read to its end, whoever pulled its layers first. Needs root.
+"""Every successful pull leaves an image that can be read to its end, whoever pulled its layers first.
 
-Each check runs on containerd with overlayfs, and then on a node with the chart's settings. The results must be equal.
+Each test runs on containerd with overlayfs, and then on a node with the chart's settings. The results must be equal.
 """
 
-import argparse
 import contextlib
 import dataclasses
 import gzip
 import itertools
 import json
-import os
 import pwd
 import random
 import re
-import signal
-import sys
 import threading
 import time
-import traceback
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from concurrent.futures import ThreadPoolExecutor, wait
 
+import harness
+import pytest
 import rig
 from rig import cri
 from rig.container_host import index
-from rig.containers import Disk
 from rig.fleet import Fleet
 from rig.memory_registry import LOGIN, Handler, Layer, MemoryRegistry, busybox
 
@@ -84,7 +78,7 @@ class OpenHandler(Handler):
 
 
 class Side:
-    """One of the two runs of a check. Both get the same files, in repositories of their own."""
+    """One of the two runs of a test. Both get the same files, in repositories of their own."""
 
     numbers = itertools.count(1)
 
@@ -149,7 +143,63 @@ class Side:
             self.node.start("chunkd")
 
 
-def check_new_token(side):
+@pytest.fixture(scope="module")
+def fleet(request):
+    with harness.container_disk(request.config, 6) as disk, Registry() as first, Registry() as second, MemoryRegistry(OpenHandler) as other:
+        found = Fleet(disk / "fleet", [first, second])
+        found.mirrors[second] = other
+        with found:
+            found.add(harness.first_programs(request))
+            yield found
+
+
+@pytest.fixture(scope="module")
+def plain(fleet):
+    with fleet.without_chunkd() as containerd:
+        yield containerd
+
+
+@pytest.fixture
+def sides(request, fleet, plain, seed):
+    (node,) = fleet.nodes
+    with harness.on_failure(request, node.keep_logs):
+        yield Side(fleet, plain, None, seed), Side(fleet, node.containerd, node, seed)
+
+
+def as_on_overlayfs(result):
+    """Makes a test of a function of one side."""
+    def test(sides):
+        expected, found = map(result, sides)
+        assert found == expected, f"{found}, and {expected} on overlayfs"
+
+    return test
+
+
+@pytest.mark.usefixtures("previous")
+@as_on_overlayfs
+def test_upgrade(side):
+    """An earlier release has started a private image beside another mirror, without its credentials."""
+    node = side.node
+    private, public = (side.push(name, side.layers(), side.mirrored, True) for name in ("private/app", "open"))
+    for image in (private, public):
+        side.share(image)
+    with side.first(private, LOGIN["password"], side.mirrored):
+        assert side.pull(public)
+        if node:
+            assert is_recorded_as_public(node, private) == [True] * 3, f"{node.programs} does not have the defect"
+            node.power_off()
+            node.programs = rig.PROGRAMS
+            del node.arguments
+            node.configure()
+            node.power_on()
+            rig.until(cri.TIMEOUT, "the records are corrected", lambda: is_recorded_as_public(node, private)[:2] == [False] * 2)
+            rig.until(cri.TIMEOUT, "the public image stays public", lambda: is_recorded_as_public(node, public) == [True] * 3)
+        assert side.pull(private, LOGIN["password"])
+    return side.read(private)
+
+
+@as_on_overlayfs
+def test_new_token(side):
     """A job's token ends with the job, and the next job pulls the same tag."""
     image = side.push("private/ci", side.layers(), is_indexed=True)
     with side.first(image, LOGIN["password"]):
@@ -158,7 +208,8 @@ def check_new_token(side):
     return pulls, side.read(image)
 
 
-def check_promoted(side):
+@as_on_overlayfs
+def test_promoted(side):
     """The kubelet has just tried the same secret for a repository that it does not open."""
     staged = side.push("staging", side.layers(), is_indexed=True)
     promoted, closed = (side.copy(staged, name) for name in ("private/production", "private/closed"))
@@ -192,28 +243,38 @@ def pull_without_agent(side, on_kubernetes):
     promoted = side.copy(staged, "production")
     with contextlib.ExitStack() as cleanup:
         pool = cleanup.enter_context(ThreadPoolExecutor(1))
+        if side.node and not on_kubernetes:
+            cleanup.callback(side.fleet.restart, side.node)
         with side.first(staged), outage(side, cleanup, on_kubernetes):
             assert side.pull(promoted)
             del side.registry.content[staged.repository]
+            if side.node and not on_kubernetes:
+                # A node with peers keeps its readers waiting anyway, until it has joined them.
+                alone = {name: value for name, value in side.node.settings.items() if name not in ("cluster", "indexer")}
+                side.node.config.write_text(json.dumps(alone))
             read = pool.submit(side.read, promoted)
+            wait([read], timeout=3)
         return read.result()
 
 
-def check_without_agent(side):
+@as_on_overlayfs
+def test_without_agent(side):
     return pull_without_agent(side, on_kubernetes=True)
 
 
-def check_without_agent_on_host(side):
+@as_on_overlayfs
+def test_without_agent_on_host(side):
     return pull_without_agent(side, on_kubernetes=False)
 
 
-def check_private_without_agent(side):
+@as_on_overlayfs
+def test_private_without_agent(side):
     """The pull's credentials bypass the mirror too. Like the kubelet, the test pulls an image again if containerd lacks it."""
     staged = side.push("staging", side.layers(), is_indexed=True)
     promoted = side.copy(staged, "private/production")
 
     def is_present():
-        return bool(side.containerd.cri("Image", "ImageStatus", image={"image": promoted.reference}).image.id)
+        return any(promoted.reference in image.repo_tags for image in side.containerd.cri("Image", "ListImages").images)
 
     with contextlib.ExitStack() as cleanup:
         with side.first(staged), outage(side, cleanup):
@@ -225,7 +286,8 @@ def check_private_without_agent(side):
         return side.read(promoted), is_present()
 
 
-def check_missing_layer(side):
+@as_on_overlayfs
+def test_missing_layer(side):
     """The pull's error has the registry's reason, and not one of the mirror."""
     image = side.push("damaged", side.layers())
     del side.registry.content[image.repository][image.layers[-1].digest]
@@ -236,7 +298,8 @@ def check_missing_layer(side):
     raise AssertionError("the pull succeeds")
 
 
-def check_after_outage(side):
+@as_on_overlayfs
+def test_after_outage(side):
     """The second pull comes right after so many failures that the mirror skips the registry."""
     staged = side.push("staging", side.layers(), is_indexed=True)
     promoted = side.copy(staged, "production")
@@ -272,19 +335,23 @@ def other_gzip(layer):
     return Layer(gzip.compress(gzip.decompress(layer.blob), 6, mtime=1), layer.diff_id)
 
 
-def check_deleted(side):
+@as_on_overlayfs
+def test_deleted(side):
     return after_tenant(side, "deleted", Layer.as_zstd)
 
 
-def check_revoked(side):
+@as_on_overlayfs
+def test_revoked(side):
     return after_tenant(side, "revoked", other_gzip)
 
 
-def check_wrong_bytes(side):
+@as_on_overlayfs
+def test_wrong_bytes(side):
     return [after_tenant(side, "wrong", compress) for compress in (lambda layer: layer, Layer.as_zstd)]
 
 
-def check_hanging(side):
+@as_on_overlayfs
+def test_hanging(side):
     return after_tenant(side, "hang", other_gzip)
 
 
@@ -298,7 +365,8 @@ def is_recorded_as_public(node, image):
     return [verdict == "anonymous", is_kept, is_shared]
 
 
-def check_other_mirror(side):
+@as_on_overlayfs
+def test_other_mirror(side):
     """Another mirror serves the manifests of private images to anyone."""
     private, unpulled, public = (side.push(name, side.layers(), side.mirrored, True) for name in ("private/a", "private/b", "open"))
     # A second tag in the repository for which the node will have credentials.
@@ -334,7 +402,8 @@ def settings(node, section, **values):
         apply(old)
 
 
-def check_credentials_not_kept(side):
+@as_on_overlayfs
+def test_credentials_not_kept(side):
     """The agent gets the manifest, the config and the index, but could not read a layer."""
     image = side.push("private/app", side.layers(), side.mirrored, is_indexed=True)
     side.share(image)
@@ -343,7 +412,8 @@ def check_credentials_not_kept(side):
         return side.read(image)
 
 
-def check_anonymous_limit(side):
+@as_on_overlayfs
+def test_anonymous_limit(side):
     """A healthy registry limits only anonymous clients, and the tag has moved."""
     name = f"limited{side.suffix}"
     with settings(side.node, "cluster", tagFallback="24h"):
@@ -356,7 +426,8 @@ def check_anonymous_limit(side):
         return side.pull(new, LOGIN["password"]) == new.config
 
 
-def check_errors(side):
+@as_on_overlayfs
+def test_errors(side):
     """The mirror does not hide why a pull fails."""
     def error(image, password):
         try:
@@ -367,83 +438,3 @@ def check_errors(side):
 
     image = side.push("private/app", side.layers()[:1])
     return [error(image.reference + "0", LOGIN["password"]), error(image.reference, "wrong")]
-
-
-def check_upgrade(side, previous):
-    """An earlier release has started a private image beside another mirror, without its credentials."""
-    node = side.node
-    private, public = (side.push(name, side.layers(), side.mirrored, True) for name in ("private/app", "open"))
-    for image in (private, public):
-        side.share(image)
-    with side.first(private, LOGIN["password"], side.mirrored):
-        assert side.pull(public)
-        if node:
-            assert is_recorded_as_public(node, private) == [True] * 3, f"{previous} does not have the defect"
-            node.power_off()
-            node.programs = rig.PROGRAMS
-            del node.arguments
-            node.configure()
-            node.power_on()
-            rig.until(cri.TIMEOUT, "the records are corrected", lambda: is_recorded_as_public(node, private)[:2] == [False] * 2)
-            rig.until(cri.TIMEOUT, "the public image stays public", lambda: is_recorded_as_public(node, public) == [True] * 3)
-        assert side.pull(private, LOGIN["password"])
-    return side.read(private)
-
-
-CHECKS = {check.__name__.removeprefix("check_"): check for check in (
-    check_new_token, check_promoted, check_without_agent, check_without_agent_on_host, check_private_without_agent,
-    check_missing_layer, check_after_outage, check_deleted, check_revoked, check_wrong_bytes, check_hanging,
-    check_other_mirror, check_credentials_not_kept, check_anonymous_limit, check_errors)}
-
-
-class SmallDisk(Disk):
-    SIZE = 6 << 30
-
-
-def compare(name, check, fleet, plain, node):
-    start = time.monotonic()
-    try:
-        expected, found = (check(Side(fleet, *side, f"{rig.SEED} {name}")) for side in ((plain, None), (node.containerd, node)))
-        assert found == expected, f"{found}, and {expected} on overlayfs"
-    except (AssertionError, rig.Failed):
-        traceback.print_exc()
-        node.keep_logs()
-        print(f"FAILED: {name}")
-        return False
-    print(f"ok: {name} ({time.monotonic() - start:.0f} s)")
-    return True
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, epilog=f"checks: {' '.join(CHECKS)}")
-    parser.add_argument("checks", nargs="*", metavar="CHECK")
-    parser.add_argument("--containerd", default="2.1", metavar="RELEASE", help="1.7, 2.1 (the default) or a directory")
-    parser.add_argument("--previous", metavar="PROGRAMS", help="begin with these programs of 0.3.0, and upgrade the node")
-    options = parser.parse_args()
-    if unknown := set(options.checks) - set(CHECKS):
-        parser.error(f"unknown checks: {' '.join(sorted(unknown))}")
-    if os.geteuid() != 0:
-        rig.skip("these tests need root")
-    sys.stdout.reconfigure(line_buffering=True)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
-    os.umask(0o022)
-    checks = {"upgrade": lambda side: check_upgrade(side, options.previous)} if options.previous else {}
-    checks |= {name: CHECKS[name] for name in options.checks or CHECKS}
-    with rig.workspace(), contextlib.ExitStack() as ending:
-        try:
-            ending.enter_context(cri.using_release(options.containerd))
-        except rig.Failed as error:
-            rig.skip(error)
-        print(f"CHUNKD_TEST_SEED={rig.SEED}")
-        directory = Path(ending.enter_context(SmallDisk(f"{rig.WORK}/disk")).directory)
-        fleet = Fleet(directory / "fleet", [ending.enter_context(Registry()) for _ in range(2)])
-        fleet.mirrors[fleet.registries[1]] = ending.enter_context(MemoryRegistry(OpenHandler))
-        node = ending.enter_context(fleet).add(os.path.abspath(options.previous or rig.PROGRAMS))
-        plain = ending.enter_context(fleet.without_chunkd())
-        passed = sum(compare(name, check, fleet, plain, node) for name, check in checks.items())
-    print(f"{passed} passed, {len(checks) - passed} failed")
-    return 0 if passed == len(checks) else 1
-
-
-if __name__ == "__main__":
-    sys.exit(main())
