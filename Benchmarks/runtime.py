@@ -6,8 +6,7 @@ from pathlib import Path
 
 import rig
 from bench import Image
-from rig import usage
-from rig.containers import IMAGES, PODS, Containerd
+from rig import cri, nodes, usage
 from report import Run
 from testbed import Testbed
 
@@ -19,7 +18,9 @@ class Runtime:
 
     def __init__(self, testbed: Testbed, node: int, snapshotter: str) -> None:
         self.testbed, self.node, self.snapshotter = testbed, node, snapshotter
-        self.containerd = Containerd(node, snapshotter)
+        rig.run(f"{nodes.SCRIPTS}/containerd", "start", node, snapshotter, timeout=60)
+        self.containerd = cri.of_node(f"{nodes.DIRECTORY}/n{node}", snapshotter)
+        self.pod, self.pod_config = self.containerd.pod()
         # The directory in which containerd keeps the last container's root file system and process ID.
         self.bundle = Path()
         hosts = Path(self.containerd.directory, "hosts", testbed.registry.host)
@@ -30,18 +31,17 @@ class Runtime:
     def pull(self, image: Image) -> float:
         """Returns the seconds that it took."""
         start = time.monotonic()
-        self.containerd.call(IMAGES, "PullImage", image={"image": image.reference(self.testbed.registry.host)})
+        self.containerd.cri("Image", "PullImage", image={"image": image.reference(self.testbed.registry.host)})
         return time.monotonic() - start
 
     def run(self, image: Image, command: list[str] | None = None) -> float:
         """Runs a command, or else the image's own. Returns the seconds until it has printed `ready`."""
-        containerd, name = self.containerd, f"c{next(Containerd.names)}"
+        containerd, name = self.containerd, f"c{next(cri.Client.numbers)}"
         log, start = Path(containerd.directory, "logs", name), time.time()
         config = {"metadata": {"name": name}, "image": {"image": image.reference(self.testbed.registry.host)}, "command": command,
                   "log_path": name, "linux": {"security_context": {"namespace_options": {"network": "NODE"}}}}
-        created = containerd.call(
-            PODS, "CreateContainer", pod_sandbox_id=containerd.pod, sandbox_config=containerd.pod_config, config=config)
-        containerd.call(PODS, "StartContainer", container_id=created.container_id)
+        created = containerd.cri("Runtime", "CreateContainer", pod_sandbox_id=self.pod, sandbox_config=self.pod_config, config=config)
+        containerd.cri("Runtime", "StartContainer", container_id=created.container_id)
         self.bundle = Path(containerd.directory, "state/io.containerd.runtime.v2.task/k8s.io", created.container_id)
         rig.until(300, "the container's first output", lambda: log.exists() and "\n" in log.read_text())
         timestamp, _, _, output = log.read_text().splitlines()[0].split(" ", 3)
