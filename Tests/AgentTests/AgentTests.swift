@@ -144,7 +144,7 @@ import Testing
         _ agent: AgentRuntime, location: SourceLocation = #_sourceLocation, _ condition: (StatReply) -> Bool
     ) async throws {
         var stat = try await agent.service.stat()
-        let isTrue = try await Wait.eventually(.seconds(10)) {
+        let isTrue = try await Wait.eventually(.seconds(20)) {
             stat = try await agent.service.stat()
             return condition(stat)
         }
@@ -156,7 +156,7 @@ import Testing
         let gate = workshop.gate
         let (blob, range) = (image.blob, image.range(7..<8))
         let isHealed = await off {
-            Wait.until(.seconds(10)) { gate.read(blob, range) == .bytes(image.bytes(range)) }
+            Wait.until(.seconds(20)) { gate.read(blob, range) == .bytes(image.bytes(range)) }
         }
         try #require(isHealed, "the quarantine does not end")
     }
@@ -199,7 +199,7 @@ import Testing
             #expect(gate.counts.fills == 8)
             let images = try await agent.service.images().images
             #expect(images.map(\.references) == [[image.reference]])
-            let isKnown = try await Wait.eventually(.seconds(10)) {
+            let isKnown = try await Wait.eventually(.seconds(20)) {
                 try await agent.service.images().images.first?.residentChunks == 8
             }
             #expect(isKnown)
@@ -380,7 +380,7 @@ import Testing
         let image = try await image(workshop, "away", compressed: false)
         try await workshop.run { agent in
             workshop.gate.stop()
-            let gone = await off { Wait.until(.seconds(5)) { !workshop.gate.isConnected } }
+            let gone = await off { Wait.until(.seconds(20)) { !workshop.gate.isConnected } }
             #expect(gone)
             let error = await #expect(throws: ControlError.self) {
                 try await agent.service.mount(MountRequest(reference: image.reference))

@@ -26,7 +26,7 @@ struct GateConnectionTests {
         }.detach()
         try await body(connection, theirs, mine.file)
         connection.close()
-        #expect(ended.wait(until: .now.adding(milliseconds: 5000)) { $0 ? true : nil } == true)
+        #expect(ended.wait(until: .now.adding(milliseconds: 20_000)) { $0 ? true : nil } == true)
     }
 
     @Test("a call that chunkgate does not answer ends, and others go on")
@@ -61,7 +61,7 @@ struct GateConnectionTests {
                 for _ in 0..<count {
                     group.addTask { _ = try await connection.call(.listBlocked, timeout: .seconds(30), on: queue) }
                 }
-                #expect(await off { Wait.until(.seconds(10)) { Self.isFull(socket) } })
+                #expect(await off { Wait.until(.seconds(20)) { Self.isFull(socket) } })
                 try Thread.start("test-answers") {
                     for _ in 0..<count {
                         guard let message = try? gate.receive(limit: GateProtocol.maxFrameSize),

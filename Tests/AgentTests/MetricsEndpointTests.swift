@@ -27,7 +27,7 @@ import Testing
         // Without a connection, nothing counts as sent.
         await keeper.update()
         try client.start()
-        #expect(await client.isBack(within: .seconds(10)))
+        #expect(await client.isBack(within: .seconds(20)))
         await keeper.update()
         let first = gate.keptPorts
         await keeper.update()

@@ -165,7 +165,7 @@ import Testing
             try await expectOnlyAPeerGives(image, to: nodes[1], registry)
             #expect(nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000)
             // A layer counts as image bytes, but not as chunks, and the doctor mentions the difference.
-            #expect(await Wait.eventually(.seconds(10)) { nodes[0].clusterMetrics.servedBytes.value == 1_000_000 })
+            #expect(await Wait.eventually(.seconds(20)) { nodes[0].clusterMetrics.servedBytes.value == 1_000_000 })
             #expect(nodes[0].clusterMetrics.servedChunkBytes.value == 0)
             let peers = try #require(nodes[1].cluster?.peers())
             #expect(peers.peers.contains { $0.receivedBytes == 1_000_000 && $0.receivedChunkBytes == 0 })

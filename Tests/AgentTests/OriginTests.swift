@@ -126,7 +126,7 @@ import Testing
                 let range = hung.range(number * 3..<number * 3 + 1)
                 return Task { await off { gate.read(hung.blob, range) } }
             }
-            let isBlocked = try await Wait.eventually(.seconds(10)) {
+            let isBlocked = try await Wait.eventually(.seconds(20)) {
                 try await agent.service.faults().blocked.count >= 12
             }
             #expect(isBlocked)

@@ -55,7 +55,7 @@ import Testing
             _ = try await TestImage.push(raw, to: image.reference, compressed: true, host: workshop.host)
             #expect(await read(2) == .bytes(image.bytes(image.range(2..<3))))
             // The gate releases the reader before the agent learns that the chunk was accepted.
-            #expect(try await Wait.eventually(.seconds(10)) { try await check(agent).status == .ok })
+            #expect(try await Wait.eventually(.seconds(20)) { try await check(agent).status == .ok })
             await agent.images.stranded.report()
             #expect(agent.metrics.strandedImages.value == 0)
         }

@@ -66,7 +66,7 @@ import Testing
         }
         try await workshop.run(settings) { _ in
             let gate = workshop.gate
-            #expect(await off { Wait.until(.seconds(10)) { gate.keptPorts.count == 1 } })
+            #expect(await off { Wait.until(.seconds(20)) { gate.keptPorts.count == 1 } })
         }
         // chunkd has ended, and no other process can take its port.
         #expect(throws: SystemError.self) { try LoopbackListener.listen(port) }

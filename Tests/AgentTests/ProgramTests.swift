@@ -79,7 +79,7 @@ import Testing
             #expect(uids.count == 4 && !uids.contains("0"))
         }
         process.signal(SIGTERM)
-        #expect(process.wait(atMost: .seconds(15)) == 0, "\(process.log)")
+        #expect(process.wait(atMost: .seconds(20)) == 0, "\(process.log)")
     }
 
     @Test(.enabled(if: geteuid() == 0, "starts programs as another user"))

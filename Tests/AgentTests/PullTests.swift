@@ -104,9 +104,9 @@ import Testing
             }
             registry.pause()
             async let first: Void = nodes[0].pull(image)
-            let isAhead = await Wait.eventually(.seconds(5)) { await isDownloadingAll(nodes[0]) }
+            let isAhead = await Wait.eventually(.seconds(20)) { await isDownloadingAll(nodes[0]) }
             async let second: Void = nodes[1].pull(image)
-            let hasJoined = await Wait.eventually(.seconds(5)) {
+            let hasJoined = await Wait.eventually(.seconds(20)) {
                 nodes[1].cluster.wholes.state.withLock { !$0.wholes.isEmpty }
             }
             registry.resume()

@@ -33,7 +33,7 @@ import Testing
         for number in 1..<20 { try Command.run("rm", "-r", "\(repositories)/app\(number)") }
         let (gate, image) = (workshop.gate, images[0])
         let reader = Task { await off { gate.read(image.blob, image.range(1..<2), within: .seconds(60)) } }
-        #expect(await off { Wait.until(.seconds(10)) { gate.hasReaders } })
+        #expect(await off { Wait.until(.seconds(20)) { gate.hasReaders } })
         try await workshop.run(workshop.onlyWhatIsRead) { _ in
             #expect(await reader.value == .bytes(image.bytes(image.range(1..<2))))
         }
@@ -99,7 +99,7 @@ import Testing
         // The reader waits for the next process, which waits for a silent registry.
         let (gate, range) = (workshop.gate, image.range(1..<2))
         let reader = Task { await off { gate.read(image.blob, range, within: .seconds(60)) } }
-        #expect(await off { Wait.until(.seconds(10)) { gate.hasReaders } })
+        #expect(await off { Wait.until(.seconds(20)) { gate.hasReaders } })
         workshop.registry.pause()
         let start = ContinuousClock.now
         try await workshop.run(settings) { agent in

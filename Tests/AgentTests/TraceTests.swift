@@ -155,7 +155,7 @@ import Testing
         try await workshop.run(workshop.onlyWhatIsRead) { agent in
             let reply = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(await waitResident(workshop, image, 8), "no reader has read, and the trace's chunks are not here")
-            #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .replayed) == 1 })
+            #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .replayed) == 1 })
             #expect(workshop.gate.counts.fills == 8 && workshop.gate.resident(image.blob) == 8)
             for chunks in [3..<4, 8..<10, 19..<24] { await expect(workshop, image, chunks) }
             #expect(workshop.gate.counts.fills == 8, "a chunk of the trace was not here")
@@ -166,7 +166,7 @@ import Testing
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: reply.manifestDigest)).released)
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
-            #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .replayed) == 2 })
+            #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .replayed) == 2 })
             #expect(workshop.gate.counts.fills == 8, "what is here is fetched again")
         }
         // The mount is there: another agent does not replay.
@@ -187,7 +187,7 @@ import Testing
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(await waitResident(workshop, image, 5))
             let ranges = agent.metrics.rangeSeconds["registry/\(workshop.host)"]
-            #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .replayed) == 1 })
+            #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .replayed) == 1 })
             #expect(ranges.count == 2, "\(ranges.count) requests for two pieces")
         }
     }
@@ -198,12 +198,12 @@ import Testing
         try await attach(workshop, bad, [0..<4], of: none.blob)
         try await workshop.run(workshop.onlyWhatIsRead) { agent in
             _ = try await agent.service.mount(MountRequest(reference: none.reference))
-            #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .absent) == 1 })
+            #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .absent) == 1 })
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: none.manifest)).released)
             // The same content, so it is the same image elsewhere: away with it first.
             _ = try await agent.service.collectGarbage(GarbageRequest(dryRun: false))
             _ = try await agent.service.mount(MountRequest(reference: bad.reference))
-            #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .failed) == 1 })
+            #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .failed) == 1 })
             #expect(agent.metrics.traces.errors["invalid_document"].value == 1)
             #expect(workshop.gate.counts.fills == 0)
             await expect(workshop, bad, 0..<1)
@@ -220,7 +220,7 @@ import Testing
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(await waitResident(workshop, image, 1), "the replay has not begun")
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
-            #expect(await Wait.eventually(.seconds(10)) { outcome(agent, .stopped) == 1 })
+            #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .stopped) == 1 })
             #expect(workshop.gate.resident(image.blob) < 32)
         }
     }

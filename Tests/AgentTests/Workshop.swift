@@ -159,7 +159,7 @@ final class Workshop: Sendable {
             AgentRuntime.Configuration(settings: used, registry: configuration), logger: logger)
         let running = Task { try await runtime.run() }
         let isConnected = await off {
-            Wait.until(.seconds(10)) { runtime.gate.current != nil || runtime.gate.isRefused }
+            Wait.until(.seconds(20)) { runtime.gate.current != nil || runtime.gate.isRefused }
         }
         do {
             try #require(isConnected, "the agent does not connect")

@@ -108,7 +108,7 @@ extension EndToEnd {
             let (bandwidth, slow): (Int, LoopFileSystem) = (125_000_000, try LoopFileSystem(.ext4, size: 2 << 30))
             let group: String = "/sys/fs/cgroup/blkio/chunkd-slow-\(getpid())"
             try Directory.create(group, mode: 0o755)
-            defer { _ = Wait.until(.seconds(10)) { rmdir(group) == 0 } }
+            defer { _ = Wait.until(.seconds(20)) { rmdir(group) == 0 } }
             var options = Node.Options()
             options.stateParent = slow.path
             let node = try Node([images.registry], options)

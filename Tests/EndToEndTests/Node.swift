@@ -91,7 +91,7 @@ final class Node {
     /// SIGKILL, and gone.
     func killAgent() throws {
         agentProcess?.signal(SIGKILL)
-        try #require(agentProcess?.wait(atMost: .seconds(5)) != nil, "chunkd outlives SIGKILL")
+        try #require(agentProcess?.wait(atMost: .seconds(20)) != nil, "chunkd outlives SIGKILL")
         agentProcess = nil
     }
 

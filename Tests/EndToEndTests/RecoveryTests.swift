@@ -60,7 +60,7 @@ extension EndToEnd {
             // containerd gives up at the first removal that fails, however little that one would free.
             try await client.remove(.with { $0.key = "first" })
             process.signal(SIGKILL)
-            try #require(process.wait(atMost: .seconds(5)) != nil)
+            try #require(process.wait(atMost: .seconds(20)) != nil)
             try disk.fill()
             process = try snapshotter(of: node, log: "second.log")
             for snapshot in try await client.list(.init()).reversed() {

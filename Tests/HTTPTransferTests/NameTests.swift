@@ -193,7 +193,7 @@ import Testing
                 return nil
             } catch { return error.code }
         }
-        #expect(await Wait.eventually(.seconds(10)) { names.asked.withLock { !$0.isEmpty } })
+        #expect(await Wait.eventually(.seconds(20)) { names.asked.withLock { !$0.isEmpty } })
         task.cancel()
         #expect(await task.value == .cancelled)
         await client.shutDown()

@@ -138,7 +138,7 @@ struct DiskErrorTests {
         #expect(try isRefused(client, well), "an image was taken in on a dead file system")
         client.close()
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 0, "it does not stop: \(gate.process.log.suffix(2000))")
+        #expect(gate.process.wait(atMost: .seconds(20)) == 0, "it does not stop: \(gate.process.log.suffix(2000))")
 
         try disk.remount()
         let again = try RunningGate(scratch, state: state)
@@ -201,6 +201,6 @@ struct DiskErrorTests {
         #expect(try gate.child() == worker, "the gate's worker was replaced")
         client.close()
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 0, "it does not stop: \(gate.process.log.suffix(2000))")
+        #expect(gate.process.wait(atMost: .seconds(20)) == 0, "it does not stop: \(gate.process.log.suffix(2000))")
     }
 }

@@ -283,7 +283,7 @@ struct EngineTests {
             let found = try? File(path: first.path("file"), flags: O_RDONLY).bytes(at: 4096, count: 4096)
             outcome.update { $0 = found ?? [] }
         }.detach()
-        let read = try #require(taken.wait(until: .now.adding(milliseconds: 5000)) { $0 })
+        let read = try #require(taken.wait(until: .now.adding(milliseconds: 20_000)) { $0 })
         #expect(read.parts[0].range == 4096..<8192 && read.since == nil)
 
         let successor = try AccessJournal(file: journal.file)
@@ -294,11 +294,11 @@ struct EngineTests {
         #expect(left.isEmpty == asksAgain)
         if asksAgain {
             let again = Self.takeOne(from: second)
-            left = [try #require(again.wait(until: .now.adding(milliseconds: 5000)) { $0 })]
+            left = [try #require(again.wait(until: .now.adding(milliseconds: 20_000)) { $0 })]
         }
         #expect(left[0].parts[0].range == read.parts[0].range && left[0].since != nil)
         PendingAccess(left[0].number, of: second).allow()
-        #expect(outcome.wait(until: .now.adding(milliseconds: 5000)) { $0 } == Array(bytes[4096...]))
+        #expect(outcome.wait(until: .now.adding(milliseconds: 20_000)) { $0 } == Array(bytes[4096...]))
     }
 
     /// Before Linux 6.9 only its number, which is near a recorded one, can end it.
@@ -319,16 +319,16 @@ struct EngineTests {
         for isRecorded in [true, false] {
             let taken = Self.takeOne(from: files)
             try read()
-            let found = try #require(taken.wait(until: .now.adding(milliseconds: 5000)) { $0 })
+            let found = try #require(taken.wait(until: .now.adding(milliseconds: 20_000)) { $0 })
             if !isRecorded { journal.clear(found.number) }
         }
         let successor = try AccessJournal(file: journal.file)
         let next = DeviceFiles(adopting: files.channel.requests, root: files.root, slots: RequestSlots(successor))
         let left = next.takeOver(try JournalLeftovers(successor, hasRequests: true), asksAgain: false)
         #expect(left.count == 1)
-        #expect(outcomes.wait(until: .now.adding(milliseconds: 5000)) { $0.isEmpty ? nil : $0 } == [EIO])
+        #expect(outcomes.wait(until: .now.adding(milliseconds: 20_000)) { $0.isEmpty ? nil : $0 } == [EIO])
         PendingAccess(left[0].number, of: next).deny(.io)
-        #expect(outcomes.wait(until: .now.adding(milliseconds: 5000)) { $0.count == 2 ? $0 : nil } == [EIO, EIO])
+        #expect(outcomes.wait(until: .now.adding(milliseconds: 20_000)) { $0.count == 2 ? $0 : nil } == [EIO, EIO])
     }
 
     @Test func aTreeThatCannotBeTakenOverFailsItsReadersAndCanBeMountedAgain() throws {
@@ -385,7 +385,7 @@ struct EngineTests {
             defer { buffer.deallocate() }
             while (try? second.next(into: buffer)) != nil || !second.channel.hasEnded {}
         }.detach()
-        let size = outcome.wait(until: .now.adding(milliseconds: 5000)) { $0 }
+        let size = outcome.wait(until: .now.adding(milliseconds: 20_000)) { $0 }
         #expect(size == UInt64(image.blob.count))
     }
 

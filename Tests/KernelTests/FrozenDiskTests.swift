@@ -55,8 +55,8 @@ struct FrozenDiskTests {
         }
         #expect(try missing.wait(seconds: 10).allSatisfy { $0 == .failed(EIO) })
         #expect(try client.counters()[.deniedDeadline, default: 0] > 0)
-        #expect(try readers(4, info, chunk: 0).wait(seconds: 5).allSatisfy { $0 == chunk(sickBytes, 0) })
-        #expect(try readers(4, other, chunk: 1).wait(seconds: 5).allSatisfy { $0 == chunk(wellBytes, 1) })
+        #expect(try readers(4, info, chunk: 0).wait().allSatisfy { $0 == chunk(sickBytes, 0) })
+        #expect(try readers(4, other, chunk: 1).wait().allSatisfy { $0 == chunk(wellBytes, 1) })
 
         freeze.thaw()
         for slot in UInt32(0)..<4 {

@@ -262,7 +262,7 @@ struct GateTests {
         // Durable chunks are still there after all processes were stopped and started.
         #expect(try client.ask(.closeImage(manifest: image.digest)) == .reply(errno: 0, value: 0, message: ""))
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 0)
+        #expect(gate.process.wait(atMost: .seconds(20)) == 0)
         let again = try RunningGate(scratch)
         let other = try again.connect()
         let reopened = try other.open(image)

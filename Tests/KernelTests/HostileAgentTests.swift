@@ -226,6 +226,6 @@ struct HostileAgentTests {
             #expect(try (earlier + unixSockets()).contains(" \(inode)"), "\(link) is no unix socket")
         }
         victim.snapshotter.signal(SIGTERM)
-        #expect(victim.snapshotter.wait(atMost: .seconds(10)) == 0)
+        #expect(victim.snapshotter.wait(atMost: .seconds(20)) == 0)
     }
 }

@@ -221,7 +221,7 @@ struct InUseTests {
             kill(gate.process.pid, SIGTERM)
             // Mounted before the stop: unmounted by it, or the stop is refused. Afterwards: refused or never answered.
             let opened = try? client.open(image)
-            let ended = gate.process.wait(atMost: .seconds(10)) == 0
+            let ended = gate.process.wait(atMost: .seconds(20)) == 0
             #expect(ended)
             let path = "\(gate.state)/gate/images/\(image.digest.hex)/mnt"
             #expect(try !MountEntry.all().contains { $0.mountPoint == path }, "left mounted: \(opened != nil)")

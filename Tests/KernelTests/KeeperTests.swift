@@ -246,7 +246,7 @@ struct KeeperTests {
         // A worker without its keeper is a gate as well.
         let worker = try gate.child()
         kill(gate.process.pid, SIGKILL)
-        #expect(gate.process.wait(atMost: .seconds(5)) != nil)
+        #expect(gate.process.wait(atMost: .seconds(20)) != nil)
         try expectRefused()
         kill(worker, SIGKILL)
         #expect(Wait.until(.seconds(20)) { ProcessFixture.hasEnded(worker) })

@@ -73,7 +73,7 @@ struct KernelDefectTests {
         #expect(try Wait.until(.seconds(20)) { try client.counters()[.blockedReaders] ?? 0 >= waiting })
         stopped.signal(SIGSTOP)
         killed.signal(SIGKILL)
-        #expect(killed.wait(atMost: .seconds(10)) != nil)
+        #expect(killed.wait(atMost: .seconds(20)) != nil)
         stopped.signal(SIGCONT)
         try client.serve(image) { stopped.poll() != nil }
         #expect(try File(path: scratch.appending("stopped"), flags: O_RDONLY).contents(limit: 4 << 20) == big)

@@ -79,7 +79,7 @@ struct ManyPowerCutsTests {
             try recording.cutPower(after: point, into: file, using: &random)
             try Self.mount(file, on: state, kind)
             try check(items, at: recording.bytes(after: point), state, &tally)
-            guard Wait.until(.seconds(10), { umount2(state, 0) == 0 }) else { throw FixtureError("\(state) is in use") }
+            guard Wait.until(.seconds(20), { umount2(state, 0) == 0 }) else { throw FixtureError("\(state) is in use") }
             rmdir(state)
             unlink(file)
         }

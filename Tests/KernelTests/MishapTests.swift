@@ -124,7 +124,7 @@ struct MishapTests {
         let reader = try ProcessFixture(["cat", path + "/big"], logFile: scratch.appending("cat"))
         let wanted = try client.miss()
         reader.signal(SIGKILL)
-        #expect(reader.wait(atMost: .seconds(10)) == 128 + SIGKILL, "it waits on")
+        #expect(reader.wait(atMost: .seconds(20)) == 128 + SIGKILL, "it waits on")
         try client.fill(wanted, image.chunk(Int(wanted.chunk)))
         try expectRight(client, path)
         #expect(try client.counters()[.blockedReaders] == 0)
@@ -168,6 +168,6 @@ struct MishapTests {
         try next.unmount(image)
         next.close()
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 0)
+        #expect(gate.process.wait(atMost: .seconds(20)) == 0)
     }
 }

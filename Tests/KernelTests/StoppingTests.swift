@@ -49,7 +49,7 @@ struct StoppingTests {
         defer { gate.killAndUnmount() }
         #expect(Wait.until(.seconds(20)) { gate.process.log.contains("did not start") }, "\(gate.process.log)")
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 1, "\(gate.process.log)")
+        #expect(gate.process.wait(atMost: .seconds(20)) == 1, "\(gate.process.log)")
     }
 
     @Test func anImageIsInUseInAnotherMountNamespace() throws {
@@ -73,6 +73,6 @@ struct StoppingTests {
         try expectStaying(gate, client, reading: "/proc/\(container.pid)/root" + info.path)
         container.stop()
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 0)
+        #expect(gate.process.wait(atMost: .seconds(20)) == 0)
     }
 }

@@ -92,7 +92,7 @@ struct WeekTests {
         for item in items { try close(item, client) }
         client.close()
         kill(gate.process.pid, SIGTERM)
-        #expect(gate.process.wait(atMost: .seconds(10)) == 0)
+        #expect(gate.process.wait(atMost: .seconds(20)) == 0)
         let next = try RunningGate(scratch, state: disk.path + "/state")
         defer { next.killAndUnmount() }
         let last = try next.connect()

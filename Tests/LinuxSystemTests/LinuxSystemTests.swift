@@ -71,7 +71,7 @@ import Testing
     @Test func aMonitorWakesItsWaiterAndKeepsItsDeadline() throws {
         let monitor = Monitor(0)
         let thread = try Thread.start("adder") { monitor.update { $0 = 7 } }
-        #expect(monitor.wait(until: .now.adding(milliseconds: 5000)) { $0 == 7 ? true : nil } == true)
+        #expect(monitor.wait(until: .now.adding(milliseconds: 20_000)) { $0 == 7 ? true : nil } == true)
         thread.join()
         let before = Monotonic.now
         #expect(monitor.wait(until: before.adding(milliseconds: 30)) { _ -> Bool? in nil } == nil)

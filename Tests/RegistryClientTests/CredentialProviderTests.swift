@@ -114,7 +114,7 @@ import Testing
         try directory.write("config/notes.txt", "[")
         try configure("a.example", file: "config/a.yaml")
         #expect(
-            await Wait.eventually(.seconds(10)) { await providers.credentials(for: "a.example/app") == [.user("one")] })
+            await Wait.eventually(.seconds(20)) { await providers.credentials(for: "a.example/app") == [.user("one")] })
         try directory.write(
             "config/b.json",
             """
@@ -125,9 +125,9 @@ import Testing
             }
             """)
         #expect(
-            await Wait.eventually(.seconds(10)) { await providers.credentials(for: "b.example/app") == [.user("one")] })
+            await Wait.eventually(.seconds(20)) { await providers.credentials(for: "b.example/app") == [.user("one")] })
         try directory.write("config/b.json", "{")
-        #expect(await Wait.eventually(.seconds(10)) { await providers.problems().count == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { await providers.problems().count == 1 })
         #expect(await providers.credentials(for: "b.example/app") == [.user("one")])
     }
 

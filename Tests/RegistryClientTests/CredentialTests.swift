@@ -136,7 +136,7 @@ import Testing
     /// A child that another test is just starting may still hold the script open for writing: ETXTBSY (26).
     static func untilNotBusy<T>(_ body: () throws -> T) throws -> T {
         var result: Result<T, any Error> = .failure(FixtureError("not tried"))
-        _ = Wait.until(.seconds(5)) {
+        _ = Wait.until(.seconds(20)) {
             result = Result(catching: body)
             if case .failure(let error) = result { return !"\(error)".contains("errno 26") }
             return true

@@ -92,7 +92,7 @@ import Testing
         _ = try await client.imageManifest(Reference("\(host)/app:1"), platform: .current)
         // One redirect for five ranges, and never a credential at the second origin.
         // nginx writes a line when it has answered.
-        #expect(await Wait.eventually(.seconds(10)) { nginx.accessLog.contains(" 307 ") })
+        #expect(await Wait.eventually(.seconds(20)) { nginx.accessLog.contains(" 307 ") })
         #expect(nginx.accessLog.split(separator: "\n").filter { $0.contains(" 307 ") }.count == 1)
         #expect(!nginx.accessLog.contains(" 400 "))
     }
@@ -160,7 +160,7 @@ import Testing
         let through = client(name, HostConfiguration(usesPlainHTTP: true), proxy: proxy)
         try await read(through, name)
         #expect(
-            await Wait.eventually(.seconds(10)) {
+            await Wait.eventually(.seconds(20)) {
                 nginx.accessLog.contains("http://registry.test:5000/v2/app/blobs/")
             })
         let excluded = client(

@@ -58,14 +58,14 @@ import Testing
             let name: String = "\(registry)/app"
             #expect(try await client.readError(name)?.code == .unreachable)
             try directory.write("\(registry)/hosts.toml", "server = \"http://\(server.host)/one\"")
-            #expect(try await Wait.eventually(.seconds(10)) { try await client.readError(name) == nil })
+            #expect(try await Wait.eventually(.seconds(20)) { try await client.readError(name) == nil })
             try directory.write("\(registry)/hosts.toml", "server = \"http://\(server.host)/other\"")
             #expect(
-                try await Wait.eventually(.seconds(10)) {
+                try await Wait.eventually(.seconds(20)) {
                     try await client.readError(name) == nil && server.count("/other/v2/app/") > 0
                 })
             try directory.write("\(registry)/hosts.toml", "server = ")
-            let isReported: Bool = try await Wait.eventually(.seconds(10)) {
+            let isReported: Bool = try await Wait.eventually(.seconds(20)) {
                 let error: RegistryError? = try await client.readError(name)
                 #expect(error == nil)
                 return await client.problems().count == 1

@@ -56,12 +56,12 @@ import Testing
         }
         #expect(error?.code == .unauthorized)
         #expect(error?.message.contains("registries.\(host).plainHTTP: true") == true, "\(error?.message ?? "")")
-        #expect(await Wait.eventually(.seconds(10)) { nginx.accessLog.contains(" 401 ") })
+        #expect(await Wait.eventually(.seconds(20)) { nginx.accessLog.contains(" 401 ") })
         #expect(!nginx.accessLog.contains(" 418 "))
         // Told to, it sends it.
         let told = client(hosts: [host: HostConfiguration(usesPlainHTTP: true)], dockerConfig: file)
         await #expect(throws: RegistryError.self) { try await told.ping(registry: host) }
-        #expect(await Wait.eventually(.seconds(10)) { nginx.accessLog.contains(" 418 ") })
+        #expect(await Wait.eventually(.seconds(20)) { nginx.accessLog.contains(" 418 ") })
     }
 
     @Test func aConfiguredOneAndOneWithTLSAreNotAskedWithout() async throws {

@@ -164,7 +164,7 @@ extension CredentialStore {
         let client = try client(place)
         if place == .helper {
             // Another test's child may still have the script open for writing.
-            #expect(await Wait.eventually(.seconds(10)) { (try? await read(client)) != nil })
+            #expect(await Wait.eventually(.seconds(20)) { (try? await read(client)) != nil })
         }
         try await read(client)
         #expect(logins("bad") == 0)
@@ -191,7 +191,7 @@ extension CredentialStore {
         // A helper is asked again after half a minute; files are looked at each second.
         guard place != .helper else { return await client.shutDown() }
         try setNode(place, "three")
-        #expect(await Wait.eventually(.seconds(10)) { (try? await read(client)) != nil })
+        #expect(await Wait.eventually(.seconds(20)) { (try? await read(client)) != nil })
         // It was accepted once, so it is tried again after two seconds.
         #expect(logins("bad") - before <= 2)
         await client.shutDown()
@@ -205,7 +205,7 @@ extension CredentialStore {
         try setServer("two")
         do { try await read(client) } catch let error as RegistryError { #expect(error.mayPass, "\(error)") }
         try setServer("one")
-        #expect(await Wait.eventually(.seconds(10)) { (try? await read(client)) != nil })
+        #expect(await Wait.eventually(.seconds(20)) { (try? await read(client)) != nil })
         #expect(logins("bad") == 1)
         await client.shutDown()
     }

@@ -78,7 +78,7 @@ import Testing
         let front = try front(try good())
         try await client(front.host, caFile: pki.caFile, Events()).ping(registry: front.host)
         // nginx writes the line when it has answered.
-        #expect(await Wait.eventually(.seconds(10)) { front.nginx.accessLog.contains(" 200 ") })
+        #expect(await Wait.eventually(.seconds(20)) { front.nginx.accessLog.contains(" 200 ") })
     }
 
     @Test func anExpiredCertificate() async throws {

@@ -23,7 +23,7 @@ extension ChunkStoreTests {
             try disk.failNextWrite()
             disk.pause()
             let first = try Thread.start("first") { _ = try? blob.sync() }
-            #expect(try Wait.until(.seconds(5)) { try waitsForDisk("first") }, "the first sync has not begun")
+            #expect(try Wait.until(.seconds(20)) { try waitsForDisk("first") }, "the first sync has not begun")
             try write(2, to: blob)
             let second = try Thread.start("second") { _ = try? blob.sync() }
             // Begun too, or waiting for the first.

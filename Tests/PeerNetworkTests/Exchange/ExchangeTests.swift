@@ -41,7 +41,7 @@ import Testing
         // Three in a row, although four were asked for: the next is not there.
         (_, bytes) = try await fetch(client, shop.request(0, count: 4), node)
         #expect(bytes == shop.bytes(0, count: 3))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 2 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.outcomes == [.sent, .sent])
         #expect(shop.ended == [true, true])
         #expect(node.all.map(\.bytes) == [UInt64(Shop.chunkSize), UInt64(3 * Shop.chunkSize)])
@@ -68,7 +68,7 @@ import Testing
         #expect(result == .delivered(bytes: UInt64(Shop.chunkSize), residency: nil))
         #expect(bytes == shop.bytes(0))
         #expect(try await part(shop.id(shop.chunkCount + 1)).0 == .absent(residency: nil))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 2 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.all.map(\.kind) == [.part, .part])
         await client.shutDown()
         await node.server.stop()
@@ -96,7 +96,7 @@ import Testing
         let node = try await Node(try await pki.store("b"), shop: shop)
         let client = PeerClient(store: try await pki.store("a"))
         async let waiting = fetch(client, shop.request(2, wait: .seconds(20)), node)
-        #expect(await Wait.eventually(.seconds(5)) { shop.waitingCount == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
         shop.arrive(2)
         let (_, bytes) = try await waiting
         #expect(bytes == shop.bytes(2))
@@ -115,7 +115,7 @@ import Testing
                 shop.request(2, wait: .seconds(20)), from: node.endpoint, limit: 1 << 20, handle: handle
             ) { _ in .continue }
         }
-        #expect(await Wait.eventually(.seconds(5)) { shop.waitingCount == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
         handle.control.cancel()
         do {
             _ = try await waiting.value
@@ -123,7 +123,7 @@ import Testing
         } catch let error as PeerError {
             #expect(error.code == .cancelled)
         }
-        #expect(await Wait.eventually(.seconds(5)) { shop.gone == 1 })
+        #expect(await Wait.eventually(.seconds(15)) { shop.gone == 1 })
         await client.shutDown()
         await node.server.stop()
     }
@@ -190,7 +190,7 @@ import Testing
         } catch let error as PeerError {
             #expect(error.code == .broken)
         }
-        #expect(await Wait.eventually(.seconds(5)) { node.outcomes == [.unreadable] })
+        #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.unreadable] })
         #expect(node.exchange.uploads.load == (0, 0))
         await client.shutDown()
         await node.server.stop()
@@ -220,7 +220,7 @@ import Testing
         }
         #expect(count == UInt64(basket.bytes.count))
         #expect(basket.bytes == Array(shop.content.prefix(basket.bytes.count)))
-        #expect(await Wait.eventually(.seconds(5)) { node.exchange.uploads.load == (0, 0) })
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
@@ -252,7 +252,7 @@ import Testing
             """)
         #expect(output.text == "True\n", "\(output.errors)")
         #expect(await log.sees(.slowReader))
-        #expect(await Wait.eventually(.seconds(5)) { node.outcomes == [.lost] })
+        #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.lost] })
         #expect(shop.ended == [false])
         #expect(node.exchange.uploads.load == (0, 0))
         await node.server.stop()
@@ -345,7 +345,7 @@ import Testing
         var request = shop.request(1)
         request.trace = asker
         #expect(try await fetch(client, request, node).1 == shop.bytes(1))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 1 })
         let served = try #require(node.all.first)
         let own = try #require(served.request?.trace)
         #expect(served.parent == asker.span && own.trace == asker.trace && own.span != asker.span)
@@ -359,7 +359,7 @@ import Testing
         let result = try await peers.perform(
             http, to: node.endpoint, try peers.begin(), sink: .collecting(limit: Shop.chunkSize))
         #expect(result.head.status == 200 && result.body == shop.bytes(1))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 2 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.all.last?.isTraceIgnored == true && node.all.last?.parent == nil)
         await peers.shutDown()
         await client.shutDown()

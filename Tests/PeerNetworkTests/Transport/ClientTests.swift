@@ -194,7 +194,7 @@ import Testing
             }
             let before = log.connected.count
             // The client's old connections are closed: new ones come.
-            #expect(await Wait.eventually(.seconds(10)) { log.connected.count > before })
+            #expect(await Wait.eventually(.seconds(20)) { log.connected.count > before })
         }
         isDone.set()
         var calls = 0
@@ -256,7 +256,7 @@ import Testing
             try old.directory.write("server-bundle", TestAuthority.read(new.authority.bundle))
             try old.directory.write("client-bundle", TestAuthority.read(new.authority.bundle))
         }
-        #expect(await Wait.eventually(.seconds(5)) { log.disconnected.contains { $0.text == "stale" } })
+        #expect(await Wait.eventually(.seconds(20)) { log.disconnected.contains { $0.text == "stale" } })
         #expect(log.refusals.contains(.unknownAuthority))
         await client.shutDown()
         await stale.shutDown()

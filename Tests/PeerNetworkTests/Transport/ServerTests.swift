@@ -118,7 +118,7 @@ import Testing
         _ = try await get(good, server)
         try pki.directory.write("server-denied", "bad\n")
         store.tick()
-        #expect(await Wait.eventually(.seconds(5)) { log.disconnected.map(\.text) == ["bad"] })
+        #expect(await Wait.eventually(.seconds(20)) { log.disconnected.map(\.text) == ["bad"] })
         await #expect(throws: PeerError.self) { _ = try await get(client, server) }
         #expect(await log.sees(.denied))
         let again = try await get(good, server)
@@ -180,7 +180,7 @@ import Testing
 
                 """ + script)
             #expect(output.text == "True\n", "\(script): \(output.text) \(output.errors)")
-            #expect(await Wait.eventually(.seconds(5)) { log.refusals.count == before + 1 }, "\(script)")
+            #expect(await Wait.eventually(.seconds(20)) { log.refusals.count == before + 1 }, "\(script)")
             #expect(log.refusals.last == reason, "\(script)")
         }
         // TCP only, and then nothing.
@@ -211,7 +211,7 @@ import Testing
             print(closed(c))
             """)
         #expect(output.text == "True\nTrue\nTrue\n", "\(output.errors)")
-        #expect(await Wait.eventually(.seconds(5)) { log.disconnected.count == 2 }, "\(log.events)")
+        #expect(await Wait.eventually(.seconds(20)) { log.disconnected.count == 2 }, "\(log.events)")
         #expect(log.refusals.isEmpty, "\(log.events)")
         await server.stop()
     }

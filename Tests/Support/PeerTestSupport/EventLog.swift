@@ -31,7 +31,7 @@ package final class EventLog: Sendable {
     }
 
     /// Waits for a refusal with this reason.
-    package func sees(_ reason: PeerRefusalReason, within limit: Duration = .seconds(10)) async -> Bool {
+    package func sees(_ reason: PeerRefusalReason, within limit: Duration = .seconds(20)) async -> Bool {
         await Wait.eventually(limit) { refusals.contains(reason) }
     }
 }

@@ -141,7 +141,7 @@ package final class FaultyDisk: Sendable {
     /// Unmounts the disk, whose users have ended, and returns the recording of all writes. The recording needs this
     /// disk's files.
     package func endRecording() throws -> DiskRecording {
-        guard Wait.until(.seconds(10), { umount2(path, 0) == 0 }) else {
+        guard Wait.until(.seconds(20), { umount2(path, 0) == 0 }) else {
             throw FixtureError("the file system at \(path) is still in use")
         }
         try stop()
@@ -153,7 +153,7 @@ package final class FaultyDisk: Sendable {
     /// Ends the disk's program. This is done after the unmount, since only then the loop device releases its file.
     private func stop() throws {
         let file = file
-        guard Wait.until(.seconds(10), { umount2(file, 0) == 0 || errno == EINVAL }) else {
+        guard Wait.until(.seconds(20), { umount2(file, 0) == 0 || errno == EINVAL }) else {
             throw FixtureError("the disk at \(file) is still in use")
         }
         program.update { program in

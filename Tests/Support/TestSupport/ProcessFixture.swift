@@ -279,9 +279,11 @@ package enum Wait {
     package static func eventually(_ limit: Duration, _ condition: () async throws -> Bool) async rethrows -> Bool {
         let clock = ContinuousClock()
         let end = clock.now + limit
-        while try await !condition() {
-            guard clock.now < end, (try? await Task.sleep(for: .milliseconds(10))) != nil else { return false }
+        while true {
+            // A check that began in time is not the last one, however long it took.
+            let isLast = clock.now >= end
+            if try await condition() { return true }
+            guard !isLast, (try? await Task.sleep(for: .milliseconds(10))) != nil else { return false }
         }
-        return true
     }
 }

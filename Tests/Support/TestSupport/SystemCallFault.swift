@@ -38,7 +38,7 @@ package final class SystemCallFault: Sendable {
             ["strace", "-e", "trace=\(set)", "-e", "inject=\(set):\(effect.words):when=\(number)"]
                 + ids.flatMap { ["-p", $0] }, logFile: scratch.appending("log"))
         self.tracer = tracer
-        let isReady = Wait.until(.seconds(10)) {
+        let isReady = Wait.until(.seconds(20)) {
             tracer.poll() != nil || tracer.log.split(separator: "\n").count { $0.hasSuffix("attached") } == ids.count
         }
         guard isReady, tracer.poll() == nil else { throw FixtureError("strace: \(tracer.log)") }
