@@ -158,7 +158,7 @@ import Testing
     @Test(arguments: [404, 503]) func anUnknownProtocolIsAMismatchButABusyPeerIsNot(status: Int) async throws {
         let pki = try await TestAuthority.make()
         let server = try await TestServer(try await pki.store("b"), handler: FixedStatus(status: status))
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let error = await #expect(throws: PeerError.self) {
             _ = try await client.greet([1], at: server.endpoint.address)
         }

@@ -121,16 +121,16 @@ final class Received: Sendable {
     }
 
     @Test func everyWayToFailHasItsCode() async {
-        let quick = TransferTimeouts(
-            firstByte: .milliseconds(200), progressWindow: .milliseconds(300), progressBytes: 1000)
+        let noAnswer = TransferTimeouts(firstByte: .milliseconds(200))
+        let noProgress = TransferTimeouts(progressWindow: .milliseconds(300), progressBytes: 1000)
         #expect(await failure("/short") == .shortBody)
         #expect(await failure("/reset") == .connectionReset)
         #expect(await failure("/many-headers") == .headersTooLarge)
         #expect(await failure("/large-headers") == .headersTooLarge)
         #expect(await failure("/bytes/1048577") == .bodyTooLarge)
         #expect(await failure("/garbage") == .malformedResponse)
-        #expect(await failure("/silent", timeouts: quick) == .firstByteTimeout)
-        #expect(await failure("/trickle", timeouts: quick) == .progressTimeout)
+        #expect(await failure("/silent", timeouts: noAnswer) == .firstByteTimeout)
+        #expect(await failure("/trickle", timeouts: noProgress) == .progressTimeout)
         #expect(await failure("/trickle", timeouts: TransferTimeouts(total: .milliseconds(200))) == .totalTimeout)
         #expect(await failure("/negative") == .malformedResponse)
     }

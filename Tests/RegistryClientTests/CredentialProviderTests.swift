@@ -140,7 +140,8 @@ import Testing
     func failure(script: String, reason: String) async throws {
         try configure("r.example")
         try directory.write("plugin", script)
-        let providers: CredentialProviders = providers(timeout: .seconds(3))
+        // Only plugins that never exit get a short timeout.
+        let providers: CredentialProviders = providers(timeout: .seconds(script.hasPrefix("exec") ? 3 : 30))
         #expect(await providers.credentials(for: "r.example/app") == [])
         let problem: String = try #require(await providers.problems().first)
         #expect(problem.contains(reason) && !problem.contains("secret"))

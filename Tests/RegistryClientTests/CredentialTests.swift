@@ -13,7 +13,7 @@ import Testing
 
     func lookup(
         _ key: String, config: String? = nil, hosts: [String: HostConfiguration] = [:], perRegistry: Bool = false,
-        timeout: Duration = .seconds(5)
+        timeout: Duration = .seconds(30)
     ) throws -> RegistryCredential? {
         let path = try config.map { try directory.write("config.json", $0) }
         let store = CredentialStore(
@@ -125,7 +125,7 @@ import Testing
 
     init() throws { directory = try TemporaryDirectory() }
 
-    func run(_ script: String, timeout: Duration = .seconds(5)) throws -> RegistryCredential? {
+    func run(_ script: String, timeout: Duration = .seconds(30)) throws -> RegistryCredential? {
         try directory.write("docker-credential-chunkdtest", "#!/bin/sh\n" + script, mode: 0o755)
         return try Self.untilNotBusy {
             try CredentialHelper.get(

@@ -116,7 +116,7 @@ struct AgentClientTests {
         client.socket.silenceLimit = .seconds(2)
         let slow = Self.head + String(repeating: Self.progress + "|", count: 10) + Self.end("mounted")
         #expect(try await pull([slow]) == .mounted)
-        client.pullLimit = .milliseconds(300)
+        (client.socket.silenceLimit, client.pullLimit) = (.seconds(20), .milliseconds(300))
         let endless = Then.repeating(Self.progress, pauseMilliseconds: 20)
         #expect(try await pull([Self.head], then: endless).unavailable?.contains("has been pulling") == true)
     }

@@ -114,7 +114,7 @@ import Zstandard
             [UInt8](repeating: 0, count: Limits.maxChunkSize), [1], generator.compressibleBytes(4096),
         ])
         client = PeerClient(
-            store: try await pki.store("a"),
+            store: try await pki.store("a"), limits: .patient,
             onReceived: { [wire] bytes, _ in wire.bytes.add(bytes, ordering: .relaxed) })
     }
 

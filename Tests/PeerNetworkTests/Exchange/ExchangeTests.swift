@@ -28,7 +28,7 @@ import Testing
     @Test func chunksComeWholeAndInOrder() async throws {
         let shop = try Shop(resident: [0, 1, 2, 4, 5])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         var (result, bytes) = try await fetch(client, shop.request(1), node)
         #expect(bytes == shop.bytes(1))
         guard case .delivered(let count, let residency) = result else {
@@ -53,7 +53,7 @@ import Testing
     @Test func aPartOfAnImageIsGivenWholeToWhoCanNameIt() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         func part(_ id: WireID) async throws -> (ChunkFetchResult, [UInt8]) {
             let basket = Basket()
             let result = try await client.fetch(
@@ -77,7 +77,7 @@ import Testing
     @Test func whatIsNotHereAndWhatIsNotNamedRightLookTheSameButForTheResidency() async throws {
         let shop = try Shop(resident: [0])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let (absent, _) = try await fetch(client, shop.request(3), node)
         #expect(absent == .absent(residency: PeerResidency(first: 0, bits: [1])))
         var guessed = shop.request(0)
@@ -94,7 +94,7 @@ import Testing
     @Test func aChunkInFlightIsWaitedFor() async throws {
         let shop = try Shop(resident: [])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         async let waiting = fetch(client, shop.request(2, wait: .seconds(20)), node)
         #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
         shop.arrive(2)
@@ -108,7 +108,7 @@ import Testing
     @Test func whoGoesAwayIsNotWaitedForAnyLonger() async throws {
         let shop = try Shop(resident: [])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let handle = try client.begin()
         let waiting = Task {
             try await client.fetch(
@@ -131,7 +131,7 @@ import Testing
     @Test func refusalsAndHoldersAreTold() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         shop.always(.refused(.policy))
         #expect(try await fetch(client, shop.request(0), node).0 == .refused(reason: "policy"))
         let holders = [try TestAuthority.name("c"), try TestAuthority.name("d.zone")]
@@ -147,7 +147,7 @@ import Testing
     @Test func messagesGoThereAndBack() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         #expect(try await client.gossip([1, 2, 3], to: node.endpoint) == Array("a:".utf8) + [3, 2, 1])
         let large = [UInt8](repeating: 9, count: PeerProtocol.maxGossipBytes - 10)
         #expect(try await client.gossip(large, to: node.endpoint).count == large.count + 2)
@@ -167,7 +167,7 @@ import Testing
     @Test func anAnswerLongerThanWhatWasAskedForIsRefused() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         do {
             _ = try await fetch(client, shop.request(0, count: 2), node, limit: UInt64(Shop.chunkSize))
             Issue.record("too long an answer was taken")
@@ -182,7 +182,7 @@ import Testing
     @Test func aFileThatLostItsEndEndsTheConnectionAndIsTold() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         try shop.truncate()
         do {
             _ = try await fetch(client, shop.request(5), node)
@@ -198,8 +198,11 @@ import Testing
 
     @Test func aSinkMayPauseAndStop() async throws {
         let shop = try Shop(chunkCount: 12)
-        let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        // Only the end of the connection can free the slot.
+        var limits = PeerServerLimits()
+        limits.writeTimeout = .seconds(600)
+        let node = try await Node(try await pki.store("b"), shop: shop, limits: limits)
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let handle = try client.begin()
         let basket = Basket()
         let refusals = Tally()
@@ -263,7 +266,7 @@ import Testing
         var uploads = UploadLimits()
         (uploads.slots, uploads.queue) = (0, 0)
         let node = try await Node(try await pki.store("b"), shop: shop, uploads: uploads)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let (result, bytes) = try await fetch(client, shop.request(0), node)
         guard case .busy = result else {
             Issue.record("\(result)")
@@ -282,7 +285,8 @@ import Testing
         let node = try await Node(
             try await pki.store("b"), shop: shop, uploads: UploadLimits(bytesPerSecond: 3_000_000))
         let (greedy, modest) = (
-            PeerClient(store: try await pki.store("greedy")), PeerClient(store: try await pki.store("modest"))
+            PeerClient(store: try await pki.store("greedy"), limits: .patient),
+            PeerClient(store: try await pki.store("modest"), limits: .patient)
         )
         let isDone = Flag()
         let taken = Tally()
@@ -339,7 +343,7 @@ import Testing
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
         let store = try await pki.store("a")
-        let client = PeerClient(store: store)
+        let client = PeerClient(store: store, limits: .patient)
         var random = SplitMix64(seed: 3)
         let asker = TraceContext(trace: TraceID(using: &random), span: SpanID(using: &random))
         var request = shop.request(1)
@@ -353,7 +357,7 @@ import Testing
         #expect(!served.isTraceIgnored)
 
         request.trace = nil
-        var http = PeerHTTP.Call(.get, PeerCall.chunks(request).target)
+        var http = PeerHTTP.Call.patient(PeerCall.chunks(request).target)
         http.headers = [(name: "traceparent", value: "00-0-0-01")]
         let peers = PeerHTTP(store: store)
         let result = try await peers.perform(

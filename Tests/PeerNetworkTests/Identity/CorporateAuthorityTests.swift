@@ -62,7 +62,7 @@ private struct OpenSSL {
         let name = try store.require().name
         let (server, client) = (try await TestServer(store), PeerHTTP(store: store))
         let result = try? await client.perform(
-            PeerHTTP.Call(.get, "/v1/x"), to: server.endpoint, try client.begin(), sink: .collecting(limit: 99))
+            PeerHTTP.Call.patient("/v1/x"), to: server.endpoint, try client.begin(), sink: .collecting(limit: 99))
         #expect(result?.head.status == 200)
         await client.shutDown()
         await server.stop()

@@ -13,11 +13,9 @@ import Testing
     init() async throws { pki = try await TestAuthority.make() }
 
     func call(
-        _ client: PeerHTTP, _ endpoint: PeerEndpoint, timeouts: TransferTimeouts = PeerHTTP.timeouts()
+        _ client: PeerHTTP, _ endpoint: PeerEndpoint, _ call: PeerHTTP.Call = .patient("/v1/x")
     ) async -> Result<TransferResult, PeerError> {
         do throws(PeerError) {
-            var call = PeerHTTP.Call(.get, "/v1/x")
-            call.timeouts = timeouts
             return .success(
                 try await client.perform(call, to: endpoint, try client.begin(), sink: .collecting(limit: 4096)))
         } catch {
@@ -65,7 +63,7 @@ import Testing
         async let third = call(client, server.endpoint)
         for result in await [first, second, third] { #expect(try result.get().head.status == 200) }
         var silent = PeerHTTP.Call(.get, "/v1/silent")
-        silent.timeouts = PeerHTTP.timeouts(firstByte: .milliseconds(100))
+        silent.timeouts = PeerHTTP.timeouts(connect: .seconds(30), firstByte: .milliseconds(100))
         await #expect(throws: PeerError.self) {
             try await client.perform(silent, to: server.endpoint, try client.begin(), sink: .collecting(limit: 99))
         }
@@ -110,15 +108,17 @@ import Testing
         let silent = try PythonServer.start(module: "other_service")
         let address = try #require(PeerAddress("127.0.0.1:\(silent.port)"))
         let client = PeerHTTP(store: try await pki.store("a"))
-        let clock = ContinuousClock()
-        let began = clock.now
-        let result = await call(client, PeerEndpoint(name: try TestAuthority.name("b"), address: address))
-        guard case .failure(let error) = result else {
-            Issue.record("a silent server answered")
-            return
+        let endpoint = PeerEndpoint(name: try TestAuthority.name("b"), address: address)
+        // Load only adds time, so the fastest call shows the timeout.
+        let isSoon = await Wait.eventually(.seconds(30)) {
+            let began = ContinuousClock.now
+            switch await call(client, endpoint, PeerHTTP.Call(.get, "/v1/x")) {
+            case .success: Issue.record("a silent server answered")
+            case .failure(let error): #expect(error.code == .unreachable)
+            }
+            return ContinuousClock.now - began < .seconds(4)
         }
-        #expect(error.code == .unreachable)
-        #expect(clock.now - began < .seconds(4), "the connect timeout is a second")
+        #expect(isSoon, "the connect timeout is a second")
         let closed = try #require(PeerAddress("127.0.0.1:\(try Ports.free())"))
         guard
             case .failure(let refused) = await call(

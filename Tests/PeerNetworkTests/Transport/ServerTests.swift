@@ -130,7 +130,7 @@ import Testing
 
     @Test func slowAndEndlessRequestsAreCutOff() async throws {
         var limits = PeerServerLimits()
-        limits.handshakeTimeout = .milliseconds(500)
+        limits.handshakeTimeout = .seconds(30)
         limits.requestTimeout = .milliseconds(700)
         let server = try await server(limits: limits)
         let files = try await pki.files("slow")
@@ -183,9 +183,15 @@ import Testing
             #expect(await Wait.eventually(.seconds(20)) { log.refusals.count == before + 1 }, "\(script)")
             #expect(log.refusals.last == reason, "\(script)")
         }
-        // TCP only, and then nothing.
+        await server.stop()
+    }
+
+    @Test func aHandshakeThatNeverBeginsIsCutOff() async throws {
+        var limits = PeerServerLimits()
+        limits.handshakeTimeout = .milliseconds(500)
+        let server = try await server(limits: limits)
         let output = try await RawClient.run(
-            port: server.port, files: files,
+            port: server.port, files: try await pki.files("slow"),
             "c = socket.create_connection(('127.0.0.1', int(sys.argv[1])))\nprint(closed(c))")
         #expect(output.text == "True\n")
         #expect(await log.sees(.handshakeTimeout))
@@ -297,5 +303,5 @@ import Testing
 
 func get(_ client: PeerHTTP, _ server: TestServer) async throws(PeerError) -> TransferResult {
     try await client.perform(
-        PeerHTTP.Call(.get, "/v1/x"), to: server.endpoint, try client.begin(), sink: .collecting(limit: 4096))
+        PeerHTTP.Call.patient("/v1/x"), to: server.endpoint, try client.begin(), sink: .collecting(limit: 4096))
 }
