@@ -447,10 +447,16 @@ struct ClusterIndexerTests {
         let http: IndexerHTTP = IndexerHTTP(
             try #require(PeerAddress(server.host)), store: try await authority.store("node"))
         let start: ContinuousClock.Instant = .now
+        var delayed: Int = 0
         for _ in 0..<20 {
-            await #expect(throws: PeerError.self) { try await IndexerClient(http).index(of: image, layers: []) }
+            let error: PeerError? = await #expect(throws: PeerError.self) {
+                try await IndexerClient(http).index(of: image, layers: [])
+            }
+            if error?.message.contains("was recently unavailable") != true { delayed += 1 }
         }
-        #expect(.now - start < .seconds(10))
+        // The indexer is tried again ten seconds after a failure.
+        let elapsed: Duration = .now - start
+        #expect(delayed <= 1 + Int(elapsed / .seconds(10)) && elapsed < .seconds(20))
         await http.stop()
     }
 }

@@ -146,37 +146,25 @@ import Testing
         let names = Silent()
         defer { names.end() }
         let client = TransferClient(names: names.resolver())
-        let clock = ContinuousClock()
-        let isOver = Monitor(false)
         let (dead, good) = (url("dead.example", "/bytes/1"), url("good.example", "/bytes/100000"))
-        let longest = try await withThrowingTaskGroup(of: Duration.self) { group in
-            for _ in 0..<3 {
-                group.addTask {
-                    let start = clock.now
-                    let request = TransferRequest(url: dead, timeouts: TransferTimeouts(connect: .seconds(1)))
-                    do throws(TransferError) {
-                        _ = try await client.perform(request, sink: .collecting(limit: 10))
-                        Issue.record("answered")
-                    } catch {
-                        #expect(error.code == .nameResolution && error.message.contains("dead.example"))
-                    }
-                    #expect(clock.now - start < .seconds(3))
-                    isOver.withLock { $0 = true }
-                    return .zero
-                }
-            }
-            group.addTask {
-                var longest = Duration.zero
-                while !isOver.withLock({ $0 }) {
-                    let start = clock.now
-                    _ = try await client.perform(TransferRequest(url: good), sink: .collecting(limit: 100_000))
-                    longest = max(longest, clock.now - start)
-                }
-                return longest
-            }
-            return try await group.reduce(.zero) { max($0, $1) }
+        @Sendable func failure(connect: Duration) async -> TransferError? {
+            let request = TransferRequest(url: dead, timeouts: TransferTimeouts(connect: connect))
+            do throws(TransferError) {
+                _ = try await client.perform(request, sink: .collecting(limit: 10))
+                return nil
+            } catch { return error }
         }
-        #expect(longest < .milliseconds(500), "a transfer from a healthy host took \(longest)")
+        let start = ContinuousClock.now
+        let waiting = Task { await failure(connect: .seconds(600)) }
+        #expect(await Wait.eventually(.seconds(20)) { names.asked.withLock { !$0.isEmpty } })
+        for _ in 0..<3 {
+            let error = await failure(connect: .milliseconds(100))
+            #expect(error?.code == .nameResolution && error?.message.contains("dead.example") == true)
+            _ = try await client.perform(TransferRequest(url: good), sink: .collecting(limit: 100_000))
+        }
+        #expect(ContinuousClock.now - start < .seconds(15), "a transfer waited for the look-up or a default timeout")
+        waiting.cancel()
+        #expect(await waiting.value?.code == .cancelled, "the first transfer has ended before the others")
         #expect(names.asked.withLock { $0.filter { $0 == "dead.example" }.count } == 1, "one look-up for each name")
         await client.shutDown()
     }

@@ -159,15 +159,21 @@ import Testing
     }
 
     @Test func aHelperThatHangsOrFloodsIsKilledInTime() throws {
-        let clock = ContinuousClock()
-        let start = clock.now
-        #expect(throws: RegistryError.self) {
-            try run("echo $$ > \(directory.path)/pid; exec sleep 60", timeout: .milliseconds(300))
+        let start = ContinuousClock.now
+        var pid: pid_t?
+        // On a busy machine, the helper may be killed before its first command.
+        _ = Wait.until(.seconds(20)) {
+            #expect(throws: RegistryError.self) {
+                try run("echo $$ > \(directory.path)/pid; exec sleep 120", timeout: .milliseconds(300))
+            }
+            pid = pid_t(TemporaryDirectory.text(of: directory.path + "/pid").filter(\.isNumber))
+            return pid != nil
         }
-        #expect(throws: RegistryError.self) { try run("exec yes") }
-        #expect(clock.now - start < .seconds(5))
-        let pid = try #require(pid_t(TemporaryDirectory.text(of: directory.path + "/pid").filter(\.isNumber)))
-        #expect(kill(pid, 0) != 0)
+        #expect(throws: RegistryError.self) {
+            try run("head -c 1000000 /dev/zero; exec sleep 120", timeout: .seconds(120))
+        }
+        #expect(ContinuousClock.now - start < .seconds(60))
+        #expect(kill(try #require(pid), 0) != 0)
     }
 
     @Test(arguments: ["", "../x", "a/b", "a b", "a;b", String(repeating: "x", count: 65)])

@@ -153,9 +153,10 @@ struct SampleImage {
         let reference = try Reference("\(registry.host)/team/app:1.0")
         try await image.push(client, to: reference)
         let image = image
-        let end = ContinuousClock.now + .seconds(5)
-        var reads = 0
-        while ContinuousClock.now < end {
+        let start = ContinuousClock.now
+        var (reads, tokens, lastRenewal) = (0, 0, start)
+        while ContinuousClock.now < start + .seconds(5) || tokens < 3 {
+            let hasExpired = ContinuousClock.now >= lastRenewal + .seconds(2)
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for _ in 0..<8 {
                     group.addTask {
@@ -168,9 +169,12 @@ struct SampleImage {
                 try await group.waitForAll()
             }
             reads += 8
+            let issued = registry.tokenServerLog.split(separator: "\n").filter { $0.contains(":pull'") }.count
+            try #require(issued > tokens || !hasExpired, "an expired token was used")
+            if issued > tokens { (tokens, lastRenewal) = (issued, .now) }
         }
-        let tokens = registry.tokenServerLog.split(separator: "\n").filter { $0.contains(":pull'") }.count
-        #expect((3...6).contains(tokens), "\(tokens) tokens for \(reads) reads")
+        let seconds = Int((ContinuousClock.now - start) / .seconds(1))
+        #expect(tokens <= 1 + seconds, "\(tokens) tokens for \(reads) reads in \(seconds) s")
         // Renewed in time: no read was ever refused but the first ones, which did not know the scheme.
         #expect(!events.results(.range).contains("unauthorized"))
     }

@@ -154,12 +154,14 @@ import Testing
         #expect(try await client.mount([5, 6], to: node.endpoint) == [5, 6, 5, 6])
         await #expect(throws: PeerError.self) { _ = try await client.gossip([0], to: node.endpoint) }
         let complaint = PeerComplaint(chunk: shop.id(3), blob: shop.blob, at: 3)
+        let start = ContinuousClock.now
         try await client.complain(complaint, to: node.endpoint)
         #expect(shop.complaints.map(\.0) == [complaint])
         #expect(shop.complaints.map(\.1.text) == ["a"])
-        // Sixteen in a burst; the rest is dropped here, and the peer is not told apart.
+        // Sixteen in a burst, then one per second; the rest is dropped here, and the peer is not told apart.
         for _ in 0..<40 { try await client.complain(complaint, to: node.endpoint) }
-        #expect((16...20).contains(shop.complaints.count))
+        let seconds = Int((ContinuousClock.now - start) / .seconds(1))
+        #expect((16...(20 + seconds)).contains(shop.complaints.count))
         await client.shutDown()
         await node.server.stop()
     }
@@ -236,14 +238,17 @@ import Testing
         limits.writeTimeout = .milliseconds(700)
         let node = try await Node(try await pki.store("b"), shop: shop, limits: limits, observer: log.observer)
         let target = PeerCall.chunks(shop.request(0, count: 50)).target
-        let output = try await RawClient.run(
-            port: node.server.port, files: try await pki.files("slow"),
+        let (port, files) = (node.server.port, try await pki.files("slow"))
+        let mayRead = pki.directory.path + "/may-read"
+        async let reader = RawClient.run(
+            port: port, files: files,
             """
+            import os
             s = socket.socket(); s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             s.settimeout(20); s.connect(("127.0.0.1", int(sys.argv[1])))
             c = context.wrap_socket(s)
             c.sendall(b"GET \(target) HTTP/1.1\\r\\nHost: h\\r\\n\\r\\n")
-            time.sleep(4)
+            while not os.path.exists("\(mayRead)"): time.sleep(0.01)
             total = 0
             try:
                 while True:
@@ -253,8 +258,11 @@ import Testing
             except OSError: pass
             print(total < 15000000)
             """)
+        #expect(await Wait.eventually(.seconds(30)) { !shop.asked.isEmpty })
+        #expect(await log.sees(.slowReader, within: .seconds(9)), "the default timeout is ten seconds")
+        try pki.directory.write("may-read", "")
+        let output = try await reader
         #expect(output.text == "True\n", "\(output.errors)")
-        #expect(await log.sees(.slowReader))
         #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.lost] })
         #expect(shop.ended == [false])
         #expect(node.exchange.uploads.load == (0, 0))
