@@ -241,7 +241,7 @@ struct ClusterIndexerTests {
         #expect(try await rig.offer(wrong, of: other) == .upload)
         try await rig.client().upload(wrong.bytes, of: wrong.digest, at: 0)
         #expect(try await rig.offer(wrong, of: other, as: "b") == .failed)
-        #expect(rig.metrics.indexes["failed"].value == 2)
+        #expect(await Wait.eventually(.seconds(20)) { rig.metrics.indexes["failed"].value == 2 })
         rig.now.withLock { $0 += ClusterIndexer.failurePause }
         #expect(try await rig.offer(wrong, of: other, as: "b") == .upload)
     }

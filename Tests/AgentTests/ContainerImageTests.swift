@@ -155,6 +155,7 @@ struct ContainerImageTests {
             func manifests() -> Int {
                 workshop.registry.log.split(separator: "\n").count { $0.contains("GET \(path)") }
             }
+            #expect(await workshop.registry.hasLogged("GET \(path)"))
             let before = manifests()
             let request = ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference)
             #expect(try await agent.service.containerImage(request).manifestDigest == image.manifest)

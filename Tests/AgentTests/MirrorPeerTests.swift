@@ -163,7 +163,7 @@ import Testing
             #expect(try await nodes[1].manifest(image, authorization: MirrorRig.good).head.status == 200)
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             try await expectOnlyAPeerGives(image, to: nodes[1], registry)
-            #expect(nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000)
+            #expect(await Wait.eventually(.seconds(20)) { nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000 })
             // A layer counts as image bytes, but not as chunks, and the doctor mentions the difference.
             #expect(await Wait.eventually(.seconds(20)) { nodes[0].clusterMetrics.servedBytes.value == 1_000_000 })
             #expect(nodes[0].clusterMetrics.servedChunkBytes.value == 0)

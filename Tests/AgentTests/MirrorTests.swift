@@ -157,10 +157,9 @@ import Testing
                 for try await body in group { #expect(body == image.blobs[1]) }
             }
             #expect(rig.bytes(from: "registry") + rig.bytes(from: "cache") >= 5_000_000)
-            let gets = registry.log.split(separator: "\n").filter { line in
-                line.contains("\"GET /v2/app/blobs/\(image.digests[1])")
-            }
-            #expect(gets.count == 1)
+            let request = "\"GET /v2/app/blobs/\(image.digests[1])"
+            #expect(await registry.hasLogged(request))
+            #expect(registry.log.split(separator: "\n").count { $0.contains(request) } == 1)
         }
     }
 
@@ -174,7 +173,7 @@ import Testing
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             _ = try await rig.manifest(image)
             await #expect(throws: (any Error).self) { try await rig.blob(1, of: image) }
-            #expect(rig.mirrorMetrics.failures["wrong_bytes"].value == 1)
+            #expect(await Wait.eventually(.seconds(20)) { rig.mirrorMetrics.failures["wrong_bytes"].value == 1 })
             #expect(
                 try Directory.names(rig.directory + "/blobs") == [] && Directory.names(rig.directory + "/new") == [])
             #expect(try await rig.blob(1, of: image).head.status == 404, "containerd goes on to the registry at once")

@@ -158,7 +158,7 @@ import Testing
             #expect(await off { gate.waitConnected(after: connections) })
             workshop.registry.resume()
             _ = try await mounted
-            #expect(workshop.registry.log.count > before)
+            #expect(await Wait.eventually(.seconds(20)) { workshop.registry.log.count > before })
             await expect(gate, image, 3..<5)
         }
     }

@@ -83,6 +83,8 @@ import Testing
                 try await group.waitForAll()
             }
         }
+        // The registry logs a request after it has sent the response.
+        _ = await Wait.eventually(.seconds(20)) { Self.bytesSent(by: registry) >= 73_000_000 }
         let ratio = Double(Self.bytesSent(by: registry)) / 73_000_000
         print("bytes from the registry ÷ bytes of one node: \(ratio)")
         #expect(ratio >= 1 && ratio < 1.3)

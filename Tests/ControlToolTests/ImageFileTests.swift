@@ -103,6 +103,8 @@ struct ImageFileTests {
         #expect(source.sent - before < 100_000, "a list fetched data")
         let read = try source.cat(image, "/b")
         #expect(try read.status == 0 && Self.bytes(read.file) == Self.bytes(source.tree + "/b"), "\(read.errors)")
+        // The registry logs a request after it has sent the response.
+        _ = Wait.until(.seconds(20)) { source.sent - before >= 3_000_000 }
         let cost = source.sent - before
         #expect((3_000_000..<3_200_000).contains(cost), "\(cost) bytes came for a file of 3,000,001")
         var full = Command("sh", ["-c", "exec \"$0\" image ls \"$1\" >/dev/full", Programs.path("chunkctl"), image])

@@ -45,7 +45,7 @@ import Testing
         #expect(node.outcomes == [.sent, .sent])
         #expect(shop.ended == [true, true])
         #expect(node.all.map(\.bytes) == [UInt64(Shop.chunkSize), UInt64(3 * Shop.chunkSize)])
-        #expect(node.exchange.uploads.load == (0, 0))
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
@@ -193,7 +193,7 @@ import Testing
             #expect(error.code == .broken)
         }
         #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.unreadable] })
-        #expect(node.exchange.uploads.load == (0, 0))
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
@@ -264,8 +264,8 @@ import Testing
         let output = try await reader
         #expect(output.text == "True\n", "\(output.errors)")
         #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.lost] })
-        #expect(shop.ended == [false])
-        #expect(node.exchange.uploads.load == (0, 0))
+        #expect(await Wait.eventually(.seconds(20)) { shop.ended == [false] })
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await node.server.stop()
     }
 

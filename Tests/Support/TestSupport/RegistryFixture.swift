@@ -133,6 +133,8 @@ package final class RegistryFixture: Sendable {
 
     /// The registry's log, with one access line per request.
     package var log: String { process.log }
+    /// Waits for a text in the log. The registry logs a request after it has sent the response.
+    package func hasLogged(_ text: String) async -> Bool { await Wait.eventually(.seconds(20)) { log.contains(text) } }
     /// The token server's log, with one line per request.
     package var tokenServerLog: String { tokenServer?.log ?? "" }
     /// The directory with the registry's data, for tests that damage it.
