@@ -5,6 +5,9 @@ from collections.abc import Iterator
 from history.steps import Fetch, History
 from history.worlds import Outcome
 
+# hf_transfer gives up if its first request breaks, or more than three at once. Timing decides which are open at a pause.
+NOT_RETRIED = ("Error while downloading: error sending request", "too many failures in parallel")
+
 
 def is_view(fetch: Fetch, output: bytes, content: bytes) -> bool:
     """Whether this is what the client should make of a file with this content."""
@@ -50,6 +53,8 @@ def faults(history: History, versions: list[bytes], expected: Outcome, found: Ou
         is_allowed = has_been_corrupt or fetch.has("restart") and fetch.has("revoke") and history.access != "public"
         # Unless it has paused, the client was interrupted at another point than without chunkd.
         is_comparable = not fetch.meanwhile or found.has_paused and expected.has_paused
+        if (fetch.has("cut") or fetch.has("restart")) and any(error in found.error for error in NOT_RETRIED):
+            is_comparable = False
         if not expected.error and (found.error == "it does not end" or is_comparable and not is_allowed):
             yield "fails"
         return

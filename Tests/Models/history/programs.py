@@ -107,7 +107,7 @@ def perform(job: Job) -> None:
         globals()[job.function](job)
     except Exception as error:
         traceback.print_exc()
-        result = f"{type(error).__name__}: {' '.join(str(error).split())}"[:400]
+        result = f"{type(error).__name__}: {' '.join(str(error.__cause__ or error).split())}"[:400]
     Path("result.new").write_text(result)
     os.rename("result.new", "result")
 
