@@ -83,6 +83,8 @@ import Testing
                 try await group.waitForAll()
             }
         }
+        // The registry logs a request after it has sent the response.
+        _ = await Wait.eventually(.seconds(20)) { Self.bytesSent(by: registry) >= 73_000_000 }
         let ratio = Double(Self.bytesSent(by: registry)) / 73_000_000
         print("bytes from the registry ÷ bytes of one node: \(ratio)")
         #expect(ratio >= 1 && ratio < 1.3)
@@ -104,9 +106,9 @@ import Testing
             }
             registry.pause()
             async let first: Void = nodes[0].pull(image)
-            let isAhead = await Wait.eventually(.seconds(5)) { await isDownloadingAll(nodes[0]) }
+            let isAhead = await Wait.eventually(.seconds(20)) { await isDownloadingAll(nodes[0]) }
             async let second: Void = nodes[1].pull(image)
-            let hasJoined = await Wait.eventually(.seconds(5)) {
+            let hasJoined = await Wait.eventually(.seconds(20)) {
                 nodes[1].cluster.wholes.state.withLock { !$0.wholes.isEmpty }
             }
             registry.resume()

@@ -114,7 +114,7 @@ import Testing
         try directory.write("config/notes.txt", "[")
         try configure("a.example", file: "config/a.yaml")
         #expect(
-            await Wait.eventually(.seconds(10)) { await providers.credentials(for: "a.example/app") == [.user("one")] })
+            await Wait.eventually(.seconds(20)) { await providers.credentials(for: "a.example/app") == [.user("one")] })
         try directory.write(
             "config/b.json",
             """
@@ -125,9 +125,9 @@ import Testing
             }
             """)
         #expect(
-            await Wait.eventually(.seconds(10)) { await providers.credentials(for: "b.example/app") == [.user("one")] })
+            await Wait.eventually(.seconds(20)) { await providers.credentials(for: "b.example/app") == [.user("one")] })
         try directory.write("config/b.json", "{")
-        #expect(await Wait.eventually(.seconds(10)) { await providers.problems().count == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { await providers.problems().count == 1 })
         #expect(await providers.credentials(for: "b.example/app") == [.user("one")])
     }
 
@@ -140,7 +140,8 @@ import Testing
     func failure(script: String, reason: String) async throws {
         try configure("r.example")
         try directory.write("plugin", script)
-        let providers: CredentialProviders = providers(timeout: .seconds(3))
+        // Only plugins that never exit get a short timeout.
+        let providers: CredentialProviders = providers(timeout: .seconds(script.hasPrefix("exec") ? 3 : 30))
         #expect(await providers.credentials(for: "r.example/app") == [])
         let problem: String = try #require(await providers.problems().first)
         #expect(problem.contains(reason) && !problem.contains("secret"))

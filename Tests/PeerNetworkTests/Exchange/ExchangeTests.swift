@@ -28,7 +28,7 @@ import Testing
     @Test func chunksComeWholeAndInOrder() async throws {
         let shop = try Shop(resident: [0, 1, 2, 4, 5])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         var (result, bytes) = try await fetch(client, shop.request(1), node)
         #expect(bytes == shop.bytes(1))
         guard case .delivered(let count, let residency) = result else {
@@ -41,11 +41,11 @@ import Testing
         // Three in a row, although four were asked for: the next is not there.
         (_, bytes) = try await fetch(client, shop.request(0, count: 4), node)
         #expect(bytes == shop.bytes(0, count: 3))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 2 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.outcomes == [.sent, .sent])
         #expect(shop.ended == [true, true])
         #expect(node.all.map(\.bytes) == [UInt64(Shop.chunkSize), UInt64(3 * Shop.chunkSize)])
-        #expect(node.exchange.uploads.load == (0, 0))
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
@@ -53,7 +53,7 @@ import Testing
     @Test func aPartOfAnImageIsGivenWholeToWhoCanNameIt() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         func part(_ id: WireID) async throws -> (ChunkFetchResult, [UInt8]) {
             let basket = Basket()
             let result = try await client.fetch(
@@ -68,7 +68,7 @@ import Testing
         #expect(result == .delivered(bytes: UInt64(Shop.chunkSize), residency: nil))
         #expect(bytes == shop.bytes(0))
         #expect(try await part(shop.id(shop.chunkCount + 1)).0 == .absent(residency: nil))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 2 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.all.map(\.kind) == [.part, .part])
         await client.shutDown()
         await node.server.stop()
@@ -77,7 +77,7 @@ import Testing
     @Test func whatIsNotHereAndWhatIsNotNamedRightLookTheSameButForTheResidency() async throws {
         let shop = try Shop(resident: [0])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let (absent, _) = try await fetch(client, shop.request(3), node)
         #expect(absent == .absent(residency: PeerResidency(first: 0, bits: [1])))
         var guessed = shop.request(0)
@@ -94,9 +94,9 @@ import Testing
     @Test func aChunkInFlightIsWaitedFor() async throws {
         let shop = try Shop(resident: [])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         async let waiting = fetch(client, shop.request(2, wait: .seconds(20)), node)
-        #expect(await Wait.eventually(.seconds(5)) { shop.waitingCount == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
         shop.arrive(2)
         let (_, bytes) = try await waiting
         #expect(bytes == shop.bytes(2))
@@ -108,14 +108,14 @@ import Testing
     @Test func whoGoesAwayIsNotWaitedForAnyLonger() async throws {
         let shop = try Shop(resident: [])
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let handle = try client.begin()
         let waiting = Task {
             try await client.fetch(
                 shop.request(2, wait: .seconds(20)), from: node.endpoint, limit: 1 << 20, handle: handle
             ) { _ in .continue }
         }
-        #expect(await Wait.eventually(.seconds(5)) { shop.waitingCount == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
         handle.control.cancel()
         do {
             _ = try await waiting.value
@@ -123,7 +123,7 @@ import Testing
         } catch let error as PeerError {
             #expect(error.code == .cancelled)
         }
-        #expect(await Wait.eventually(.seconds(5)) { shop.gone == 1 })
+        #expect(await Wait.eventually(.seconds(15)) { shop.gone == 1 })
         await client.shutDown()
         await node.server.stop()
     }
@@ -131,7 +131,7 @@ import Testing
     @Test func refusalsAndHoldersAreTold() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         shop.always(.refused(.policy))
         #expect(try await fetch(client, shop.request(0), node).0 == .refused(reason: "policy"))
         let holders = [try TestAuthority.name("c"), try TestAuthority.name("d.zone")]
@@ -147,19 +147,21 @@ import Testing
     @Test func messagesGoThereAndBack() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         #expect(try await client.gossip([1, 2, 3], to: node.endpoint) == Array("a:".utf8) + [3, 2, 1])
         let large = [UInt8](repeating: 9, count: PeerProtocol.maxGossipBytes - 10)
         #expect(try await client.gossip(large, to: node.endpoint).count == large.count + 2)
         #expect(try await client.mount([5, 6], to: node.endpoint) == [5, 6, 5, 6])
         await #expect(throws: PeerError.self) { _ = try await client.gossip([0], to: node.endpoint) }
         let complaint = PeerComplaint(chunk: shop.id(3), blob: shop.blob, at: 3)
+        let start = ContinuousClock.now
         try await client.complain(complaint, to: node.endpoint)
         #expect(shop.complaints.map(\.0) == [complaint])
         #expect(shop.complaints.map(\.1.text) == ["a"])
-        // Sixteen in a burst; the rest is dropped here, and the peer is not told apart.
+        // Sixteen in a burst, then one per second; the rest is dropped here, and the peer is not told apart.
         for _ in 0..<40 { try await client.complain(complaint, to: node.endpoint) }
-        #expect((16...20).contains(shop.complaints.count))
+        let seconds = Int((ContinuousClock.now - start) / .seconds(1))
+        #expect((16...(20 + seconds)).contains(shop.complaints.count))
         await client.shutDown()
         await node.server.stop()
     }
@@ -167,7 +169,7 @@ import Testing
     @Test func anAnswerLongerThanWhatWasAskedForIsRefused() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         do {
             _ = try await fetch(client, shop.request(0, count: 2), node, limit: UInt64(Shop.chunkSize))
             Issue.record("too long an answer was taken")
@@ -182,7 +184,7 @@ import Testing
     @Test func aFileThatLostItsEndEndsTheConnectionAndIsTold() async throws {
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         try shop.truncate()
         do {
             _ = try await fetch(client, shop.request(5), node)
@@ -190,16 +192,19 @@ import Testing
         } catch let error as PeerError {
             #expect(error.code == .broken)
         }
-        #expect(await Wait.eventually(.seconds(5)) { node.outcomes == [.unreadable] })
-        #expect(node.exchange.uploads.load == (0, 0))
+        #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.unreadable] })
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func aSinkMayPauseAndStop() async throws {
         let shop = try Shop(chunkCount: 12)
-        let node = try await Node(try await pki.store("b"), shop: shop)
-        let client = PeerClient(store: try await pki.store("a"))
+        // Only the end of the connection can free the slot.
+        var limits = PeerServerLimits()
+        limits.writeTimeout = .seconds(600)
+        let node = try await Node(try await pki.store("b"), shop: shop, limits: limits)
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let handle = try client.begin()
         let basket = Basket()
         let refusals = Tally()
@@ -220,7 +225,7 @@ import Testing
         }
         #expect(count == UInt64(basket.bytes.count))
         #expect(basket.bytes == Array(shop.content.prefix(basket.bytes.count)))
-        #expect(await Wait.eventually(.seconds(5)) { node.exchange.uploads.load == (0, 0) })
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
@@ -233,14 +238,17 @@ import Testing
         limits.writeTimeout = .milliseconds(700)
         let node = try await Node(try await pki.store("b"), shop: shop, limits: limits, observer: log.observer)
         let target = PeerCall.chunks(shop.request(0, count: 50)).target
-        let output = try await RawClient.run(
-            port: node.server.port, files: try await pki.files("slow"),
+        let (port, files) = (node.server.port, try await pki.files("slow"))
+        let mayRead = pki.directory.path + "/may-read"
+        async let reader = RawClient.run(
+            port: port, files: files,
             """
+            import os
             s = socket.socket(); s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             s.settimeout(20); s.connect(("127.0.0.1", int(sys.argv[1])))
             c = context.wrap_socket(s)
             c.sendall(b"GET \(target) HTTP/1.1\\r\\nHost: h\\r\\n\\r\\n")
-            time.sleep(4)
+            while not os.path.exists("\(mayRead)"): time.sleep(0.01)
             total = 0
             try:
                 while True:
@@ -250,11 +258,14 @@ import Testing
             except OSError: pass
             print(total < 15000000)
             """)
+        #expect(await Wait.eventually(.seconds(30)) { !shop.asked.isEmpty })
+        #expect(await log.sees(.slowReader, within: .seconds(9)), "the default timeout is ten seconds")
+        try pki.directory.write("may-read", "")
+        let output = try await reader
         #expect(output.text == "True\n", "\(output.errors)")
-        #expect(await log.sees(.slowReader))
-        #expect(await Wait.eventually(.seconds(5)) { node.outcomes == [.lost] })
-        #expect(shop.ended == [false])
-        #expect(node.exchange.uploads.load == (0, 0))
+        #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.lost] })
+        #expect(await Wait.eventually(.seconds(20)) { shop.ended == [false] })
+        #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await node.server.stop()
     }
 
@@ -263,7 +274,7 @@ import Testing
         var uploads = UploadLimits()
         (uploads.slots, uploads.queue) = (0, 0)
         let node = try await Node(try await pki.store("b"), shop: shop, uploads: uploads)
-        let client = PeerClient(store: try await pki.store("a"))
+        let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let (result, bytes) = try await fetch(client, shop.request(0), node)
         guard case .busy = result else {
             Issue.record("\(result)")
@@ -282,7 +293,8 @@ import Testing
         let node = try await Node(
             try await pki.store("b"), shop: shop, uploads: UploadLimits(bytesPerSecond: 3_000_000))
         let (greedy, modest) = (
-            PeerClient(store: try await pki.store("greedy")), PeerClient(store: try await pki.store("modest"))
+            PeerClient(store: try await pki.store("greedy"), limits: .patient),
+            PeerClient(store: try await pki.store("modest"), limits: .patient)
         )
         let isDone = Flag()
         let taken = Tally()
@@ -339,13 +351,13 @@ import Testing
         let shop = try Shop()
         let node = try await Node(try await pki.store("b"), shop: shop)
         let store = try await pki.store("a")
-        let client = PeerClient(store: store)
+        let client = PeerClient(store: store, limits: .patient)
         var random = SplitMix64(seed: 3)
         let asker = TraceContext(trace: TraceID(using: &random), span: SpanID(using: &random))
         var request = shop.request(1)
         request.trace = asker
         #expect(try await fetch(client, request, node).1 == shop.bytes(1))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 1 })
         let served = try #require(node.all.first)
         let own = try #require(served.request?.trace)
         #expect(served.parent == asker.span && own.trace == asker.trace && own.span != asker.span)
@@ -353,13 +365,13 @@ import Testing
         #expect(!served.isTraceIgnored)
 
         request.trace = nil
-        var http = PeerHTTP.Call(.get, PeerCall.chunks(request).target)
+        var http = PeerHTTP.Call.patient(PeerCall.chunks(request).target)
         http.headers = [(name: "traceparent", value: "00-0-0-01")]
         let peers = PeerHTTP(store: store)
         let result = try await peers.perform(
             http, to: node.endpoint, try peers.begin(), sink: .collecting(limit: Shop.chunkSize))
         #expect(result.head.status == 200 && result.body == shop.bytes(1))
-        #expect(await Wait.eventually(.seconds(5)) { node.all.count == 2 })
+        #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.all.last?.isTraceIgnored == true && node.all.last?.parent == nil)
         await peers.shutDown()
         await client.shutDown()

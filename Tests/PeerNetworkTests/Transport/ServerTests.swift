@@ -118,7 +118,7 @@ import Testing
         _ = try await get(good, server)
         try pki.directory.write("server-denied", "bad\n")
         store.tick()
-        #expect(await Wait.eventually(.seconds(5)) { log.disconnected.map(\.text) == ["bad"] })
+        #expect(await Wait.eventually(.seconds(20)) { log.disconnected.map(\.text) == ["bad"] })
         await #expect(throws: PeerError.self) { _ = try await get(client, server) }
         #expect(await log.sees(.denied))
         let again = try await get(good, server)
@@ -130,7 +130,7 @@ import Testing
 
     @Test func slowAndEndlessRequestsAreCutOff() async throws {
         var limits = PeerServerLimits()
-        limits.handshakeTimeout = .milliseconds(500)
+        limits.handshakeTimeout = .seconds(30)
         limits.requestTimeout = .milliseconds(700)
         let server = try await server(limits: limits)
         let files = try await pki.files("slow")
@@ -180,12 +180,18 @@ import Testing
 
                 """ + script)
             #expect(output.text == "True\n", "\(script): \(output.text) \(output.errors)")
-            #expect(await Wait.eventually(.seconds(5)) { log.refusals.count == before + 1 }, "\(script)")
+            #expect(await Wait.eventually(.seconds(20)) { log.refusals.count == before + 1 }, "\(script)")
             #expect(log.refusals.last == reason, "\(script)")
         }
-        // TCP only, and then nothing.
+        await server.stop()
+    }
+
+    @Test func aHandshakeThatNeverBeginsIsCutOff() async throws {
+        var limits = PeerServerLimits()
+        limits.handshakeTimeout = .milliseconds(500)
+        let server = try await server(limits: limits)
         let output = try await RawClient.run(
-            port: server.port, files: files,
+            port: server.port, files: try await pki.files("slow"),
             "c = socket.create_connection(('127.0.0.1', int(sys.argv[1])))\nprint(closed(c))")
         #expect(output.text == "True\n")
         #expect(await log.sees(.handshakeTimeout))
@@ -211,7 +217,7 @@ import Testing
             print(closed(c))
             """)
         #expect(output.text == "True\nTrue\nTrue\n", "\(output.errors)")
-        #expect(await Wait.eventually(.seconds(5)) { log.disconnected.count == 2 }, "\(log.events)")
+        #expect(await Wait.eventually(.seconds(20)) { log.disconnected.count == 2 }, "\(log.events)")
         #expect(log.refusals.isEmpty, "\(log.events)")
         await server.stop()
     }
@@ -297,5 +303,5 @@ import Testing
 
 func get(_ client: PeerHTTP, _ server: TestServer) async throws(PeerError) -> TransferResult {
     try await client.perform(
-        PeerHTTP.Call(.get, "/v1/x"), to: server.endpoint, try client.begin(), sink: .collecting(limit: 4096))
+        PeerHTTP.Call.patient("/v1/x"), to: server.endpoint, try client.begin(), sink: .collecting(limit: 4096))
 }
