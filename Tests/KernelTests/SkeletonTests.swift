@@ -8,7 +8,8 @@ import SwiftProtobuf
 import TestSupport
 import Testing
 
-/// The skeletons of native images, whose makers choose every name and attribute. Tests/Layers has those of OCI images.
+/// The skeletons of native images, whose makers choose every name and attribute. Tests/System/layers has those
+/// of OCI images.
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"), .timeLimit(.minutes(2)))
 struct SkeletonTests {
     private let scratch: ScratchDirectory

@@ -24,9 +24,9 @@ struct TidinessTests {
         let manifest = try Repository.text("Package.swift")
         // Fixtures and tools that the targets use, and tests that are scripts.
         let others = [
-            "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Monitoring", "Models", "Tenants",
-            "Readme", "Races", "Scripts", "FirstRound", "Docker", "Unattended", "Layers", "Fleet", "Peers", "Pulls",
-            "Histories",
+            "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Monitoring",
+            "Readme", "Races", "Scripts", "FirstRound", "Docker",
+            "Histories", "System",
         ]
         let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))

@@ -11,7 +11,7 @@
 /// The part of the Kubernetes Container Runtime Interface (runtime.v1) that tests ask containerd through: pull, run, exec, remove.
 /// Names and numbers are Kubernetes's; fields and calls that are not used are left out.
 ///
-/// The Swift code in ../Generated comes from scripts/generate-protobuf; Tests/Rig/containers.py makes Python of it.
+/// The Swift code in ../Generated comes from scripts/generate-protobuf; Tests/Rig/cri.py makes Python of it.
 
 #if canImport(FoundationEssentials)
 package import FoundationEssentials
