@@ -92,8 +92,9 @@ def wget(job: Job) -> None:
 
 
 def aria2(job: Job) -> None:
+    """If it were killed while it allocates the file, it would take those zeros for data, with any server."""
     command(job, "aria2c", "--no-conf", "--console-log-level=error", "--continue", "--split=4", "--max-connection-per-server=4",
-            "--min-split-size=1M", "--timeout=120", "--auto-save-interval=1", "--out=output")
+            "--min-split-size=1M", "--timeout=120", "--auto-save-interval=1", "--file-allocation=none", "--out=output")
 
 
 def perform(job: Job) -> None:
