@@ -16,6 +16,8 @@ let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration:
 
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
 let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
+/// Modules whose speed does not matter. scripts/check-size has the budget of the programs.
+let small: Set = ["NodePlan", "Installer", "Watchdog", "ChartPrograms"]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
 func path(_ name: String) -> String {
@@ -30,7 +32,8 @@ func ours(_ name: String, _ dependencies: [Target.Dependency] = [], exclude: [St
     .target(
         name: name, dependencies: dependencies, path: path(name), exclude: exclude,
         swiftSettings: strict + testable
-            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : []))
+            + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : [])
+            + (small.contains(name) ? [.unsafeFlags(["-Osize"], .when(configuration: .release))] : []))
 }
 func executable(
     _ name: String, _ dependencies: [Target.Dependency], linkerSettings: [LinkerSetting] = []
@@ -42,11 +45,11 @@ func executable(
 func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
     .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict + unoptimized)
 }
-/// Fixtures that several test targets share.
+/// Fixtures that several test targets share. Those that expose a module's internal types need `@testable import`.
 func support(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
     .target(
-        name: name, dependencies: dependencies, path: path(name), exclude: exclude, swiftSettings: strict + unoptimized,
-        linkerSettings: [.unsafeFlags(["-use-ld=lld"])])
+        name: name, dependencies: dependencies, path: path(name), exclude: exclude,
+        swiftSettings: strict + testable + unoptimized, linkerSettings: [.unsafeFlags(["-use-ld=lld"])])
 }
 
 /// The programs contain the Swift runtime. `--static-swift-stdlib` would apply to the tests too, and the testing library
@@ -291,21 +294,40 @@ let package = Package(
         support(
             "PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
         support("ContainerTestSupport", ["Containerd", nioCore, protobuf], exclude: ["Protos"]),
+        support(
+            "IssuerTestSupport",
+            [
+                "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork",
+                "PeerTestSupport", "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
+            ]),
+        support("NodeTestSupport", ["NodePlan", "TOMLReading"]),
         tests(
             "AgentTests",
             [
                 "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
                 "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "ImageFormat", "Images", "Integrity", "LazyIndex",
-                "LinuxSystem",
-                "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient", "Settings", "Telemetry",
-                "TestSupport", "Zstandard", logging, nioCore, nioPosix,
+                "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient",
+                "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
+        tests(
+            "ChartProgramsTests",
+            [
+                "ChartPrograms", "ChunkModel", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "Kubernetes",
+                "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
+            ]),
         tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
         tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
-        tests("ChunkStoreTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
+        tests("ClusterSimulatorTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
+        tests(
+            "ClusterTests",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Fetching", "Gossip",
+                "ImageFormat", "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
+                "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
+            ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
-        tests("ContentIndexTests", ["ChunkModel", "Gossip", "TestSupport"]),
+        tests("ContainerdTests", ["Containerd"]),
         tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
             "ControlToolTests",
@@ -320,7 +342,12 @@ let package = Package(
                 "ChunkModel", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
                 "LinuxSystem", "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
-        tests("ErofsFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
+        tests(
+            "FetchingTests",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Fetching", "HTTPTransfer", "Integrity",
+                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
+            ]),
         .testTarget(
             name: "FuzzTests",
             dependencies: [
@@ -330,7 +357,8 @@ let package = Package(
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
-        tests("GateTests", ["ChunkModel", "Gate", "LinuxSystem", "PreContent"]),
+        tests("GateTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
+        tests("GossipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Membership/Transcripts"]),
         tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
         tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),
         tests(
@@ -339,51 +367,56 @@ let package = Package(
                 "ChunkModel", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport",
             ]),
-        tests("InstallerTests", ["Installer", "NodePlan", "TOMLReading"]),
-        tests("IntegrityTests", ["ChunkModel", "Integrity", "PEMText"]),
+        tests("ImageFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests(
-            "IssuerTests",
+            "ImagesTests",
             [
-                "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes",
-                "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", http1, logging,
-                nioPosix, nioSSL,
+                "AgentTelemetry", "Catalogue", "ChunkModel", "Concurrency", "ControlAPI", "Fetching", "ImageFormat",
+                "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
+                "TestSupport", logging,
             ]),
+        tests("InstallerTests", ["Installer", "NodePlan", "NodeTestSupport"]),
+        tests("IntegrityTests", ["ChunkModel", "Integrity"]),
         tests(
             "KernelTests",
             [
                 "CLinux", "ChunkModel", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
                 "LinuxSystem", "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
             ]),
-        tests("LayerFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
+        tests(
+            "LazyIndexTests",
+            [
+                "ChunkModel", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient",
+                "TestSupport", "Zstandard",
+            ]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
-        tests("MembershipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Transcripts"]),
         tests(
             "MirrorTests",
             [
                 "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror",
                 "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
+        tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),
         tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
+        tests("PEMTextTests", ["ChunkModel", "Integrity", "PEMText"]),
         tests(
-            "PeerExchangeTests",
+            "PKITests",
             [
-                "ChunkModel", "Concurrency", "HTTPTransfer", "LinuxSystem", "PeerNetwork", "PeerTestSupport",
-                "TestSupport", "Zstandard", nioCore,
-                nioPosix,
+                "ChunkModel", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "LinuxSystem", "PKI", "PeerNetwork",
+                "PeerTestSupport", "Telemetry", "TestSupport",
             ]),
         tests(
-            "PeerTransportTests",
+            "PeerNetworkTests",
             [
-                "ChunkModel", "Gossip", "HTTPTransfer", "Integrity", "PKI", "PeerNetwork", "PeerTestSupport",
-                "TestSupport", nioCore,
+                "ChunkModel", "Concurrency", "Gossip", "HTTPTransfer", "Integrity", "LinuxSystem", "PKI", "PeerNetwork",
+                "PeerTestSupport", "TestSupport", "Zstandard", nioCore, nioPosix,
             ]),
-        tests("PeerWireTests", ["ChunkModel", "Gossip", "PeerNetwork", "TestSupport"]),
+        tests("PreContentTests", ["ChunkModel", "LinuxSystem", "PreContent"]),
         tests(
             "RegistryClientTests",
             ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),
         tests("RepositoryTests", []),
         tests("SettingsTests", ["OCISpec", "RegistryClient", "Settings"]),
-        tests("SimulationTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
         tests(
             "SnapshotterTests",
             [

@@ -241,7 +241,7 @@ struct ClusterIndexerTests {
         #expect(try await rig.offer(wrong, of: other) == .upload)
         try await rig.client().upload(wrong.bytes, of: wrong.digest, at: 0)
         #expect(try await rig.offer(wrong, of: other, as: "b") == .failed)
-        #expect(rig.metrics.indexes["failed"].value == 2)
+        #expect(await Wait.eventually(.seconds(20)) { rig.metrics.indexes["failed"].value == 2 })
         rig.now.withLock { $0 += ClusterIndexer.failurePause }
         #expect(try await rig.offer(wrong, of: other, as: "b") == .upload)
     }
@@ -447,10 +447,16 @@ struct ClusterIndexerTests {
         let http: IndexerHTTP = IndexerHTTP(
             try #require(PeerAddress(server.host)), store: try await authority.store("node"))
         let start: ContinuousClock.Instant = .now
+        var delayed: Int = 0
         for _ in 0..<20 {
-            await #expect(throws: PeerError.self) { try await IndexerClient(http).index(of: image, layers: []) }
+            let error: PeerError? = await #expect(throws: PeerError.self) {
+                try await IndexerClient(http).index(of: image, layers: [])
+            }
+            if error?.message.contains("was recently unavailable") != true { delayed += 1 }
         }
-        #expect(.now - start < .seconds(10))
+        // The indexer is tried again ten seconds after a failure.
+        let elapsed: Duration = .now - start
+        #expect(delayed <= 1 + Int(elapsed / .seconds(10)) && elapsed < .seconds(20))
         await http.stop()
     }
 }

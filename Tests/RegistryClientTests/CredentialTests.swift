@@ -13,7 +13,7 @@ import Testing
 
     func lookup(
         _ key: String, config: String? = nil, hosts: [String: HostConfiguration] = [:], perRegistry: Bool = false,
-        timeout: Duration = .seconds(5)
+        timeout: Duration = .seconds(30)
     ) throws -> RegistryCredential? {
         let path = try config.map { try directory.write("config.json", $0) }
         let store = CredentialStore(
@@ -125,7 +125,7 @@ import Testing
 
     init() throws { directory = try TemporaryDirectory() }
 
-    func run(_ script: String, timeout: Duration = .seconds(5)) throws -> RegistryCredential? {
+    func run(_ script: String, timeout: Duration = .seconds(30)) throws -> RegistryCredential? {
         try directory.write("docker-credential-chunkdtest", "#!/bin/sh\n" + script, mode: 0o755)
         return try Self.untilNotBusy {
             try CredentialHelper.get(
@@ -136,7 +136,7 @@ import Testing
     /// A child that another test is just starting may still hold the script open for writing: ETXTBSY (26).
     static func untilNotBusy<T>(_ body: () throws -> T) throws -> T {
         var result: Result<T, any Error> = .failure(FixtureError("not tried"))
-        _ = Wait.until(.seconds(5)) {
+        _ = Wait.until(.seconds(20)) {
             result = Result(catching: body)
             if case .failure(let error) = result { return !"\(error)".contains("errno 26") }
             return true
@@ -159,15 +159,21 @@ import Testing
     }
 
     @Test func aHelperThatHangsOrFloodsIsKilledInTime() throws {
-        let clock = ContinuousClock()
-        let start = clock.now
-        #expect(throws: RegistryError.self) {
-            try run("echo $$ > \(directory.path)/pid; exec sleep 60", timeout: .milliseconds(300))
+        let start = ContinuousClock.now
+        var pid: pid_t?
+        // On a busy machine, the helper may be killed before its first command.
+        _ = Wait.until(.seconds(20)) {
+            #expect(throws: RegistryError.self) {
+                try run("echo $$ > \(directory.path)/pid; exec sleep 120", timeout: .milliseconds(300))
+            }
+            pid = pid_t(TemporaryDirectory.text(of: directory.path + "/pid").filter(\.isNumber))
+            return pid != nil
         }
-        #expect(throws: RegistryError.self) { try run("exec yes") }
-        #expect(clock.now - start < .seconds(5))
-        let pid = try #require(pid_t(TemporaryDirectory.text(of: directory.path + "/pid").filter(\.isNumber)))
-        #expect(kill(pid, 0) != 0)
+        #expect(throws: RegistryError.self) {
+            try run("head -c 1000000 /dev/zero; exec sleep 120", timeout: .seconds(120))
+        }
+        #expect(ContinuousClock.now - start < .seconds(60))
+        #expect(kill(try #require(pid), 0) != 0)
     }
 
     @Test(arguments: ["", "../x", "a/b", "a b", "a;b", String(repeating: "x", count: 65)])

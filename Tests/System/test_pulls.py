@@ -1,0 +1,266 @@
+"""A slow pull delays only its own pod, through the CRI of a real containerd."""
+
+import contextlib
+import itertools
+import random
+import re
+import signal
+from concurrent.futures import ThreadPoolExecutor, wait
+
+import harness
+import pytest
+import rig
+from rig import cri
+from rig.container_host import Host, index
+from rig.memory_registry import Layer, busybox
+from rig.slow_registry import SlowRegistry
+
+# At 8 KiB per second, a piece of this takes several times as long as any wait here.
+LARGE = 4 << 20
+TIMEOUT = 90
+POOL = ThreadPoolExecutor(16)
+
+
+class Side:
+    """One containerd, with or without chunkd, and images that only it pulls."""
+
+    numbers = itertools.count(1)
+
+    def __init__(self, registry, containerd, host=None):
+        self.registry, self.containerd, self.host = registry, containerd, host
+        self.random, self.files = random.Random(f"{rig.SEED} {containerd.snapshotter}"), {}
+
+    def layer(self, name, size=1000, **more):
+        files = {name: self.random.randbytes(size), **more}
+        layer = Layer.of_files(files)
+        self.files[layer] = files
+        return layer
+
+    def base(self):
+        return self.layer("base", busybox=busybox())
+
+    def image(self, *layers):
+        return self.registry.push(f"app-{next(self.numbers)}:1", layers)
+
+    def begin_pull(self, image):
+        return POOL.submit(self.containerd.pull, image)
+
+    def start(self, image):
+        """Starts a container, and reads all its files."""
+        with self.containerd.container(image) as container:
+            for name, content in {name: data for layer in image.layers for name, data in self.files[layer].items()}.items():
+                assert (container.root / name).read_bytes() == content, f"{name} has wrong bytes"
+
+    def ctr(self, *arguments):
+        return rig.run("ctr", "-a", self.containerd.directory / "sock", "-n", "k8s.io", *arguments)
+
+    def snapshots(self):
+        return self.ctr("snapshots", "--snapshotter", self.containerd.snapshotter, "ls")
+
+    def await_wait(self, has_begun, image, position):
+        """Returns when the pull waits for this layer, and no longer holds containerd's lock."""
+        rig.until(TIMEOUT, "the download begins", has_begun)
+        if self.host:
+            # containerd adds the snapshot to the pull's lease when it records it.
+            database = self.containerd.directory / "root/io.containerd.metadata.v1.bolt/meta.db"
+            label = f"containerd.io/snapshot.ref{image.chains[position]}".encode()
+            rig.until(TIMEOUT, "the layer is pending", lambda: label in database.read_bytes())
+
+    def restart(self, kill=signal.SIGTERM):
+        self.containerd.remove_pods()
+        self.containerd.process.child.send_signal(kill)
+        self.containerd.process.child.wait(TIMEOUT)
+        if self.host and kill == signal.SIGKILL:
+            self.host.kill("chunksnap")
+            self.host.start("chunksnap")
+        self.containerd.start()
+
+
+@pytest.fixture(scope="module")
+def disk(pytestconfig):
+    with harness.container_disk(pytestconfig, 2) as directory:
+        yield directory
+
+
+@pytest.fixture(scope="module")
+def registry():
+    with SlowRegistry() as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def shared(disk, registry):
+    with harness.Shared() as found:
+        yield found
+
+
+@pytest.fixture
+def sides(request, shared, disk, registry):
+    @contextlib.contextmanager
+    def create():
+        with cri.Containerd(disk / f"plain-{shared.count}", registry) as plain, Host(disk / f"node-{shared.count}", registry) as host:
+            yield Side(registry, plain), Side(registry, host.containerd, host)
+
+    with shared.use(request, create) as found:
+        yield found
+
+
+def as_on_overlayfs(steps):
+    """Makes a test of a generator of steps and their results. It runs on overlayfs and on chunkd, and must yield the same."""
+    def test(sides):
+        reports = []
+        for side in sides:
+            reports.append(list(steps(side)))
+            side.containerd.remove_all()
+        assert reports[0] == reports[1], "\n".join(
+            f"{step}: {theirs} on overlayfs, {ours} on chunkd" for (step, theirs), (_, ours) in zip(*reports, strict=True))
+        print("; ".join(f"{step}: {result}" for step, result in reports[0]))
+
+    return test
+
+
+def outcome(future):
+    if not wait([future], TIMEOUT).done:
+        return "waits"
+    error = future.exception()
+    if error and not isinstance(error, rig.Failed):
+        raise error
+    if error:
+        rig.say(f"    {error}")
+    return "fails" if error else "succeeds"
+
+
+def attempt(action, *arguments):
+    return outcome(POOL.submit(action, *arguments))
+
+
+@as_on_overlayfs
+def test_other_work(side):
+    """Removals make containerd collect garbage, which needs the lock of `Prepare`."""
+    base, data = side.base(), side.layer("data", LARGE)
+    present, old = side.image(side.base()), side.image(side.base())
+    large, sibling = side.image(base, data), side.image(base, side.layer("app"))
+    for image in (present, old):
+        side.containerd.pull(image)
+    with side.registry.trickling(data) as has_begun:
+        pull = side.begin_pull(large)
+        side.await_wait(has_begun, large, 1)
+        yield "a removal", attempt(side.containerd.remove, old)
+        yield "a start", attempt(side.start, present)
+        yield "a pull with the same base", attempt(side.containerd.pull, sibling)
+        yield "its start", attempt(side.start, sibling)
+        yield "the layer is listed", bool(re.search(f"^{large.chains[1]} ", POOL.submit(side.snapshots).result(TIMEOUT), re.MULTILINE))
+        yield "a snapshot on the layer", attempt(lambda: side.containerd.snapshot(large.chains[1]).__enter__())
+        yield "the pull has ended", pull.done()
+    yield "the pull", outcome(pull)
+    yield "its start", attempt(side.start, large)
+    if side.host:
+        assert side.registry.sent[data.digest] < 1.1 * len(data.blob), "the layer was downloaded twice"
+        assert side.host.is_complete(large)
+
+
+@as_on_overlayfs
+def test_agent_fails(side):
+    """The pull that was waiting succeeds, without a retry."""
+    data = side.layer("data", LARGE)
+    image = side.image(side.base(), data)
+    with contextlib.ExitStack() as outage:
+        with side.registry.trickling(data) as has_begun:
+            pull = side.begin_pull(image)
+            side.await_wait(has_begun, image, 1)
+            if side.host:
+                outage.enter_context(side.host.agent_stopped())
+        yield "the pull", outcome(pull)
+        yield "its start", attempt(side.start, image)
+
+
+@as_on_overlayfs
+def test_interrupted_pulls(side):
+    """A killed containerd keeps its record of a pending layer for as long as the pull's lease lasts."""
+    for is_killed in (False, True):
+        data = side.layer("data", LARGE, busybox=busybox())
+        first, second = side.image(data), side.image(data)
+        with side.registry.trickling(data) as has_begun:
+            request = cri.messages()["PullImageRequest"](image={"image": first.reference}).SerializeToString()
+            call = side.containerd.channel.unary_unary("/runtime.v1.ImageService/PullImage").future(request)
+            side.await_wait(has_begun, first, 0)
+            if is_killed:
+                side.restart(signal.SIGKILL)
+            call.cancel()
+        yield "the next pull of the layer", attempt(side.containerd.pull, second)
+        yield "its start", attempt(side.start, second)
+    for lease in side.ctr("leases", "ls", "-q").split():
+        side.ctr("leases", "rm", "--sync", lease)
+
+
+@as_on_overlayfs
+def test_false_name(side):
+    """A tenant's config claims the diff ID of another's layer, for a blob that is slow and has other content."""
+    wanted, other = side.base(), side.layer("base", LARGE)
+    false = Layer(other.blob, wanted.diff_id)
+    for position in (0, 1):
+        liar, victim = side.image(*[side.layer("app")][:position], false), side.image(wanted)
+        with side.registry.trickling(false) as has_begun:
+            lie = side.begin_pull(liar)
+            side.await_wait(has_begun, liar, position)
+            pull = side.begin_pull(victim)
+            # With the same chain ID, containerd itself lets one pull wait for the other.
+            if position == 1:
+                yield "the victim's pull, meanwhile", outcome(pull)
+        yield "the false pull", outcome(lie)
+        yield "the victim's pull", outcome(pull)
+        yield "its start", attempt(side.start, victim)
+        side.containerd.remove_all()
+
+
+@as_on_overlayfs
+def test_silent_index(side):
+    image = side.image(side.base())
+    own = set(side.registry.content[image.repository])
+    parts = [Layer(content, "") for name, content in side.registry.content[index(image).repository].items()
+             if name not in own and b'"schemaVersion"' not in content]
+    with side.registry.holding(*parts):
+        yield "the pull", attempt(side.containerd.pull, image)
+    yield "its start", attempt(side.start, image)
+    assert not side.host or any(part.digest in side.registry.requested for part in parts), "the index was not requested"
+
+
+@as_on_overlayfs
+def test_silent_registry(side):
+    usual = side.containerd.config.read_text()
+    short, count = re.subn(r"(image_pull_progress_timeout = ).*", r'\1"2s"', usual)
+    assert count > 0
+    side.containerd.config.write_text(short)
+    side.restart()
+    try:
+        image = side.image(side.base(), side.layer("data"))
+        with side.registry.holding(image.layers[1]):
+            yield "the pull", attempt(side.containerd.pull, image)
+    finally:
+        side.containerd.config.write_text(usual)
+        side.restart()
+    yield "its retry", attempt(side.containerd.pull, image)
+    yield "its start", attempt(side.start, image)
+
+
+@as_on_overlayfs
+def test_lost_layer(side):
+    """Only chunkd can lose a layer and download it again. The container that needs it waits alone."""
+    data = side.layer("data", LARGE)
+    present, old, lost = side.image(side.base()), side.image(side.base()), side.image(side.base(), data)
+    for image in (present, old, lost):
+        side.containerd.pull(image)
+    if side.host:
+        side.host.await_complete(lost)
+        side.host.power_off()
+        (path,) = (path for path in side.host.state.glob("gate/blobs/*/data") if side.files[data]["data"][:100] in path.read_bytes())
+        path.unlink()
+        (path.parents[2] / "layers" / data.diff_id.removeprefix("sha256:")).rename(side.host.directory / "lost-layer")
+        side.host.power_on()
+    side.containerd.pod()
+    with side.registry.trickling(data) as has_begun:
+        start = POOL.submit(side.start, lost)
+        rig.until(TIMEOUT, "the download begins", lambda: has_begun() or not side.host)
+        yield "a removal", attempt(side.containerd.remove, old)
+        yield "another start", attempt(side.start, present)
+    yield "the start", outcome(start)
