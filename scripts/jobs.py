@@ -121,6 +121,7 @@ LONG = [
         for job in swift(f"engine-{engine}-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, engine=engine, alone=True)
     ),
     *(Job(f"kubernetes-{name}", seconds, f"cluster/kubernetes/test {name}", ROOT) for name, seconds in KUBERNETES.items()),
+    Job("kubernetes-cgroup-v2", 700, "cluster/kubernetes/test cgroup-v2", ROOT, downloads=True),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
     *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),
     *(
