@@ -243,12 +243,12 @@ import Testing
         async let reader = RawClient.run(
             port: port, files: files,
             """
-            import os
+            from os.path import exists
             s = socket.socket(); s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
             s.settimeout(20); s.connect(("127.0.0.1", int(sys.argv[1])))
             c = context.wrap_socket(s)
             c.sendall(b"GET \(target) HTTP/1.1\\r\\nHost: h\\r\\n\\r\\n")
-            while not os.path.exists("\(mayRead)"): time.sleep(0.01)
+            while not exists("\(mayRead)"): time.sleep(0.01)
             total = 0
             try:
                 while True:
