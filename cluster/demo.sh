@@ -134,7 +134,8 @@ step "Attach a lazy index: chunkctl image index $image"
 "$PROGRAMS/chunkctl" pki issue "$CLUSTER/pki" pipeline --indexer --out "$work/signer" >/dev/null
 # From the registry's address, so that this download is not counted for a node.
 in_namespace "$PREFIX-reg" "$PROGRAMS/chunkctl" image index "$image" --config "$(node_directory 1)/config.yaml" \
-    --cert "$work/signer/pipeline.crt" --key "$work/signer/pipeline.key" | show
+    --cert "$work/signer/pipeline.crt" --key "$work/signer/pipeline.key" 2>"$work/progress" | show ||
+    fail "cannot index $image: $(<"$work/progress")"
 [ "$(registry_digest)" = "$digest" ] || fail "indexing changed the image's digest"
 say "the image's digest is unchanged: $digest"
 
