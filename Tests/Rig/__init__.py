@@ -23,7 +23,8 @@ SEED = int(os.environ.get("CHUNKD_TEST_SEED") or random.SystemRandom().randrange
 with open(f"{TOP}/cluster/on-demand.yaml") as file:
     ON_DEMAND = file.read()
 
-if os.environ.get("CHUNKD_CONTAINERD"):
+CONTAINERD = os.environ.get("CHUNKD_CONTAINERD")
+if CONTAINERD:
     os.environ["PATH"] = subprocess.check_output(["bash", "-ec", '. "$0"; printf %s "$PATH"', f"{TOP}/cluster/lib.sh"], text=True)
 
 # The programs read CHUNKD_ variables as settings; a bench has settings of its own.

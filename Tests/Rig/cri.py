@@ -48,14 +48,14 @@ echo '{"cniVersion": "1.0.0", "interfaces": [{"name": "eth0"}], "ips": [{"interf
 
 @contextlib.contextmanager
 def using_release(release: str) -> Iterator[None]:
-    """Puts containerd 1.7, 2.1 or that in a directory on PATH, with a runc that supports user namespaces."""
+    """Puts containerd 1.7, 2.1 or that in a directory on PATH, with a runc that supports user namespaces. CHUNKD_CONTAINERD wins."""
     programs = f"{rig.TOP}/cluster/kubernetes/programs"
     runc = Path(rig.BIN, "runtime/runc")
     runc.parent.mkdir(exist_ok=True)
     runc.unlink(missing_ok=True)
     runc.symlink_to(Path(rig.run(programs, "kubernetes").strip(), "runc"))
     path = os.environ["PATH"]
-    os.environ["PATH"] = f"{rig.run(programs, 'containerd', release).strip()}:{runc.parent}:{path}"
+    os.environ["PATH"] = f"{rig.run(programs, 'containerd', rig.CONTAINERD or release).strip()}:{runc.parent}:{path}"
     try:
         yield
     finally:
