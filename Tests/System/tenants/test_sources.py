@@ -286,6 +286,23 @@ def test_private_without_agent(side):
         return side.read(promoted), is_present()
 
 
+def test_deleted_image_stays_after_restart(sides):
+    """Another pull would fail, and its containers may need none of the missing data. So the watchdog must not forget it."""
+    side = sides[1]
+    image = side.push("staging", side.layers(), is_indexed=True)
+    with side.first(image):
+        side.kill_agent()
+        del side.registry.content[image.repository]
+    rig.until(cri.TIMEOUT, "the image is stranded", lambda: any(
+        "cannot be completed" in line and image.manifest in line for line in side.node.log("chunkd").splitlines()))
+    report = {"reference": f"{image.reference.rpartition(':')[0]}@{image.manifest}",
+              "layers": [name for layer in image.layers for name in (layer.digest, layer.diff_id)]}
+    reply = rig.run("curl", "-sS", "--fail-with-body", "--unix-socket", side.node.sockets / "control.sock", "--json", json.dumps(report),
+                    "http://chunkd/v1/pulled-images")
+    assert (json.loads(reply)["isSource"], json.loads(reply)["needsPull"]) == (True, False), reply
+    side.containerd.remove(image)
+
+
 @as_on_overlayfs
 def test_missing_layer(side):
     """The pull's error has the registry's reason, and not one of the mirror."""

@@ -36,8 +36,8 @@ package final class PullSources {
     /// Those that have met an outage. They are repeated at the next maintenance.
     private var postponed: Set<PullBook.Key> = []
     private var unconfirmedPulls: [PullBook.Key: RegistryClient] = [:]
-    /// The repositories in `book` from which this process has seen a pull through the mirror.
-    private var mirrored: Set<String> = []
+    /// The repositories that came into `book` by a report, and have had no pull through the mirror since.
+    private var unseen: Set<String> = []
     private var awaitsReports: Bool
 
     nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool) {
@@ -51,9 +51,8 @@ package final class PullSources {
     /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
     /// - Parameter unconfirmed: the pull's own client, if only another mirror has allowed the pull.
     package func noteMirrored(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+        unseen.remove(image.name)
         await note(image, document: document, unconfirmed: unconfirmed)
-        mirrored.insert(image.name)
-        if mirrored.count > PullBook.maxPulls { mirrored.formIntersection(book.pulls.keys.map(\.repository)) }
     }
 
     private func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
@@ -82,6 +81,9 @@ package final class PullSources {
         guard isNeeded, let digest = image.digest else { return false }
         await load()
         if book.pulls[PullBook.Key(image.name, digest)]?.isActive != true {
+            let known: Set<String> = Set(book.pulls.keys.map(\.repository))
+            unseen.formIntersection(known)
+            if !known.contains(image.name) { unseen.insert(image.name) }
             await note(image, document: nil, unconfirmed: nil)
         }
         return true
@@ -89,7 +91,7 @@ package final class PullSources {
 
     /// Whether every source refuses one of these layers, and the image's pull has bypassed the mirror with its credentials.
     package func needsPull(_ image: Reference, with layers: Set<Digest>) async -> Bool {
-        guard !mirrored.contains(image.name) else { return false }
+        guard unseen.contains(image.name) else { return false }
         return await parts.pipeline.lost().contains { $0.value == .refused && layers.contains($0.key.blob) }
     }
 
