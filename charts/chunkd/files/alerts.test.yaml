@@ -626,6 +626,15 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdTaintNotRemoved"}', value: 1}
+  - name: new nodes are refused
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_controller_taint_removals_total{reason="refused", instance="a", job="k"}', values: 0+1x30}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdStartupTimeouts"}', value: 1}
   - name: new nodes time out
     interval: 1m
     input_series:

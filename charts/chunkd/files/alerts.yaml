@@ -296,8 +296,8 @@ groups:
           summary: The requests of the controller {{ $labels.instance }} keep failing while nodes are tainted
           description: The API server or an admission webhook rejects them. The controller's log has the reason.
       - alert: ChunkdStartupTimeouts
-        expr: sum by (job) (increase(chunkd_controller_taint_removals_total{reason="timed_out"}[1h])) > 2.5
+        expr: sum by (job) (increase(chunkd_controller_taint_removals_total{reason=~"timed_out|refused"}[1h])) > 2.5
         labels: {severity: warning}
         annotations:
           summary: chunkd was not ready in time on at least three new nodes in the last hour
-          description: Their pods waited for the time limit, and then started without chunkd. The nodes' events say why.
+          description: The time limit passed or the installer refused them, and their pods started without chunkd. The nodes' events say why.
