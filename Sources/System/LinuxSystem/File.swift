@@ -200,6 +200,12 @@ package final class File: Sendable {
         try retrying("fdatasync") { fdatasync(descriptor) }
     }
 
+    /// Waits until the disk has accepted the file's data. Unlike a sync, this waits for no journal and no flush, so a
+    /// power cut can still lose the file.
+    package func writeBack() throws(SystemError) {
+        try retrying("sync_file_range") { clinux_write_back(descriptor) }
+    }
+
     package func sync() throws(SystemError) {
         try retrying("fsync") { fsync(descriptor) }
     }

@@ -96,6 +96,8 @@ int clinux_set_attribute(int dirfd, const char *entry, const char *name, const v
 // Starts writing a range's dirty pages (sync_file_range(2) with SYNC_FILE_RANGE_WRITE). It does not wait for them, so a
 // write error is left for the next fdatasync(2) to report.
 int clinux_start_writeback(int fd, off_t offset, off_t length);
+// Writes all dirty pages, waits for them, and reports a write error.
+int clinux_write_back(int fd);
 // A non-blocking eventfd(2) that is closed on exec.
 int clinux_eventfd(void);
 // Limits the number of malloc's arenas (mallopt(3), M_ARENA_MAX).
