@@ -22,7 +22,9 @@ struct ClusterStatus: Sendable {
         self.status = status
         let flights: SingleFlight<Bool, LocalStatus> = SingleFlight()
         let collect: @Sendable () async -> LocalStatus = {
-            let free: UInt64 = await images.parts.disk.run { (try? FileSystemSpace(at: stateDirectory))?.free ?? 0 }
+            let free: UInt64 = await images.parts.disk.run {
+                (try? FileSystemSpace(at: stateDirectory + "/agent"))?.free ?? 0
+            }
             // Read first, so that an entry is never ready while its image appears incomplete.
             let preheat: [PreheatStatus] = images.preheat.report.images
             return LocalStatus(

@@ -86,7 +86,7 @@ struct Doctor {
     private func spaceCheck() async -> DoctorCheck {
         let path = stateDirectory
         do {
-            let space = try await disk.run { () throws(SystemError) in try FileSystemSpace(at: path) }
+            let space = try await disk.run { () throws(SystemError) in try FileSystemSpace(at: path + "/agent") }
             let found = "\(space.free >> 20) MiB of \(space.total >> 20) MiB free in \(path)"
             return space.free >= Self.lowSpace
                 ? DoctorCheck(name: "space", status: .ok, found: found)

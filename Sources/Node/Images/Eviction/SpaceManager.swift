@@ -60,7 +60,7 @@ package final class SpaceManager {
         (self.parts, self.evictor, self.hydrator, self.exchange) = (parts, evictor, hydrator, exchange)
         self.shrinkMirror = shrinkMirror
         directory = settings.stateDirectory
-        duplicates = DuplicateChunks(parts, directory: directory)
+        duplicates = DuplicateChunks(parts, directory: directory + "/agent")
         quota = settings.quota
     }
 
@@ -205,7 +205,8 @@ package final class SpaceManager {
 
     private func space() async -> FileSystemSpace? {
         try? await parts.disk.run { [directory] () throws(SystemError) in
-            try FileSystemSpace(at: directory)
+            // Only this part of the state is mounted in the agent's pod.
+            try FileSystemSpace(at: directory + "/agent")
         }
     }
 
