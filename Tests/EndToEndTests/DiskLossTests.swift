@@ -24,8 +24,6 @@ extension EndToEnd {
                 let before = try node.registryChunks()
                 #expect(try Wait.until(.seconds(30)) { try node.durableChunks() == before })
 
-                // Another process's sync(2) must not write the image's metadata during the fault.
-                try Command.run("sync", "--file-system", disk.path)
                 try disk.fail([.write])
                 // The page cache takes it; the next sync finds out.
                 #expect(Files.areEqual(tree + "/b", mount + "/b"))

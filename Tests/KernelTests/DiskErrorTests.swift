@@ -101,7 +101,7 @@ struct DiskErrorTests {
         let half = GateImage.chunkSize / 2
         let readers = try Readers(1, path: info.path + "/big", offset: UInt64(half), length: 2 * half)
         for chunk in UInt32(0)..<2 { #expect(try client.miss() == .init(blob: blob, chunk: chunk)) }
-        // The fault is for the chunk, and not for the chunk index, which nothing has synced yet.
+        // The fault is for the chunk, and not for the chunk index, which the fixture has just copied.
         try Command.run("sync", "--file-system", disk.path)
         try disk.fail([.write])
         #expect(try fill(client, sick, blob, 0..<1) == [.resident])
@@ -115,6 +115,22 @@ struct DiskErrorTests {
         #expect(try Wait.until(.seconds(20)) { try fill(client, sick, blob, 1..<2) == [.resident] })
         try client.serve(sick) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(Array(sickBytes[half..<3 * half]))])
+    }
+
+    @Test func aWriteErrorBeforeTheFirstSyncLosesNoMetadata() throws {
+        let disk = try FaultyDisk(.ext4, size: 32 << 20, journal: .onHealthyDisk)
+        defer { disk.remove() }
+        let gate = try RunningGate(scratch, state: disk.path + "/state")
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let info = try client.open(sick)
+        try disk.fail([.write])
+        _ = try Command("sync", ["--file-system", disk.path]).run()
+        #expect(try isRefused(client, well), "an image was taken in without its metadata")
+        try CachedPages.drop(beneath: gate.state)
+        try disk.fail([])
+        #expect(try read(client, sick, info, 0..<12) == bytes(sickBytes, 0..<12))
+        #expect(try read(client, well, client.open(well), 0..<12) == bytes(wellBytes, 0..<12))
     }
 
     @Test func aFileSystemThatGivesUpIsAnErrorUntilItIsMountedAgain() throws {

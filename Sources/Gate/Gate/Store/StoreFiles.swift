@@ -35,10 +35,15 @@ enum StoreFiles {
         return temporary
     }
 
-    /// Replaces `path` with its staged directory.
+    /// Replaces `path` with its staged directory, once the disk has accepted the metadata in it. A later write error
+    /// would turn that into zeros while it is in use (docs/internals/kernel.md, law 19). A blob recovers its `data` itself.
     static func commit(_ path: String) throws(SystemError) {
+        let staged: String = sibling(of: path)
+        for name in try Directory.names(staged) where !["data", "mnt"].contains(name) {
+            try File(path: "\(staged)/\(name)", flags: O_RDONLY | O_NOFOLLOW).writeBack()
+        }
         try Directory.removeFlat(path)
-        try Directory.rename(sibling(of: path), to: path)
+        try Directory.rename(staged, to: path)
     }
 
     /// Removes a directory, under another name first: if this is interrupted at any point, the directory is complete or
