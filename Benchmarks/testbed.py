@@ -27,9 +27,10 @@ def evict(paths: Iterable[Path | str]) -> None:
 class Testbed:
     """Every round gets its own, so that no node remembers an image, its access order or the registry's speed."""
 
-    def __init__(self, bench: Bench, count: int, shape: Shape, engine: str | None = None, settings: str = "") -> None:
+    def __init__(self, bench: Bench, count: int, shape: Shape, engine: str | None = None, settings: str = "",
+                 programs: str | None = None) -> None:
         self.bench, self.count, self.shape, self.settings = bench, count, shape, settings
-        self.variables = {"CHUNKD_ENGINE": engine} if engine else {}
+        self.variables = {"CHUNKD_PROGRAMS": programs or rig.PROGRAMS} | ({"CHUNKD_ENGINE": engine} if engine else {})
         self.directory = Path(nodes.DIRECTORY)
 
     def __enter__(self) -> "Testbed":
@@ -58,7 +59,7 @@ class Testbed:
             self.run(SCRIPTS / "down")
 
     def run(self, *command: object, **variables: str) -> str:
-        environment = os.environ | self.variables | variables | {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": str(self.directory)}
+        environment = os.environ | self.variables | variables | {"CHUNKD_CLUSTER_DIR": str(self.directory)}
         return str(rig.run(*command, env=environment))
 
     def node_directory(self, node: int) -> Path:
