@@ -96,6 +96,9 @@ final class FakeService: ControlService {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }
+    func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
+        ReusedLayerReply(keepsCredentials: false, mayHaveMissedPull: false)
+    }
     func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         PulledImageReply(isSource: false)
     }

@@ -109,6 +109,9 @@ final class ScriptedAgent: ControlService {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }
+    func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
+        ReusedLayerReply(keepsCredentials: false, mayHaveMissedPull: false)
+    }
     func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         PulledImageReply(isSource: false)
     }

@@ -49,6 +49,7 @@ class Operation:
     began: float = field(default_factory=time.monotonic)
     # What allowed it to fail at some time since it began.
     excuse: Difference | None = None
+    has_lost_agent: bool = False
 
     def __str__(self):
         return f"`{self.step}` (step {self.place + 1})"
@@ -249,6 +250,8 @@ class Comparison(Player):
     def restart(self, daemon, is_killed):
         self.node.kill(daemon) if is_killed else self.node.processes.pop(daemon).stop()
         self.node.start(daemon)
+        for operation in self.open:
+            operation.has_lost_agent |= daemon == "chunkd"
         if daemon == "chunksnap":
             self.containerd.retry(lambda: self.containerd.usage(self.containerd.pause))
             for operation in self.open:
@@ -308,6 +311,8 @@ class Comparison(Player):
 
     def repeats(self, operation):
         """Begins a failed pull again, as the kubelet does, if a restart or the machine's slowness can be the cause."""
+        if operation.has_lost_agent and "chunkd was not running when this pull began" in operation.outcome().error:
+            operation.excuse = Difference.INTERRUPTED_PULL
         was_held_long = operation.place < self.place and time.monotonic() - operation.began > REQUEST_SECONDS
         if operation.pod.has_raced or not (operation.excuse or was_held_long):
             return False

@@ -44,6 +44,10 @@ package struct ControlRoute: Sendable {
             "/v1/pulled-images", "pulled_image",
             "For chunkd's own services: makes an image's repository a source of its incomplete layers."
         ) { try await $0.notePulled($1) },
+        post(
+            "/v1/reused-layers", "reused_layer",
+            "For chunksnap: says whether the mirror may have missed a pull that reuses a layer."
+        ) { try await $0.checkReuse($1) },
         get("/v1/images", "images", "Lists the images on this node.") { try await $0.images() },
         get("/v1/stat", "stat", "Returns counters for reads, downloads, sources and integrity.") {
             try await $0.stat()

@@ -22,6 +22,7 @@ package protocol ControlService: Sendable {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply
     /// Learns of a pull that may have bypassed the mirror.
     func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply
+    func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply
     func images() async throws -> ImagesReply
     func stat() async throws -> StatReply
     /// Asks every member for its report, or reuses a recent result.

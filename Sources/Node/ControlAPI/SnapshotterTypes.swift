@@ -43,12 +43,25 @@ package struct PulledImageRequest: Codable, Equatable, Sendable {
 package struct PulledImageReply: Codable, Equatable, Sendable {
     /// Whether one of the layers is incomplete, so that it may be read from this repository.
     package var isSource: Bool
-    /// Whether every source refuses one of the layers, and the mirror has not seen a pull from this repository. Another
-    /// pull may bring the credentials.
-    package var needsPull: Bool
 
-    package init(isSource: Bool, needsPull: Bool = false) {
-        self.isSource = isSource
-        self.needsPull = needsPull
+    package init(isSource: Bool) { self.isSource = isSource }
+}
+
+/// `POST /v1/reused-layers`: a snapshot that containerd has found during a pull.
+package struct ReusedLayerRequest: Codable, Equatable, Sendable {
+    /// Its chain ID.
+    package var chain: String
+}
+
+/// Answer to `POST /v1/reused-layers`.
+package struct ReusedLayerReply: Codable, Equatable, Sendable {
+    /// Whether the agent keeps the credentials of pulls through its mirror.
+    package var keepsCredentials: Bool
+    /// Whether it does, has just returned from an outage, and has seen no pull with this layer since.
+    package var mayHaveMissedPull: Bool
+
+    package init(keepsCredentials: Bool, mayHaveMissedPull: Bool) {
+        self.keepsCredentials = keepsCredentials
+        self.mayHaveMissedPull = mayHaveMissedPull
     }
 }

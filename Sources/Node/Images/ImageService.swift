@@ -105,7 +105,9 @@ package struct ImageService: Sendable {
             node: parts, sources: sources, loader: loader, layers: layers, copies: copies, readDeadline: readDeadline)
         let peers = ImagePeers(parts: parts, policy: sharing, copies: copies)
         recorder = ImageRecorder(parts)
-        pulls = PullSources(parts, table, recorder, forContainers: settings.snapshotter.enabled)
+        pulls = PullSources(
+            parts, table, recorder, forContainers: settings.snapshotter.enabled,
+            keepsCredentials: settings.mirror.enabled && settings.credentials.fromPulls != .off)
         resolver = ImageResolver(parts: parts, table: table, recorder: recorder, loader: loader)
         queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
         hydrator = Hydrator(parts.pipeline, table, settings.hydrate)

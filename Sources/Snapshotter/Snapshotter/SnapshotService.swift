@@ -14,6 +14,7 @@ package struct SnapshotService: Sendable {
     /// Whether containerd leaves out submounts when it maps the owners of lower directories.
     let idMapsSkipSubmounts: Bool
     let pending: PendingLayers
+    let reuse: LayerReuse?
     let counters: SnapshotCounters = SnapshotCounters()
     private let upkeep = UpkeepState()
     /// Nanoseconds since 1970.
@@ -32,8 +33,9 @@ package struct SnapshotService: Sendable {
 
     init(
         ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger, idMapsSkipSubmounts: Bool = false,
-        now: @escaping @Sendable () -> Int64
+        reuse: LayerReuse? = nil, now: @escaping @Sendable () -> Int64
     ) {
+        self.reuse = reuse
         self.ledger = ledger
         self.host = host
         self.logger = logger
@@ -62,6 +64,7 @@ package struct SnapshotService: Sendable {
                 name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(),
                 labels: labels)
             if try await pending.provide(layer, of: target, { try await takeLayer(target, parent: parent, labels) }) {
+                reuse?.noteProvided(target.name)
                 throw SnapshotError(.exists, "layer \(target.name) already exists, in image \(target.manifest)")
             }
         }
@@ -168,8 +171,11 @@ package struct SnapshotService: Sendable {
 
     /// A pull waits here for a pending layer.
     package func stat(_ key: String) async throws -> SnapshotRecord {
+        let isReuse: Bool = reuse?.isReuse(of: key) == true
         try await pending.awaitLayer(key)
-        return try await ledger.record(key)
+        let record: SnapshotRecord = try await ledger.record(key)
+        if isReuse { try await checkReuse(of: record) }
+        return record
     }
 
     /// Bytes and inodes of a snapshot alone, without its ancestors. A native image is counted for its first layer.

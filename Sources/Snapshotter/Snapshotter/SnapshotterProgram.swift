@@ -71,8 +71,12 @@ final class SnapshotterProgram: ServingProgram {
                 "the disk is full: containers cannot be created; restart chunksnap when there is space",
                 metadata: ["directory": "\(stateDirectory)", "reason": "\(reason)"])
         }
+        let reuse = LayerReuse(
+            controlSocket: node.agent.socket.path, probe: node.probe, directory: stateDirectory + "/snapshotter",
+            logger: logger)
         let service: SnapshotService = SnapshotService(
-            ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, now: now)
+            ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, reuse: reuse, now: now
+        )
         await service.pending.restore()
         Task { try await service.counters.report(ledger, send: node.agent.report) }
         return service

@@ -84,15 +84,7 @@ package struct WatchdogCommand: ParsableCommand {
         _ = Task.detached { try await agent.followAgent() }
         _ = Task.detached { try await agent.tendContainerd(releasesPulls: releasesPulls) }
         _ = Task.detached {
-            try await PulledImages.repeating {
-                try await pulled.reportNew()
-                // Only a pull through the mirror brings credentials.
-                for image in releasesPulls ? try await pulled.forgetUnreadable() : [] {
-                    logger.warning(
-                        "forgot an image whose credentials chunkd lacks, so that the kubelet pulls it again",
-                        metadata: ["image": "\(image)"])
-                }
-            } onFailure: {
+            try await PulledImages.repeating(pulled.reportNew) {
                 logger.info("cannot report new images yet", metadata: ["error": "\($0)"])
             }
         }

@@ -11,25 +11,7 @@ package actor PulledImages {
         package let layers: [String]
     }
 
-    /// chunkd's response.
-    package struct Reply: Decodable, Sendable {
-        /// One of the layers is incomplete.
-        let isSource: Bool
-        /// It cannot be read without the credentials of another pull.
-        let needsPull: Bool
-
-        package init(isSource: Bool, needsPull: Bool) {
-            self.isSource = isSource
-            self.needsPull = needsPull
-        }
-
-        package init?(json: [UInt8]) {
-            guard let reply = try? JSONDecoder().decode(Self.self, from: Data(json)) else { return nil }
-            self = reply
-        }
-    }
-
-    package typealias Report = @Sendable (Image) async throws -> Reply?
+    package typealias Report = @Sendable (Image) async throws -> Void
 
     private static let interval: Duration = .seconds(3)
     /// overlayfs cannot mount more, and 2 × 128 × 74 bytes fit into a request.
@@ -38,10 +20,6 @@ package actor PulledImages {
     private let client: ContainerdClient
     private let report: Report
     private var reported: Set<Record> = []
-    /// The images that containerd had at first; nil until it has answered.
-    private var earlier: Set<Record>?
-    /// The later ones, while they are incomplete.
-    private var incomplete: [Record: Image] = [:]
 
     private struct Record: Hashable {
         let name: String
@@ -69,48 +47,19 @@ package actor PulledImages {
     package func reportNew() async throws {
         let records = Set(try await client.images().map { Record(name: $0.name, target: $0.target.digest) })
         reported.formIntersection(records)
-        earlier = earlier?.intersection(records) ?? records
-        incomplete = incomplete.filter { records.contains($0.key) }
         let new: Set<Record> = records.subtracting(reported)
         guard !new.isEmpty else { return }
         let targets = Set(new.map(\.target))
-        // By reference; nil for an image that is complete.
-        var sent: [String: Image?] = [:]
+        var sent: Set<String> = []
         for image in try await client.storedImages(where: targets.contains) {
             let record = Record(name: image.name, target: image.target)
             guard new.contains(record) else { continue }
-            if let reference: String = Self.source(of: image) {
-                if !sent.keys.contains(reference) {
-                    let pulled = Image(reference: reference, layers: try await layers(of: image))
-                    sent.updateValue(try await report(pulled)?.isSource == true ? pulled : nil, forKey: reference)
-                }
-                if earlier?.contains(record) == false { incomplete[record] = sent[reference] ?? nil }
+            if let reference: String = Self.source(of: image), sent.insert(reference).inserted {
+                try await report(Image(reference: reference, layers: try await layers(of: image)))
             }
             reported.insert(record)
         }
         reported.formUnion(new)
-    }
-
-    /// Removes the new images that cannot be read without another pull, so that the kubelet repeats it through the mirror.
-    /// Their containers keep their snapshots. Returns their references.
-    package func forgetUnreadable() async throws -> [String] {
-        var names: [String] = []
-        for (reference, entries) in Dictionary(grouping: incomplete, by: \.value.reference) {
-            guard let image: Image = entries.first?.value else { continue }
-            let reply: Reply? = try await report(image)
-            if reply?.needsPull == true {
-                // The CRI also has the image under its ID, and takes it for present as long as any name is left.
-                let targets = Set(entries.map(\.key.target))
-                for record in try await client.images() where targets.contains(record.target.digest) {
-                    try await client.removeImage(record.name)
-                }
-                names.append(reference)
-            }
-            if reply?.isSource != true || reply?.needsPull == true {
-                for entry in entries { incomplete[entry.key] = nil }
-            }
-        }
-        return names
     }
 
     /// Nil unless the image is on chunkd's snapshots, and came from the repository in its name. A local name must not be

@@ -1,6 +1,7 @@
 import Containerd
 import Installer
 import NodePlan
+import Snapshotter
 import TOMLReading
 
 let installerFuzzTargets: [FuzzTarget] = [
@@ -8,7 +9,7 @@ let installerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "node-text", run: fuzzNodeText),
     FuzzTarget(
         name: "image-links",
-        run: { _ = (ImageLinks(json: $0), PulledImages.diffIDs(inConfig: $0), PulledImages.Reply(json: $0)) }),
+        run: { _ = (ImageLinks(json: $0), PulledImages.diffIDs(inConfig: $0), ReuseReply(json: $0)) }),
 ]
 
 @Sendable private func fuzzBusMessage(_ bytes: [UInt8]) {

@@ -34,6 +34,8 @@ class Registry(MemoryRegistry):
         self.late, self.released = set(), threading.Event()
         # By repository: `wrong` bytes in blobs, blobs that `hang`, `failing` with 500, or `limited` manifests for anonymous clients.
         self.faults = {}
+        # A request to a `paused` repository sets the first, and waits for the second.
+        self.has_arrived, self.may_continue = threading.Event(), threading.Event()
 
 
 class FaultyHandler(Handler):
@@ -44,6 +46,9 @@ class FaultyHandler(Handler):
             self.server.released.wait()
         while kind == "blobs" and self.server.faults.get(repository) == "hang":
             time.sleep(0.1)
+        if self.server.faults.get(repository) == "paused":
+            self.server.has_arrived.set()
+            self.server.may_continue.wait(cri.TIMEOUT)
         if self.path.startswith("/token"):
             token = json.dumps({"token": "account" if self.headers["Authorization"] else "anonymous"}).encode()
             self.respond(200, {"Content-Type": "application/json"}, len(token))
@@ -238,13 +243,15 @@ def outage(side, cleanup, on_kubernetes=True):
 
 
 def pull_without_agent(side, on_kubernetes):
-    """The second pull bypasses the mirror. When the agent returns, a read waits, and the first repository is gone."""
+    """The second pull bypasses the mirror, from which this node takes no credentials.
+
+    When the agent returns, a read waits, and the first repository is gone.
+    """
     staged = side.push("staging", side.layers(), is_indexed=True)
     promoted = side.copy(staged, "production")
     with contextlib.ExitStack() as cleanup:
+        cleanup.enter_context(settings(side.node, "credentials", fromPulls="off"))
         pool = cleanup.enter_context(ThreadPoolExecutor(1))
-        if side.node and not on_kubernetes:
-            cleanup.callback(side.fleet.restart, side.node)
         with side.first(staged), outage(side, cleanup, on_kubernetes):
             assert side.pull(promoted)
             del side.registry.content[staged.repository]
@@ -267,40 +274,43 @@ def test_without_agent_on_host(side):
     return pull_without_agent(side, on_kubernetes=False)
 
 
+def pull_around_outage(side, image, password, ends_in_outage):
+    """A pull begins while the agent is down. Like the kubelet, this repeats it if it fails: `interrupted-pull`."""
+    if not side.node:
+        return side.pull(image, password)
+    registry = side.registry
+    registry.has_arrived, registry.may_continue = threading.Event(), threading.Event()
+    registry.faults[image.repository] = "paused"
+    with ThreadPoolExecutor(1) as pool:
+        with side.node.agent_stopped():
+            pull = pool.submit(side.pull, image, password)
+            assert registry.has_arrived.wait(cri.TIMEOUT)
+            if ends_in_outage:
+                registry.may_continue.set()
+                pull.result()
+        registry.may_continue.set()
+        return pull.result() or side.pull(image, password)
+
+
 @as_on_overlayfs
 def test_private_without_agent(side):
-    """The pull's credentials bypass the mirror too. Like the kubelet, the test pulls an image again if containerd lacks it."""
+    """The pull's credentials bypass the mirror too, and then the first repository is deleted."""
     staged = side.push("staging", side.layers(), is_indexed=True)
     promoted = side.copy(staged, "private/production")
-
-    def is_present():
-        return any(promoted.reference in image.repo_tags for image in side.containerd.cri("Image", "ListImages").images)
-
-    with contextlib.ExitStack() as cleanup:
-        with side.first(staged), outage(side, cleanup):
-            assert side.pull(promoted, LOGIN["password"])
-            del side.registry.content[staged.repository]
-        if side.node:
-            rig.until(cri.TIMEOUT, "the watchdog forgets the image", lambda: not is_present())
-        assert is_present() or side.pull(promoted, LOGIN["password"])
-        return side.read(promoted), is_present()
+    with side.first(staged):
+        assert pull_around_outage(side, promoted, LOGIN["password"], ends_in_outage=True)
+        del side.registry.content[staged.repository]
+    return side.read(promoted)
 
 
-def test_deleted_image_stays_after_restart(sides):
-    """Another pull would fail, and its containers may need none of the missing data. So the watchdog must not forget it."""
-    side = sides[1]
-    image = side.push("staging", side.layers(), is_indexed=True)
-    with side.first(image):
-        side.kill_agent()
-        del side.registry.content[image.repository]
-    rig.until(cri.TIMEOUT, "the image is stranded", lambda: any(
-        "cannot be completed" in line and image.manifest in line for line in side.node.log("chunkd").splitlines()))
-    report = {"reference": f"{image.reference.rpartition(':')[0]}@{image.manifest}",
-              "layers": [name for layer in image.layers for name in (layer.digest, layer.diff_id)]}
-    reply = rig.run("curl", "-sS", "--fail-with-body", "--unix-socket", side.node.sockets / "control.sock", "--json", json.dumps(report),
-                    "http://chunkd/v1/pulled-images")
-    assert (json.loads(reply)["isSource"], json.loads(reply)["needsPull"]) == (True, False), reply
-    side.containerd.remove(image)
+@as_on_overlayfs
+def test_new_token_in_restart(side):
+    """The next job's token bypasses the mirror, and the agent is back before its pull reaches the layers."""
+    image = side.push("private/ci", side.layers(), is_indexed=True)
+    with side.first(image, LOGIN["password"]):
+        side.registry.passwords[image.repository] = "next job"
+        assert pull_around_outage(side, image, "next job", ends_in_outage=False)
+    return side.read(image)
 
 
 @as_on_overlayfs

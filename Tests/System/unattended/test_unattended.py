@@ -242,9 +242,12 @@ def test_base_without_agent(node):
     with node.registry.holding(images.digest(base.data)):
         node.pull(old)
         node.stop_agent()
-    # The base is incomplete, and is mounted all the same.
-    node.pull(early)
+    # The base is incomplete, and the agent could not complete it with this pull's credentials.
+    refusal = node.begin_pull(early).exception(PULL_SECONDS)
+    assert "chunkd was not running when this pull began" in str(refusal), refusal
     node.start_agent()
+    node.await_mirror(True)
+    node.pull(early)
     node.complete(old)
     os.kill(node.pid("agent"), signal.SIGSTOP)
     try:

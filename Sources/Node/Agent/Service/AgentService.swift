@@ -87,14 +87,19 @@ package final class AgentService: ControlService {
         node.metrics.snapshots.mirror(request)
         return SnapshotterCountersReply()
     }
+    package func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
+        guard let chain = Digest(request.chain) else {
+            throw ControlError(.invalidRequest, "the chain is not a digest")
+        }
+        return ReusedLayerReply(
+            keepsCredentials: pulls.keepsCredentials, mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain))
+    }
     package func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         guard let image = try? Reference(request.reference), image.digest != nil else {
             throw ControlError(.invalidRequest, "the reference is not HOST/NAME@DIGEST")
         }
         try await answering(sync.waitUntilSynced)
-        let layers: Set<Digest> = Set(request.layers.compactMap { Digest($0) })
-        guard await pulls.note(image, with: layers) else { return PulledImageReply(isSource: false) }
-        return PulledImageReply(isSource: true, needsPull: await pulls.needsPull(image, with: layers))
+        return PulledImageReply(isSource: await pulls.note(image, with: Set(request.layers.compactMap { Digest($0) })))
     }
 
     // MARK: - Operations

@@ -36,22 +36,31 @@ package final class PullSources {
     /// Those that have met an outage. They are repeated at the next maintenance.
     private var postponed: Set<PullBook.Key> = []
     private var unconfirmedPulls: [PullBook.Key: RegistryClient] = [:]
-    /// The repositories that came into `book` by a report, and have had no pull through the mirror since.
-    private var unseen: Set<String> = []
+    private var outage = MirrorOutage(started: .now)
     private var awaitsReports: Bool
+    /// Whether the mirror gives the agent the credentials of pulls.
+    package nonisolated let keepsCredentials: Bool
 
-    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool) {
+    nonisolated init(
+        _ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool,
+        keepsCredentials: Bool
+    ) {
         awaitsReports = forContainers
+        self.keepsCredentials = keepsCredentials
         self.parts = parts
         self.table = table
         self.recorder = recorder
         documents = PulledDocuments(parts)
+        guard keepsCredentials else { return }
+        Task { @ImageActor [weak self] in
+            while self?.outage.tick(at: .now) != nil { try await Task.sleep(for: MirrorOutage.tickInterval) }
+        }
     }
 
     /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
     /// - Parameter unconfirmed: the pull's own client, if only another mirror has allowed the pull.
     package func noteMirrored(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
-        unseen.remove(image.name)
+        if let digest = image.digest { outage.note(PullBook.Key(image.name, digest), at: .now) }
         await note(image, document: document, unconfirmed: unconfirmed)
     }
 
@@ -81,18 +90,17 @@ package final class PullSources {
         guard isNeeded, let digest = image.digest else { return false }
         await load()
         if book.pulls[PullBook.Key(image.name, digest)]?.isActive != true {
-            let known: Set<String> = Set(book.pulls.keys.map(\.repository))
-            unseen.formIntersection(known)
-            if !known.contains(image.name) { unseen.insert(image.name) }
             await note(image, document: nil, unconfirmed: nil)
         }
         return true
     }
 
-    /// Whether every source refuses one of these layers, and the image's pull has bypassed the mirror with its credentials.
-    package func needsPull(_ image: Reference, with layers: Set<Digest>) async -> Bool {
-        guard unseen.contains(image.name) else { return false }
-        return await parts.pipeline.lost().contains { $0.value == .refused && layers.contains($0.key.blob) }
+    /// Whether a running pull of this snapshot may have bypassed the mirror with credentials that the agent would keep.
+    package func mayHaveMissedPull(of chain: Digest) -> Bool {
+        keepsCredentials
+            && outage.mayHaveHidden(at: .now) { key in
+                book.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
+            }
     }
 
     /// Keeps refusals from failing readers until the pulls that this process has missed can have been reported.

@@ -10,11 +10,8 @@ package struct PullReporter: Sendable {
     package init(controlSocket: String) { socket = ControlSocket(path: controlSocket, connectLimit: .zero) }
 
     /// Throws if the image should be sent again. That would not help with an invalid reference, or an older chunkd.
-    package func send(_ image: PulledImages.Image) async throws -> PulledImages.Reply? {
-        let response = try await socket.post(image, to: "/v1/pulled-images", until: .now() + .seconds(30))
-        guard [200, 400, 404].contains(response.status) else {
-            throw Refusal(description: "chunkd returned status \(response.status)")
-        }
-        return PulledImages.Reply(json: response.body)
+    package func send(_ image: PulledImages.Image) async throws {
+        let status: UInt = try await socket.post(image, to: "/v1/pulled-images", until: .now() + .seconds(30)).status
+        guard [200, 400, 404].contains(status) else { throw Refusal(description: "chunkd returned status \(status)") }
     }
 }

@@ -38,6 +38,16 @@ extension SnapshotService {
         return true
     }
 
+    /// Fails a pull whose image could be read only with the credentials of other pulls, which may expire.
+    func checkReuse(of record: SnapshotRecord) async throws(SnapshotError) {
+        guard let image = record.image, await reuse?.mayLackCredentials(for: record.name) == true else { return }
+        do throws(SnapshotError) {
+            if try await record.isLayer ? host.mountLayers([record.id]) : host.isComplete(image) { return }
+        } catch  where error.code == .notFound {}
+        throw SnapshotError(
+            .unavailable, "the layer is incomplete, and chunkd was not running when this pull began: pull it again")
+    }
+
     /// What chunkd provides for a layer. Nil when containerd has to unpack it.
     private func image(of target: LayerTarget, above below: SnapshotRecord?) async throws -> SnapshotRecord.Image? {
         guard let below else { return try await take(target) }

@@ -38,8 +38,7 @@ extension PulledImages {
     init(_ client: ContainerdClient, _ connection: ConnectionOptions) {
         self.init(client) { image in
             let request = PulledImageRequest(reference: image.reference, layers: image.layers)
-            return try await connection.client().notePulled(request)
-                .map { Reply(isSource: $0.isSource, needsPull: $0.needsPull) }
+            _ = try await connection.client().notePulled(request)
         }
     }
 

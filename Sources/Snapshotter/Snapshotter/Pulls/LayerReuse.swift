@@ -1,0 +1,85 @@
+internal import FoundationEssentials
+internal import Glibc
+internal import LinuxSystem
+internal import Logging
+internal import NIOCore
+internal import Synchronization
+
+/// The response to `POST /v1/reused-layers`. `ControlSocket` limits its size.
+package struct ReuseReply: Decodable {
+    let keepsCredentials: Bool
+    let mayHaveMissedPull: Bool
+
+    package init?(json: [UInt8]) {
+        guard let reply = try? JSONDecoder().decode(Self.self, from: Data(json)) else { return nil }
+        self = reply
+    }
+}
+
+/// Notices a pull that takes over another's layer although chunkd has missed its credentials:
+/// docs/internals/formats/snapshots.md, "Reused layers". Thread-safe.
+final class LayerReuse: Sendable {
+    private static let timeout: TimeAmount = .seconds(10)
+    /// An entry outlasts its pull only if that ends between `Prepare` and `Stat`.
+    private static let maxProvided: Int = 1024
+
+    private let socket: ControlSocket
+    private let probe: AgentProbe
+    /// An empty file, which exists if chunkd last said that it keeps the credentials of pulls.
+    private let marker: String
+    private let logger: Logger
+    /// The layers whose next `Stat` comes from the pull that they were provided for.
+    private let provided: Mutex<[PendingTable.Key]> = Mutex([])
+
+    init(controlSocket: String, probe: AgentProbe, directory: String, logger: Logger) {
+        socket = ControlSocket(path: controlSocket, connectLimit: .zero)
+        self.probe = probe
+        self.logger = logger
+        marker = directory + "/pull-credentials"
+    }
+
+    func noteProvided(_ name: String) {
+        guard let caller: ContainerdCaller = Caller.containerd, caller.hasLease else { return }
+        provided.withLock {
+            $0 = $0.suffix(Self.maxProvided - 1).filter { $0 != caller.key(name) } + [caller.key(name)]
+        }
+        Task { _ = await ask(about: name) }
+    }
+
+    /// Whether the current `Stat` comes from a pull that found the layer already there. Call it once for each.
+    func isReuse(of name: String) -> Bool {
+        guard let caller: ContainerdCaller = Caller.containerd, caller.hasLease else { return false }
+        return provided.withLock { keys in keys.firstIndex(of: caller.key(name)).map { keys.remove(at: $0) } == nil }
+    }
+
+    /// Whether chunkd may have missed that pull's credentials, and would get them from a retry.
+    func mayLackCredentials(for name: String) async -> Bool {
+        guard Directory.exists(marker) else {
+            Task { _ = await ask(about: name) }
+            return false
+        }
+        return await probe.unlessSilent { [self] in await ask(about: name) } ?? true
+    }
+
+    private func ask(about name: String) async -> Bool {
+        let response: ControlSocket.Response
+        do {
+            response = try await socket.post(["chain": name], to: "/v1/reused-layers", until: .now() + Self.timeout)
+        } catch {
+            // A chunkd that is only busy still has its mirror.
+            return ![.busy, .timedOut].contains(error as? ControlSocket.Failure)
+        }
+        // An earlier release has no such route.
+        guard let reply = ReuseReply(json: response.body) else { return false }
+        remember(reply.keepsCredentials)
+        return reply.mayHaveMissedPull
+    }
+
+    private func remember(_ keepsCredentials: Bool) {
+        guard keepsCredentials != Directory.exists(marker) else { return }
+        guard keepsCredentials else { return _ = unlink(marker) }
+        do throws(SystemError) { _ = try File(path: marker, flags: O_WRONLY | O_CREAT) } catch {
+            logger.warning("pulls that bypass the mirror will not be noticed", metadata: ["error": "\(error)"])
+        }
+    }
+}
