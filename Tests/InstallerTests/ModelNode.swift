@@ -20,6 +20,9 @@ final class ModelNode: Machine {
     var health = Node.Runtime.Health.up
     var applied: String?
     var change: (inout Node) -> Void = { _ in }
+    /// May take the place of a step.
+    var beforeStep: (Step) throws -> Continuation? = { _ in nil }
+    var afterStart: () -> Void = {}
 
     /// containerd exits when it is started with chunkd's settings.
     var rejects = false
@@ -38,7 +41,7 @@ final class ModelNode: Machine {
     var stepsLeft = Int.max
 
     /// The files of units as systemd has read them.
-    private var loaded: [String: String] = [:]
+    var loaded: [String: String] = [:]
     private var instance = 0
     private var mustSettle = false
     private var adoptionFailure: String?
@@ -101,14 +104,8 @@ final class ModelNode: Machine {
         instance += 1
         (applied, adoptionFailure, health) = (nil, nil, .up)
         mustSettle = loaded[platform.dropIn]?.contains("Wants=\(Units.settler)") == true
-        guard loaded[platform.dropIn] != nil else { return }
-        disk[Paths.confirmed] = nil
-        guard disk[paths.program("containerd-config")] != nil else { return health = .broken }
-        guard let settings = disk[paths.containerd].flatMap(ContainerdSettings.init),
-            let derivation = try? Derivation(config, settings, canDrop: platform.embedded == nil)
-        else { return }
-        applied = settings.text + (derivation.isTranslated ? ContainerdSettings.translatedLine : "")
-        if rejects { health = .broken }
+        if !hasSettlerFiles { mustSettle = false }
+        launchContainerd()
     }
 
     func observe() async throws -> Node {
@@ -125,7 +122,8 @@ final class ModelNode: Machine {
         node.release.gateOptions = .given("--state-dir \(desired.stateDirectory) --run-dir \(desired.runDirectory)")
         node.release.snapshotOptions =
             desired.usesSnapshotter ? .given("--state-dir \(desired.stateDirectory)") : .disabled
-        let unit = UnitText(layout.unit)
+        let unit = unitText
+        node.runtime.overridesChunkd = unit.overridesChunkd
         node.runtime.platform = platform
         node.runtime.health = health
         node.runtime.instance = "\(instance)"
@@ -147,6 +145,7 @@ final class ModelNode: Machine {
     func perform(_ step: Step) async throws -> Continuation {
         guard stepsLeft > 0 else { throw Interruption() }
         stepsLeft -= 1
+        if let continuation = try beforeStep(step) { return continuation }
         switch step {
         case .write(let path, let text), .edit(let path, let text), .link(let path, let text): disk[path] = text
         case .makeDirectory(let path): disk[path] = ""

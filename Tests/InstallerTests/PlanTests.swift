@@ -42,10 +42,10 @@ import Testing
     @Test(arguments: [
         (
             Layout.eks,
-            "ExecStart=/bin/sh /opt/chunkd/bin/containerd-config run /opt/chunkd/containerd /usr/bin/containerd"
+            #"; exec "$@"' containerd /usr/bin/containerd"#
         ),
-        (.minikube, "/containerd /usr/bin/containerd $CONTAINERD_OPTIONS --root ${PERSISTENT_DIR}/var/lib/containerd"),
-        (.cos, "RequiresMountsFor=/home/kubernetes/bin/chunkd"),
+        (.minikube, " containerd /usr/bin/containerd $CONTAINERD_OPTIONS --root ${PERSISTENT_DIR}/var/lib/containerd"),
+        (.cos, " home-kubernetes-bin.mount home-kubernetes.mount home.mount "),
         (
             .rke2,
             " /var/lib/rancher/rke2/agent/etc/containerd/config-v3.toml.d/zz-chunkd.toml /data/containerd -c /data/config.toml"
@@ -78,7 +78,7 @@ import Testing
                 "prefix or quotes",
                 {
                     $0.runtime.launch = Result { () throws(InstallError) in
-                        try .wrapping(UnitText(["ExecStart=-/bin/c"]))
+                        try .wrapping(UnitText(["ExecStart=@/bin/c c"]))
                     }
                 }
             ),

@@ -131,7 +131,8 @@ refuses() {
     local selinux='mount -t tmpfs tmpfs /host/sys/fs && mkdir /host/sys/fs/selinux && echo 1 >/host/sys/fs/selinux/enforce' default
     restart "[$cri]" 'enable_selinux = true'
     for default in true false; do
-        if MOUNTS=$selinux pod CONTAINERD_DEFAULT=$default chunkgate-host install; then fail "SELinux was accepted"; fi
+        # The controller knows a refusal by its status.
+        if MOUNTS=$selinux pod CONTAINERD_DEFAULT=$default chunkgate-host install || [ $? != 3 ]; then fail "SELinux was not refused"; fi
         said 'SELinux is enforcing.*Nothing was changed'
     done
     MOUNTS=${selinux/echo 1/echo 0} pod chunkgate-host plan || fail "permissive SELinux was refused"
@@ -490,5 +491,9 @@ setpriv --pdeathsig KILL $data/data/v1/bin/containerd -c $data/agent/etc/contain
     done
     installs
     restarts 0 "a second installation on k3s"
+    on sh -c 'rm -r /opt/chunkd && systemctl restart k3s-agent'
+    await is_plain
+    installs
+    is_default || fail "the pod does not repair k3s after the loss of the programs"
     removes
 }

@@ -49,12 +49,14 @@ package struct Node: Equatable, Sendable {
         package var instance = ""
         package var launch: Result<Launch, InstallError> = .failure(InstallError("containerd is not installed"))
         package var killsContainers = false
+        /// Whether a drop-in that follows chunkd's sets the command.
+        package var overridesChunkd = false
         package var release: ContainerdRelease?
         package var address = ContainerdConfig.defaultAddress
         package var root = "/var/lib/containerd"
         /// The node's own configuration; nil if containerd cannot print it.
         package var config: ContainerdConfig?
-        /// The text of the settings with which it runs; nil if it was started without chunkd's.
+        /// The text of the settings with which it runs or has failed; nil if it was started without chunkd's.
         package var applied: String?
         /// Whether it has the snapshotter chunkd, by whatever means.
         package var hasSnapshotter = false
@@ -68,6 +70,9 @@ package struct Node: Equatable, Sendable {
         package init() {}
 
         package var settings: ContainerdSettings? { applied.flatMap(ContainerdSettings.init) }
+
+        /// What a start makes of these settings.
+        func fitting(_ settings: ContainerdSettings) -> ContainerdSettings { config.map(settings.fitting) ?? settings }
     }
 
     /// What the installer's image brings.

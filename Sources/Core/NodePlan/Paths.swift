@@ -72,7 +72,7 @@ package struct Paths: Equatable, Sendable {
             Self.due("containerd"), Self.confirmed,
         ]
         let units = Units.all.flatMap { [Self.unit($0), Self.podDropIn($0), Self.enabling($0), Self.due($0)] }
-        let dropIns = NodePlatform.all.flatMap { [$0.dropIn, $0.killModeDropIn] }
+        let dropIns = NodePlatform.all.flatMap { [$0.dropIn, $0.killModeDropIn, $0.commandDropIn] }
         return own + units + dropIns + Self.hostInstalls + Self.formerUnits + Self.formerPrograms.map(program)
     }
 }

@@ -29,6 +29,8 @@ package struct NodePlatform: Equatable, Sendable {
     package var dropIn: String { "\(Paths.units)/\(unit).d/zz-chunkd.conf" }
     /// Keeps a restart from killing the containers, until the next boot.
     package var killModeDropIn: String { "/run/systemd/system/\(unit).d/zz-chunkd-restart.conf" }
+    /// Wraps the unit's present command while `dropIn` has another one, or is overridden. Its name sorts after `zzz`.
+    package var commandDropIn: String { "/run/systemd/system/\(unit).d/zz~chunkd.conf" }
 }
 
 /// How containerd gets chunkd's settings at each start.
@@ -40,11 +42,13 @@ package enum Launch: Equatable, Sendable {
 
     /// - Parameter unit: the text of the unit and its drop-ins, in order, without chunkd's.
     package static func wrapping(_ unit: UnitText) throws(InstallError) -> Launch {
-        guard let command = unit.last("ExecStart"), let first = command.first else {
+        guard let command = unit.last("ExecStart"),
+            let first = command.first(where: { !StartCommand.prefixes.contains($0) })
+        else {
             throw InstallError("containerd.service has no ExecStart=")
         }
-        guard first == "/" || first.isLowercase else {
-            throw InstallError("ExecStart= of containerd.service has a prefix or quotes, which chunkd cannot wrap")
+        guard first == "/" || first.isLowercase || command.hasPrefix("\"/") || command.hasPrefix("'/") else {
+            throw InstallError("ExecStart= of containerd.service has a prefix or quotes that chunkd cannot wrap")
         }
         return .wrapped(command: command)
     }
@@ -74,6 +78,17 @@ package struct UnitText: Equatable, Sendable {
     package static let maxBytes = 1 << 20
 
     private var values: [String: String] = [:]
+    /// Whether a drop-in that follows chunkd's sets the command.
+    package private(set) var overridesChunkd = false
+
+    /// - Parameter dropIns: their texts by name. chunkd's own are left out.
+    package init(_ unit: [String], dropIns: [String: String], of platform: NodePlatform) {
+        let ours = [platform.dropIn, platform.killModeDropIn, platform.commandDropIn].map(\.lastComponent)
+        let others = dropIns.filter { !ours.contains($0.key) }.sorted { $0.key < $1.key }
+        self.init(unit + others.map(\.value))
+        let later = others.filter { $0.key > platform.dropIn.lastComponent }
+        overridesChunkd = UnitText(later.map(\.value)).last("ExecStart") != nil
+    }
 
     /// - Parameter files: in the order in which systemd reads them.
     package init(_ files: [String]) {

@@ -35,6 +35,11 @@ extension String {
         return found
     }
 
+    /// FNV-1a.
+    var fingerprint: String {
+        String(utf8.reduce(0xCBF2_9CE4_8422_2325 as UInt64) { ($0 ^ UInt64($1)) &* 0x100_0000_01B3 }, radix: 16)
+    }
+
     package var parentDirectory: String {
         "/" + split(separator: "/").dropLast().joined(separator: "/")
     }

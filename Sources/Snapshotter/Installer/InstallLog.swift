@@ -15,11 +15,15 @@ final class InstallLog {
         if said.insert(text).inserted { say(text) }
     }
 
+    /// Ends the process over a plan that fails, as the next one would. The controller removes the node's startup taint at
+    /// this status: `Pod.refusalStatus`.
+    static func refuse(_ text: String) -> Never { fail(text, status: 3) }
+
     /// Ends the process.
-    static func fail(_ text: String) -> Never {
+    static func fail(_ text: String, status: Int32 = 1) -> Never {
         InstallLog().say(text)
         // For `kubectl describe pod`.
         try? File(path: "/dev/termination-log", flags: O_WRONLY | O_TRUNC).writeAll(Array(text.utf8), at: 0)
-        exit(1)
+        exit(status)
     }
 }

@@ -20,6 +20,9 @@ package struct Activity: Equatable, Sendable {
     package var started: Set<String> = []
     /// Ready sandboxes that have no container.
     package var emptyPods: [Item] = []
+    /// Whether only the installer keeps the startup taint on the node. The pods that tolerate it must not delay those
+    /// that wait: the kubelet repeats their pulls, and chunkd serves these.
+    package var isAwaited = false
 
     /// containerd cancels a pull that gets no byte for this long (`image_pull_progress_timeout`).
     static let stalledPull = 300
@@ -27,6 +30,8 @@ package struct Activity: Equatable, Sendable {
     static let stalledUnpack = 3600
     /// The kubelet abandons a call after this long.
     static let stalledCreation = 120
+    /// Limit of waiting for a creation on a node that is awaited.
+    static let awaitedCreation = 5
     /// Time for a new pod's first pull to begin.
     static let emptyPod = 30
 
@@ -44,7 +49,7 @@ package struct Activity: Equatable, Sendable {
 
     /// Nil if the node is quiet.
     package var reasonToWait: String? {
-        if !operations.isEmpty {
+        if !operations.isEmpty, !isAwaited {
             let isUnpacking = snapshots.contains {
                 $0.id.hasPrefix("extract-") && $0.age <= min(uptime, Self.stalledUnpack)
             }
@@ -54,9 +59,10 @@ package struct Activity: Equatable, Sendable {
         }
         // containerd 2.x first makes a lease with the sandbox's id, and its container only after the network.
         let created = containers + leases.filter { $0.id.utf8.count == 64 }
-        if created.contains(where: { $0.age <= min(uptime, Self.stalledCreation) && !started.contains($0.id) }) {
+        let limit = min(uptime, isAwaited ? Self.awaitedCreation : Self.stalledCreation)
+        if created.contains(where: { $0.age <= limit && !started.contains($0.id) }) {
             return "a container is being created"
         }
-        return emptyPods.contains { $0.age <= Self.emptyPod } ? "a pod is starting" : nil
+        return !isAwaited && emptyPods.contains { $0.age <= Self.emptyPod } ? "a pod is starting" : nil
     }
 }

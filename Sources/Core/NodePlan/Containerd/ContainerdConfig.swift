@@ -14,6 +14,15 @@ package struct ContainerdConfig: Equatable, Sendable {
         throw InstallError("containerd's configuration file \(path) does not exist")
     }
 
+    /// Without the imports, which containerd 1.7 lists in random order.
+    var stableText: String {
+        var tree = tree
+        tree[["imports"]] = nil
+        return tree.document
+    }
+
+    package var fingerprint: String { stableText.fingerprint }
+
     package func value(_ path: [String]) -> String? { tree[path]?.scalar }
 
     private func setting(_ path: [String]) -> String? { value(path).flatMap { $0.isEmpty ? nil : $0 } }

@@ -33,6 +33,16 @@ package struct ContainerdSettings: Equatable, Sendable {
         "SOCKET=\(socket)\nSTATE_DIR=\(stateDirectory)\nCLASS=\(hasClass)\nDEFAULT=\(isDefault)\n"
             + "HOSTS_DIR=\(hostsDirectory)\n"
     }
+
+    /// As much of these settings as the node's own configuration allows. The default is given up first, and then the class.
+    /// The snapshotter stays, since containers are measured and removed through it.
+    package func fitting(_ node: ContainerdConfig) -> ContainerdSettings {
+        var (asClass, registered) = (self, self)
+        asClass.isDefault = false
+        (registered.isDefault, registered.hasClass, registered.hostsDirectory) = (false, false, "")
+        return ([self] + (hasClass ? [asClass] : []) + [registered]).first { (try? Derivation(node, $0)) != nil }
+            ?? self
+    }
 }
 
 /// The journal of a change of containerd's settings. It is written before them, and removed when containerd has
@@ -42,6 +52,8 @@ package struct Trial: Equatable, Sendable {
     package var fingerprint: String
     /// The containerd process that ran when it began.
     package var instance: String
+    /// The fingerprint of the node's own configuration at that time. Earlier releases do not record it.
+    package var config: String?
     package var wanted: ContainerdSettings
     /// Nil for containerd without chunkd.
     package var previous: ContainerdSettings?
@@ -60,9 +72,11 @@ package struct Trial: Equatable, Sendable {
         else { return nil }
         self.init(
             fingerprint: fingerprint, instance: instance, wanted: wanted, previous: ContainerdSettings(text: parts[2]))
+        config = parts[0].assignments["CONFIG"]
     }
 
     package var text: String {
-        "FINGERPRINT=\(fingerprint)\nINSTANCE=\(instance)\n\n\(wanted.text)\n\(previous?.text ?? "")"
+        "FINGERPRINT=\(fingerprint)\nINSTANCE=\(instance)\n\(config.map { "CONFIG=\($0)\n" } ?? "")"
+            + "\n\(wanted.text)\n\(previous?.text ?? "")"
     }
 }

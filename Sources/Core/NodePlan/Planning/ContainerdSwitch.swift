@@ -48,11 +48,13 @@ enum ContainerdSwitch {
             return
         }
         let isServed = draft.node.activeUnits.contains(Units.snapshotter)
-        if let obstacle = obstacle(draft, to: settings) ?? (isServed ? nil : "chunksnap is not running") {
-            forgetIfLost(&draft)
-            return draft.leaveIncomplete("containerd does not use chunkd: \(obstacle)")
-        }
-        try apply(settings, &draft)
+        // A node that has the snapshotter, or needs it, gets as much as its configuration allows.
+        let least = draft.runtime.applied != nil || draft.hasContainers ? draft.runtime.fitting(settings) : settings
+        let reason = obstacle(draft, to: settings) ?? (isServed ? nil : "chunksnap is not running")
+        guard let reason else { return try apply(settings, &draft) }
+        forgetIfLost(&draft)
+        draft.leaveIncomplete("containerd does not use chunkd: \(reason)")
+        if isServed, obstacle(draft, to: least) == nil { try apply(settings, &draft) }
     }
 
     private static func prepare(_ draft: inout Draft) {
@@ -69,6 +71,10 @@ enum ContainerdSwitch {
         draft.link(Paths.imageLink(root: draft.runtime.root), to: settings.stateDirectory)
         draft.write(Paths.unit(Units.settler), files.settler)
         draft.write(draft.runtime.platform.dropIn, files.containerd(launch))
+        guard draft.isLive, case .wrapped(let command) = launch else { return }
+        let path = draft.runtime.platform.commandDropIn
+        guard draft.runtime.overridesChunkd else { return draft.removeDropIn(path) }
+        draft.write(path, StartCommand.dropIn(StartCommand.lines(wrapping: command, draft.paths)))
     }
 
     /// Has containerd start without chunkd.
@@ -78,7 +84,11 @@ enum ContainerdSwitch {
         let removal = draft.node.files[dropIn].flatMap(Launch.importedFile).map { Step.remove([$0]) }
         if let removal { draft.add(removal) }
         draft.remove(Paths.imageLink(root: draft.runtime.root))
+        // A start may have written it since the node was read.
+        let command = draft.runtime.platform.commandDropIn
+        if draft.node.has(dropIn) { draft.node.files[command] = "" }
         draft.removeDropIn(dropIn)
+        draft.removeDropIn(command)
         prepareRestart(&draft)
         if let removal { draft.add(removal) }
     }
@@ -104,7 +114,8 @@ enum ContainerdSwitch {
         let wasDefault = draft.node.has(paths.wasDefault)
         // The consent to restart containerd came with the switch to the default.
         let mayRestart = draft.desired.mayRestart || settings.isDefault || wasDefault
-        if runs(with: settings, runtime) {
+        let fitted = runtime.fitting(settings)
+        if runs(with: fitted, runtime) {
             stage(settings, &draft)
             draft.reloadSystemd()
             draft.remove(paths.trial)
@@ -117,7 +128,7 @@ enum ContainerdSwitch {
         }
         draft.remove(paths.rejected, Paths.due("containerd"))
         if !settings.isDefault { finishGivingBack(&draft) }
-        if needsAdoption(settings, runtime), runs(with: settings, runtime) { draft.add(.adopt(isRequired: false)) }
+        if needsAdoption(fitted, runtime), runs(with: fitted, runtime) { draft.add(.adopt(isRequired: false)) }
     }
 
     /// Without their layers, images that plain pods have pulled could not be used in the class.
@@ -144,16 +155,18 @@ enum ContainerdSwitch {
             let journal = "journalctl -u \(runtime.platform.unit) -u \(Units.settler)"
             draft.add(.say("containerd has started without chunkd's settings: \(journal) on the node may say why"))
         }
-        let trial = Trial(
+        var trial = Trial(
             fingerprint: fingerprint, instance: runtime.instance, wanted: settings, previous: runtime.settings)
+        trial.config = runtime.config?.fingerprint
         draft.write(paths.trial, trial.text)
         stage(settings, &draft)
         prepareRestart(&draft)
         draft.add(.requireQuiet(forgetsOtherwise: !runtime.hasSnapshotter))
         // Before the restart, so that no creation of a container fails after it.
         if runtime.settings?.isDefault == true, !settings.isDefault { draft.add(.forget) }
-        draft.add(.restartContainerd(.trying(settings)))
-        confirm(settings, &draft)
+        let fitted = runtime.fitting(settings)
+        draft.add(.restartContainerd(.trying(fitted)))
+        confirm(fitted, &draft)
         draft.remove(paths.trial)
         return true
     }
@@ -167,26 +180,26 @@ enum ContainerdSwitch {
         if isRequired { draft.add(.write(Paths.confirmed, text: "")) }
     }
 
-    /// FNV-1a of all that decides whether containerd accepts the settings.
+    /// Of all that decides whether containerd accepts the settings.
     private static func fingerprint(_ settings: ContainerdSettings, _ runtime: Node.Runtime) -> String {
-        var config = runtime.config?.tree ?? .table([:])
-        // containerd 1.7 lists them in random order.
-        config[["imports"]] = nil
         let launch: [String] =
             switch runtime.launch {
             case .success(.wrapped(let command)): [command]
             case .success(.imported(let file, _, _)): [file]
             case .failure: []
             }
-        let text = ([settings.text, config.document, runtime.release?.text ?? "", chunkdVersion] + launch).joined(
-            separator: "\n")
-        return String(
-            text.utf8.reduce(0xCBF2_9CE4_8422_2325 as UInt64) { ($0 ^ UInt64($1)) &* 0x100_0000_01B3 }, radix: 16)
+        let parts = [settings.text, runtime.config?.stableText ?? "", runtime.release?.text ?? "", chunkdVersion]
+        return (parts + launch).joined(separator: "\n").fingerprint
     }
 
-    /// containerd may have started without chunkd, after its own configuration changed or the node lost /etc.
+    /// containerd may have started without chunkd as its default, after its own configuration changed or the node lost files.
     static func forgetIfLost(_ draft: inout Draft) {
-        if draft.runtime.health == .up, !draft.runtime.hasSnapshotter { draft.add(.forget) }
+        let runtime = draft.runtime
+        let staged = draft.node.files[draft.paths.containerd].flatMap(ContainerdSettings.init)
+        let isReduced = staged?.isDefault == true && runtime.settings?.isDefault == false
+        // The images that the class pulls after that start stay.
+        let mayForget = runtime.settings?.hasClass == false || draft.desired.action == .settle
+        if runtime.health == .up, !runtime.hasSnapshotter || isReduced && mayForget { draft.add(.forget) }
     }
 
     /// Has new containers start on overlayfs. The node is planned again after a restart.
@@ -208,6 +221,8 @@ enum ContainerdSwitch {
         }
         if staged?.isDefault == true { draft.write(draft.paths.containerd, (runtime.settings ?? settings).text) }
         draft.remove(draft.paths.trial)
+        // Another program may have restarted containerd before the default was withdrawn.
+        if staged?.isDefault == true { draft.add(.planAgain) }
         finishGivingBack(&draft)
     }
 

@@ -4,7 +4,6 @@ enum Installation {
         // A node that was never set up has nothing to undo.
         if draft.desired.isLeaving, !draft.node.isInstalled { return }
         if let reason = refusal(draft) {
-            // The controller recognizes a refusal by these words, and removes the node's startup taint.
             throw InstallError("\(reason). Nothing was changed on this node: see docs/install/platforms.md")
         }
         let options = try gateOptions(&draft)

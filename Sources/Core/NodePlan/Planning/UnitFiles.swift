@@ -129,21 +129,28 @@ struct UnitFiles {
         """
     }
 
+    /// It requires nothing, not even the disk of HOST_DIR: containerd must start without it.
     func containerd(_ launch: Launch) -> String {
         let entry = "/bin/sh \(paths.program("containerd-config"))"
         let (order, service) =
             switch launch {
-            case .wrapped(let command): ("", "ExecStart=\nExecStart=\(entry) run \(paths.containerd) \(command)")
+            case .wrapped(let command):
+                (
+                    "",
+                    "ExecStartPre=-\(entry) follow \(paths.containerd)\n" + StartCommand.lines(wrapping: command, paths)
+                )
             case .imported(let file, let program, let config):
                 (
                     "After=chunksnap.service chunkwatch.service\n",
-                    "ExecStartPre=-\(entry) import \(paths.containerd) \(file) \(program) -c \(config)"
+                    // The file of the last start must go even if the entry point is lost.
+                    "ExecStartPre=-/bin/sh -c 'rm -rf \(file) \(Paths.applied)'\n"
+                        + "ExecStartPre=-\(entry) import \(paths.containerd) \(file) \(program) -c \(config)"
                 )
             }
         return """
             # Written by chunkd's chart, and removed with it. containerd's configuration files are not changed.
             [Unit]
-            RequiresMountsFor=\(paths.directory)
+            After=\(mounts(paths.directory))
             Wants=\(Units.settler)
             \(order)[Service]
             \(service)

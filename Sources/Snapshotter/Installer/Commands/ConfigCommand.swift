@@ -17,8 +17,9 @@ struct ConfigCommand {
         case ("derive", 2):
             let derivation = try Derivation(config(read(words[0])), settings(read(words[1])))
             print(Derivation.header + derivation.config.document, terminator: "")
-        case ("prepare", 2...): try prepare(read(words[0]), importing: nil, command: Array(words[1...]))
-        case ("import", 3...): try prepare(read(words[0]), importing: words[1], command: Array(words[2...]))
+        case ("prepare", 2...): try prepare(words[0], importing: nil, command: Array(words[1...]))
+        case ("import", 3...): try prepare(words[0], importing: words[1], command: Array(words[2...]))
+        case ("follow", 1): try follow(Paths(directory: words[0].parentDirectory))
         default: return false
         }
         return true
@@ -49,12 +50,37 @@ struct ConfigCommand {
         return settings[name] ?? nil
     }
 
+    /// Runs before each start. systemd looks up `ExecStart=` only afterwards, so a reload applies to the same start.
+    private func follow(_ paths: Paths) throws {
+        let update = StartCommand.Update(files.unitText(.standard), paths) { files.text($0) }
+        if let text = update.dropIn { try files.update(NodePlatform.standard.commandDropIn, Array(text.utf8)) }
+        if update.reloadsSystemd { try Systemd(files).reload() }
+    }
+
+    /// Throws if this start must do without chunkd.
+    private func admit(_ node: ContainerdConfig, _ paths: Paths) throws {
+        if let failed = files.text(Paths.bypass) {
+            try files.remove(Paths.bypass)
+            if failed == node.fingerprint { throw InstallError("the last start with chunkd's settings has failed") }
+        }
+        // The entry point also works without the installer.
+        guard files.text(Paths.unit(Units.settler))?.words.contains(paths.settings) == true else { return }
+        if let lost = paths.settlerFiles.first(where: { !files.exists($0) }) {
+            throw InstallError("\(lost) is missing")
+        }
+    }
+
     /// Writes the files for one start. containerd parses the result first: if it exited on it, the node would be down.
-    private func prepare(_ text: String, importing file: String?, command: [String]) throws {
+    private func prepare(_ path: String, importing file: String?, command: [String]) throws {
         // k3s writes its file after this step, and its containerd reads that file itself.
         if file == nil { try ContainerdConfig.requireFile(of: command) { access($0, F_OK) == 0 } }
-        let (settings, dump) = (try settings(text), try files.dump(command))
+        let (wanted, dump) = (try self.settings(read(path)), try files.dump(command))
         let node = try config(dump)
+        try admit(node, Paths(directory: path.parentDirectory))
+        let settings = wanted.fitting(node)
+        do { _ = try Derivation(node, wanted) } catch  where settings != wanted {
+            InstallLog().say("\(error): chunkd stays registered, but is not the default snapshotter")
+        }
         let derivation = try Derivation(node, settings, canDrop: file == nil)
         // The files may hold passwords of registries.
         try files.makeDirectory(applied, mode: 0o700)
@@ -65,6 +91,9 @@ struct ConfigCommand {
             try files.write(applied + "/config.toml", files.dump(command), mode: 0o600)
         } else {
             try files.write(applied + "/config.toml", Derivation.header + derivation.config.document, mode: 0o600)
+            if settings != wanted {
+                try files.write(applied + "/command", command.joined(separator: "\0"), mode: 0o600)
+            }
             _ = try files.dump(Self.withoutConfig(command) + ["--config", applied + "/config.toml"])
         }
         try linkHosts(settings.hostsDirectory, node, isTranslated: derivation.isTranslated, program: command[0])

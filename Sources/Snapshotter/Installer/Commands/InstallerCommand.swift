@@ -83,6 +83,7 @@ package enum InstallerCommand {
 
     private static func install(_ machine: HostMachine) async throws {
         switch try await machine.run() {
+        case .finished(.failed(let reason)) where machine.desired.action == .install: InstallLog.refuse(reason)
         case .finished(.failed(let reason)): throw InstallError(reason)
         case .finished where machine.desired.action == .prepareImage:
             machine.log.say("installed: chunkd starts at the next boot")

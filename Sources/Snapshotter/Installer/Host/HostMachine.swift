@@ -100,7 +100,8 @@ final class HostMachine: Machine {
     /// Why containerd must not be restarted now.
     func reasonToWait() async -> String? {
         let socket = try? File(naming: files.local(runtime.address)).modificationSeconds()
-        do { return try await Activity(of: client, startedAt: socket ?? 0).reasonToWait } catch {
+        let isAwaited = files.isAwaited(pod: podUID, runDirectory: desired.runDirectory)
+        do { return try await Activity(of: client, startedAt: socket ?? 0, isAwaited: isAwaited).reasonToWait } catch {
             return "containerd does not say what it is doing: \(error)"
         }
     }
@@ -134,7 +135,7 @@ final class HostMachine: Machine {
         case .recordRejection(let fingerprint): recordRejection(fingerprint)
         case .adopt(let isRequired): return await adopt(isRequired: isRequired)
         case .keepOnOverlayfs: await keepOnOverlayfs()
-        case .forget: try await forget()
+        case .forget: if runtime.health == .up { try await forget() }
         case .purge: try await Snapshots(client: client).purge()
         case .trustIndexers: try trustIndexers()
         case .shareSettings: try await shareSettings()

@@ -8,11 +8,6 @@ internal import TOMLReading
 final class RuntimeObserver {
     /// How long containerd may take to answer after a start. systemd gives a unit with Type=notify 90 s.
     private static let startSeconds = 120
-    /// Where systemd looks for units, in order: systemd.unit(5).
-    private static let unitDirectories = [
-        "/etc/systemd/system.control", "/run/systemd/system.control", "/etc/systemd/system", "/run/systemd/system",
-        "/run/systemd/generator", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system",
-    ]
 
     private let files: NodeFiles
     /// containerd's process, as last seen.
@@ -39,25 +34,12 @@ final class RuntimeObserver {
         } ?? .standard
     }
 
-    /// The unit as its files have it, without chunkd's drop-ins.
-    private func unitText(_ platform: NodePlatform) -> UnitText {
-        let ours = [platform.dropIn, platform.killModeDropIn].map(\.lastComponent)
-        var dropIns: [String: String] = [:]
-        for directory in Self.unitDirectories.reversed().map({ "\($0)/\(platform.unit).d" }) {
-            for name in files.names(directory) where name.hasSuffix(".conf") && !ours.contains(name) {
-                dropIns[name] = "\(directory)/\(name)"
-            }
-        }
-        let unit = Self.unitDirectories.map { "\($0)/\(platform.unit)" }.filter(files.exists).prefix(1)
-        let paths = unit + dropIns.sorted { $0.key < $1.key }.map(\.value)
-        return UnitText(paths.compactMap { files.text($0, limit: UnitText.maxBytes) })
-    }
-
     private func start(_ platform: NodePlatform) -> Node.Runtime {
         var runtime = Node.Runtime()
-        let unit = unitText(platform)
+        let unit = files.unitText(platform)
         runtime.platform = platform
         runtime.killsContainers = unit.killsContainers
+        runtime.overridesChunkd = unit.overridesChunkd
         if let embedded = platform.embedded {
             runtime.address = embedded.socket
         } else {
@@ -78,7 +60,7 @@ final class RuntimeObserver {
         var runtime = start(.standard)
         guard case .success(.wrapped(let line)) = runtime.launch else { return runtime }
         // Only systemd knows the values of variables.
-        let words = line.words
+        let words = String(line.drop { StartCommand.prefixes.contains($0) }.filter { !"\"'".contains($0) }).words
         let command = words.contains { $0.contains("$") } ? Array(words.prefix(1)) : words
         configure(&runtime, dump: try? files.dump(command), command: command)
         runtime.release = (try? files.run([command[0], "--version"])).flatMap { ContainerdRelease($0.output) }
@@ -93,11 +75,11 @@ final class RuntimeObserver {
         let blank = start(try platform())
         let unit = blank.platform.unit
         let deadline = Monotonic.now.adding(milliseconds: Self.startSeconds * 1000)
-        var (runtime, fewestRestarts, pause) = (blank, Int.max, 10)
+        var (runtime, watch, pause) = (blank, StartWatch(isOnTrial: isOnTrial), 10)
         pid = nil
         while true {
             let state = try UnitState(unit, Systemd(files))
-            fewestRestarts = min(fewestRestarts, state.restarts)
+            let keepsFailing = watch.keepsFailing(state: state.sub, result: state.result, restarts: state.restarts)
             if !state.isAboutToStop, let main = state.pid {
                 if blank.platform.embedded == nil, main != pid { identify(&runtime, pid: main) }
                 if pid != nil || blank.platform.embedded != nil, let found = await ask(runtime),
@@ -107,8 +89,7 @@ final class RuntimeObserver {
                     return found
                 }
             }
-            let hasFailed = state.active == "failed" && !state.hasJob || isOnTrial && state.sub == "auto-restart"
-            if hasFailed || state.restarts - fewestRestarts >= (isOnTrial ? 1 : 2) {
+            if keepsFailing || state.active == "failed" && !state.hasJob {
                 runtime.health = .broken
             } else if state.active == "inactive", !state.hasJob {
                 runtime.health = .stopped
@@ -119,17 +100,29 @@ final class RuntimeObserver {
                 pause = min(pause + 2, 500)
                 continue
             }
-            // Only to find the link in its root.
-            if runtime.config == nil {
-                configure(&runtime, dump: files.text(Paths.applied + "/node.toml"), command: [])
-            }
+            try identifyLast(&runtime)
             return runtime
+        }
+    }
+
+    /// Reads the settings and the configuration of the last start, for a containerd that does not answer.
+    private func identifyLast(_ runtime: inout Node.Runtime) throws {
+        let last = try Systemd(files).property("Service", "ExecMainPID", of: runtime.platform.unit)
+        let isDerived = runtime.platform.embedded != nil || files.text(Paths.applied + "/pid")?.words == [last]
+        runtime.applied = isDerived && runtime.health != .stopped ? files.text(Paths.applied + "/settings") : nil
+        let dump = files.text(Paths.applied + "/node.toml")
+        if runtime.config == nil {
+            // Also to find the link in its root.
+            configure(&runtime, dump: dump, command: [])
+        } else if runtime.applied != nil {
+            runtime.config = tree("dump", dump).map(ContainerdConfig.init)
         }
     }
 
     private struct UnitState {
         let active: String
         let sub: String
+        let result: String
         let hasJob: Bool
         let pid: Int?
         let restarts: Int
@@ -139,6 +132,7 @@ final class RuntimeObserver {
             hasJob = try systemd.property("Unit", "Job", of: unit) != "0"
             active = try systemd.property("Unit", "ActiveState", of: unit)
             sub = try systemd.property("Unit", "SubState", of: unit)
+            result = try systemd.property("Service", "Result", of: unit)
             pid = try systemd.mainPID(of: unit)
             restarts = Int(try systemd.property("Service", "NRestarts", of: unit)) ?? 0
         }
@@ -174,6 +168,12 @@ final class RuntimeObserver {
         runtime.instance = "\(files.text("/proc/sys/kernel/random/boot_id")?.words.first ?? ""):\(process)"
         runtime.hasSnapshotter = plugins.contains { $0.id == "chunkd" && !$0.hasInitErr }
         if let embedded = runtime.platform.embedded { identify(&runtime, embedded, pid: process) }
+        // The node's configuration allowed only a part of the settings. It may allow all of them by now.
+        if !hasFailed, runtime.applied != nil, let command = files.text(Paths.applied + "/command"),
+            let current = tree("current", try? files.dump(command.split(separator: "\0").map(String.init)))
+        {
+            runtime.config = ContainerdConfig(current)
+        }
         return runtime
     }
 

@@ -5,13 +5,14 @@ internal import SwiftProtobuf
 
 extension Activity {
     /// - Parameter startedAt: containerd's start, in seconds since 1970.
-    init(of client: ContainerdClient, startedAt: Int) async throws {
+    init(of client: ContainerdClient, startedAt: Int, isAwaited: Bool) async throws {
         self.init()
+        self.isAwaited = isAwaited
         let now = Int(WallClock.seconds)
         func item(_ id: String, _ time: Google_Protobuf_Timestamp) -> Item { Item(id, age: now - Int(time.seconds)) }
         uptime = now - startedAt
         leases = try await client.leases().map { item($0.id, $0.createdAt) }
-        if !operations.isEmpty {
+        if !operations.isEmpty, !isAwaited {
             downloads = try await client.ingests().map { item($0.ref, $0.updatedAt) }
             // The rest costs more, and most looks at a busy node end here.
             guard reasonToWait == nil || downloads.isEmpty else { return }
@@ -28,5 +29,20 @@ extension Activity {
         let occupied = Set(listed.containers.map(\.pod))
         emptyPods = pods.pods.filter { $0.state == 0 && !occupied.contains($0.id) }
             .map { Item($0.id, age: now - Int($0.createdAt / 1_000_000_000)) }
+    }
+}
+
+extension NodeFiles {
+    /// The controller asks each of 5,000 tainted nodes every 10 s.
+    private static let awaitedSeconds = 15
+
+    /// Whether the controller has just asked this pod's agent, and only the installer was missing. Anyone can reach that
+    /// port, so the request must have named the pod's UID.
+    func isAwaited(pod uid: String?, runDirectory: String) -> Bool {
+        let path = runDirectory + "/awaited"
+        guard let uid, linkTarget(path) == nil, text(path, limit: uid.utf8.count) == uid,
+            let time = try? File(naming: local(path)).modificationSeconds()
+        else { return false }
+        return abs(Int(WallClock.seconds) - time) <= Self.awaitedSeconds
     }
 }

@@ -1,0 +1,102 @@
+# shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
+# The scenarios of check-installer in which others change containerd or remove chunkd's files.
+scenarios=(follows_overrides outlasts_signal stays_registered loses_programs "${scenarios[@]}")
+
+# drop_in NAME [LINE…]: as `systemctl edit` would. Without lines, it is removed.
+drop_in() {
+    on sh -c 'directory=/etc/systemd/system/containerd.service.d; mkdir -p $directory
+        if [ $# = 0 ]; then rm $directory/$0.conf; else printf "%s\n" "[Service]" "$@" >$directory/$0.conf; fi
+        systemctl daemon-reload' "$@"
+}
+# starts_with ARGUMENTS: one restart gives containerd these, and chunkd.
+starts_with() {
+    local found
+    restart
+    found=$(on sh -c 'tr "\0" " " </proc/$(systemctl show -P MainPID containerd)/cmdline')
+    [ "$found" = "/t/containerd ${1:+$1 }--config /run/chunkd-containerd/config.toml " ] || fail "containerd runs as $found, expected $1"
+    await has_settled
+}
+
+follows_overrides() {
+    installs
+    drop_in override Environment=LEVEL=warn ExecStart= 'ExecStart=-/usr/local/bin/containerd -l ${LEVEL}'
+    starts_with '-l warn'
+    drop_in zzz ExecStart= 'ExecStart="/usr/local/bin/containerd" -l error'
+    starts_with '-l error'
+    installs
+    restarts 0 "after an override"
+    power_off
+    boot
+    await is_default
+    drop_in override
+    drop_in zzz
+    starts_with ''
+    removes
+}
+
+# The installer looks at a node between a signal and the next start, while its settings wait for a pull.
+outlasts_signal() {
+    drop_in restart Restart=always RestartSec=3
+    ctr leases create --id 123456789-pull >/dev/null
+    installs
+    said 'waiting to restart containerd'
+    MOUNTS='systemctl kill --kill-who=main -s HUP containerd' installs
+    is_default || fail "a signal counts as a rejection"
+    restarts 1 "a signal"
+    ctr leases rm 123456789-pull >/dev/null
+    drop_in restart
+    removes
+}
+
+stays_registered() {
+    local runtime=("[$cri.containerd.runtimes.runc]" 'runtime_type = "io.containerd.runc.v2"') mistake
+    import 1
+    installs
+    await has_settled
+    ctr snapshots --snapshotter chunkd prepare --target /mnt container "$(tops chunkd)" | on sh
+    for mistake in malformed "[$cri.containerd]"$'\ndefault_runtime_name = "absent"'; do
+        configure "$mistake"
+        on systemctl restart containerd
+        await has_settled
+        restart
+        is_default || fail "containerd lacks chunkd after the repair of its own configuration"
+        await has_settled
+    done
+
+    restart "${runtime[@]}" "[$cri.containerd.runtimes.kata]" "${runtime[1]}" 'snapshotter = "devmapper"'
+    if is_default || ! ctr snapshots --snapshotter chunkd usage container >/dev/null; then fail "chunkd is not merely registered"; fi
+    installs
+    said 'does not use chunkd.*snapshotter devmapper'
+    restarts 0 "beside another snapshotter"
+    configure
+    installs
+    is_default || fail "chunkd is not the default again"
+    await has_settled
+
+    # This failure is chunkd's.
+    echo 'exit 1' >"$work/disk/before-start"
+    on systemctl restart containerd
+    await is_plain
+    await has_settled
+    rm "$work/disk/before-start"
+    installs
+    on umount /mnt
+    ctr snapshots --snapshotter chunkd rm container
+    removes
+}
+
+loses_programs() {
+    local loss
+    import 2
+    installs
+    for loss in 'rm -r ../chunkd' 'truncate -s 1000 bin/containerd-config' 'rm bin/chunkgate-host bin/chunkgate'; do
+        await has_settled
+        power_off
+        (cd "$root/opt/chunkd" && $loss)
+        boot
+        await is_plain
+        installs
+        if ! is_default || ! has_unpacked chunkd 2; then fail "the pod does not repair the node after: $loss"; fi
+    done
+    removes
+}
