@@ -88,6 +88,7 @@ final class ContainerPuller: Sendable {
             let manifest: ImageManifest = try await manifest(for: request, reference, facts)
             if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
+            await images.recordIndexes(of: manifest.digest)
             switch try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) {
             case .whole: break
             case .lowerLayers: return Result(outcome: .mounted)

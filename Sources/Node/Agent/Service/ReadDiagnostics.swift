@@ -19,14 +19,18 @@ struct ReadDiagnostics {
 
     func explain(_ request: ExplainRequest) async throws -> ExplainReply {
         try await images.sync.waitUntilSynced()
-        let image: ImageManifest? = try? await images.resolver.stored(request.subject)
+        var found: Digest? = try? await images.resolver.storedDigest(request.subject)
         let name: String = (try? Reference(request.subject)).map(ImageResolver.canonical) ?? request.subject
-        if image == nil,
-            let pull = [request.subject, name].lazy.compactMap(images.parts.reports.leftToContainerd).first
-        {
+        if found == nil, images.parts.reports.leftToContainerd(name) == nil {
+            found = await images.manifest(aliased: request.subject)
+        }
+        let subject: String = found?.description ?? request.subject
+        let image: ImageManifest? = try? await images.resolver.stored(subject)
+        if image == nil, let pull = [subject, name].lazy.compactMap(images.parts.reports.leftToContainerd).first {
             return ExplainReply(subject: request.subject, kind: "image", blobs: [], pull: pull)
         }
-        let (kind, targets) = try await images.queries.find(request.subject)
+        // If the catalogue has lost the image's repository, only the reference has it.
+        let (kind, targets) = try await images.queries.find(image == nil ? request.subject : subject)
         let infos = try await gate.list()
         var blobs: [ExplainedBlob] = []
         for target in targets {

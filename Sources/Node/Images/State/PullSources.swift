@@ -24,7 +24,7 @@ package final class PullSources {
     private let parts: ImageDependencies
     private let table: ImageTable
     private let recorder: ImageRecorder
-    private let documents: PulledDocuments
+    nonisolated let documents: PulledDocuments
     private var book = PullBook()
     private var loading: Task<Void, Never>?
     /// The last write to the catalogue. The next one follows it.

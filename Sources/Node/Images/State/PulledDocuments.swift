@@ -13,18 +13,34 @@ final class PulledDocuments: Sendable {
     private static let maxBytes: Int = 4 << 20
 
     private let parts: ImageDependencies
-    private let recent: Mutex<[(digest: Digest, bytes: [UInt8])]> = Mutex([])
+    private let recent: Mutex<[(digest: Digest, bytes: [UInt8], entries: [Digest])]> = Mutex([])
 
     init(_ parts: ImageDependencies) { self.parts = parts }
 
     func keep(_ document: FetchedManifest) {
         recent.withLock { recent in
             recent.removeAll { $0.digest == document.descriptor.digest }
-            recent.append((document.descriptor.digest, document.bytes))
+            recent.append((document.descriptor.digest, document.bytes, Self.entries(of: document)))
             while recent.count > Self.maxDocuments || recent.reduce(0, { $0 + $1.bytes.count }) > Self.maxBytes {
                 recent.removeFirst()
             }
         }
+    }
+
+    /// The manifests that a recent image index lists. With `download`, the registry is asked for any other.
+    func entries(ofIndex digest: Digest, download: Reference?) async -> [Digest] {
+        if let known = recent.withLock({ $0.last { $0.digest == digest }?.entries }) { return known }
+        guard let download, let found = try? await document(download, true) else { return [] }
+        return Self.entries(of: found)
+    }
+
+    /// The recent image indexes that list this manifest.
+    func indexes(of manifest: Digest) -> [Digest] {
+        recent.withLock { $0.filter { $0.entries.contains(manifest) }.map(\.digest) }
+    }
+
+    private static func entries(of fetched: FetchedManifest) -> [Digest] {
+        if case .index(let index) = fetched.document { index.manifests.map(\.digest) } else { [] }
     }
 
     /// The layers for this node's platform. Empty if the reference names no image that chunkd could mount.

@@ -11,9 +11,9 @@ struct ExplainCommand: AsyncParsableCommand {
               chunkctl explain sha256:5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03
               chunkctl explain -o json registry.example/models/llama:1 | jq '.blobs[].sources'
 
-            Takes an image by reference or manifest digest, a blob by digest, or a chunk by digest. For an image or
-            blob, it explains the first chunk that is not cached. For a recent pull, it also says why a layer was not lazy
-            or not shared. Nothing is fetched, and no peer is contacted.
+            Takes an image by reference, by digest or by the image ID that kubectl shows for a pod, or a blob or chunk by
+            digest. For an image or blob, it explains the first chunk that is not cached. For a recent pull, it also says
+            why a layer was not lazy or not shared. No peer is contacted, and the registry only for an unknown image index.
             """)
 
     @Argument(help: "Image, or digest of an image, blob or chunk.", completion: .images)
