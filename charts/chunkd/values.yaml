@@ -143,6 +143,9 @@ controller:
   # -- Run the controller, which removes startup taints and tells the agents which nodes were removed. It is the only
   # pod that may change Nodes. See docs/install/autoscaling.md.
   enabled: true
+  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints. Turn it off only if you
+  # may not manage such policies.
+  admissionPolicy: true
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.
   startupTaints: []
   # -- A node loses its startup taints this many seconds after it registered, even if chunkd is not ready there.

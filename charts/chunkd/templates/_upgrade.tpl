@@ -29,6 +29,9 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- $defaults := dict "enabled" true "replicas" 2 "timeoutSeconds" 180 "resources" $resources -}}
 {{- $_ := set .Values "controller" (mergeOverwrite $defaults $controller) -}}
 {{- end -}}
+{{- if not (hasKey .Values.controller "admissionPolicy") -}}
+{{- $_ := set .Values.controller "admissionPolicy" true -}}
+{{- end -}}
 {{- $_ := set .Values "resourceQuota" (mergeOverwrite (dict "enabled" true) (.Values.resourceQuota | default dict)) -}}
 
 {{- /* A release that has a generated CA keeps it. Otherwise Helm would delete the CA that its nodes trust. */ -}}

@@ -1,4 +1,4 @@
-{{- if and (include "chunkd.startupTaints" .) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- if and (include "chunkd.startupTaints" .) .Values.controller.admissionPolicy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
 {{- $name := printf "%s-controller" (include "chunkd.fullname" .) }}
 {{- $global := printf "%s-%s" $name .Release.Namespace }}
 # RBAC cannot limit a patch to some fields. This must never keep a node tainted: so an error of its own admits the request,
