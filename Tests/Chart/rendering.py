@@ -4,7 +4,7 @@ from typing import Any
 
 from helm import CHART, HERE, NODES, APIServer, Objects, api_server, expect, hook_events, pods_on, render, template
 
-EVENTS = {"pre-upgrade", "pre-rollback", "pre-delete", "test"}
+EVENTS = {"pre-upgrade", "pre-rollback", "post-upgrade", "post-rollback", "pre-delete", "test"}
 ISSUER = ("Deployment", "chunkd-issuer")
 WITH_HOOKS = ("--set", "hooks.enabled=true")
 

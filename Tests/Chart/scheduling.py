@@ -29,7 +29,7 @@ def check_startup_taints() -> None:
     own = ",".join(f"{section}.tolerations=[]" for section in ("controller", "indexer", "certificates.issuer"))
     for values in ("hostPID=false", 'tolerations=[{"key":"other","operator":"Exists"}]', own):
         objects = render(None, CHART, *EVERYTHING, "--set-json", values, "--set", "controller.startupTaints={example.com/wait}")
-        expect(len(pods(objects)) == 8, f"unexpected pods: {list(pods(objects))}")
+        expect(len(pods(objects)) == 9, f"unexpected pods: {list(pods(objects))}")
         for key in (TAINT, "example.com/wait"):
             missing = pods(objects).keys() - running_on(objects, node({}, key))
             expect(not missing, f"with {values}, {missing} cannot start while all nodes have {key}")
@@ -42,6 +42,8 @@ def check_startup_taints() -> None:
     policy = "ValidatingAdmissionPolicy", writers[0]
     expect(objects[policy]["spec"]["failurePolicy"] == "Ignore", "an error of the policy would keep nodes tainted")
     expect(policy not in render(None, CHART, version="1.29.0"), "Kubernetes 1.29 gets a policy, which it does not know")
+    objects = render(None, CHART, "--set", "controller.admissionPolicy=false")
+    expect(not any(kind.startswith(policy[0]) for kind, _ in objects), "controller.admissionPolicy=false is ignored")
     objects = render(None, CHART, *EVERYTHING, "--set", "controller.enabled=false")
     expect(not any("controller" in name for _, name in objects), "controller.enabled=false is ignored")
 

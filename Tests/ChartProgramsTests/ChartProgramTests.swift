@@ -106,6 +106,21 @@ import Testing
         #expect(output.text.hasSuffix("skipped, not ready: down\ndone\n") && cluster.writes.isEmpty)
     }
 
+    @Test func aRollbackSkipsASickNodeAndTakesBackAnUninstall() async throws {
+        addAgents()
+        cluster.set("\(StandInCluster.pods)/a", Fixture.pod(on: "a", status: #""phase":"Failed","#))
+        cluster.set(
+            Self.daemonSet + "-agents",
+            """
+            {"metadata":{"name":"chunkd-agents","managedFields":[{"manager":"helm"},{"manager":"chunkd"}]},
+            "spec":{"selector":{"matchLabels":{}},"template":{"metadata":{"annotations":{"chunkd.dev/leaving":"true"}}}}}
+            """)
+        try await hook(["CONFIGURATION": "{}", "AGENTS": "chunkd-agents absent"]).run(["pulled"])
+        #expect(output.text.contains("as under disk pressure: a\n"))
+        let wanted = ["jobs/chunkd-agents-leave", #"sick-nodes": "2""#, #""$patch": "delete""#, "managedFields/1"]
+        #expect(cluster.writes.elementsEqual(wanted) { $0.contains($1) }, "\(cluster.writes)")
+    }
+
     @Test func anUninstallWaitsForTheNodesAndSaysWhatToDoAboutTheTaint() async throws {
         addAgents()
         try await hook(["ONLY_HELM_RELEASE": "true"]).run(["leave"])
@@ -114,13 +129,13 @@ import Testing
         let task = Task { try await uninstaller.run(["leave"]) }
         defer { task.cancel() }
         try #require(await eventually { output.text.contains("waiting for 1 nodes to complete") })
-        #expect(cluster.writes.count == 1 && cluster.writes[0].hasPrefix("PATCH \(Self.daemonSet) "))
+        #expect(cluster.writes.count == 6 && cluster.writes[5].hasPrefix("PATCH \(Self.daemonSet) "))
         let left = Fixture.pod(
             on: "a", metadata: #""annotations":{"chunkd.dev/leaving":"true"},"#,
             status: #""containerStatuses":[{"name":"gate","ready":true}],"#)
         cluster.set("\(StandInCluster.pods)/a", left)
         try await task.value
-        #expect(cluster.writes.count { $0.hasPrefix("DELETE") } == 4)
+        #expect(cluster.writes.count { $0.hasPrefix("DELETE") } == 5, "a later one could hit a rollback's hook")
         #expect(output.text.contains("\(Fixture.taint) from your node pools") && output.text.contains("KEY-: a\n"))
     }
 

@@ -2,6 +2,8 @@ import Glibc
 
 /// The fields of Kubernetes objects that the chart's programs read. A field that is absent decodes as nil.
 struct Metadata: Decodable, Sendable {
+    struct Owner: Decodable, Sendable { let manager: String? }
+
     let name: String
     let uid: String?
     let generation: Int?
@@ -9,6 +11,7 @@ struct Metadata: Decodable, Sendable {
     let deletionTimestamp: String?
     let labels: [String: String]?
     let annotations: [String: String]?
+    let managedFields: [Owner]?
 
     /// Seconds since 1970. The API server writes RFC 3339 in UTC, without a fraction.
     var created: Double? {
@@ -71,6 +74,7 @@ struct Pod: Decodable, Sendable {
     }
 
     struct Status: Decodable, Sendable {
+        let phase: String?
         let podIP: String?
         let conditions: [Condition]?
         let initContainerStatuses: [Container]?
@@ -117,7 +121,40 @@ struct Pod: Decodable, Sendable {
 
 struct DaemonSet: Decodable, Sendable {
     struct Selector: Decodable, Sendable { let matchLabels: [String: String] }
-    struct Spec: Decodable, Sendable { let selector: Selector }
+    struct Template: Decodable, Sendable {
+        struct Metadata: Decodable, Sendable { let annotations: [String: String]? }
+
+        let metadata: Metadata?
+    }
+
+    /// A number of nodes, or a percentage of them.
+    struct Share: Decodable, Sendable {
+        private let text: String
+
+        init(from decoder: any Decoder) throws {
+            text = try (try? Int32(from: decoder))?.description ?? String(from: decoder)
+        }
+
+        /// Rounded up, as the DaemonSet controller does.
+        func count(of nodes: Int) -> Int? {
+            guard text.hasSuffix("%") else { return Int(text) }
+            return UInt8(text.dropLast()).map { (Int($0) &* nodes &+ 99) / 100 }
+        }
+    }
+
+    struct Strategy: Decodable, Sendable {
+        struct Rolling: Decodable, Sendable { let maxUnavailable: Share? }
+
+        let type: String?
+        let rollingUpdate: Rolling?
+    }
+
+    struct Spec: Decodable, Sendable {
+        let selector: Selector
+        let updateStrategy: Strategy?
+        let template: Template?
+    }
+
     struct Status: Decodable, Sendable {
         let observedGeneration: Int?
         let desiredNumberScheduled: Int?

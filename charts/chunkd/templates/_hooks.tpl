@@ -20,9 +20,11 @@ annotations:
 {{- $name := include "chunkd.fullname" $root }}
 {{- $job := printf "%s-%s" $name $action }}
 {{- $global := printf "%s-%s" $job $root.Release.Namespace }}
-{{- $daemonSets := list (ternary $name (printf "%s-pull" $name) (eq $action "leave")) }}
+{{- $agents := list $name }}
+{{- $pulls := list (print $name "-pull") }}
 {{- if include "chunkd.separatesControlPlane" $root }}
-{{- $daemonSets = append $daemonSets (printf "%s-control-plane" (first $daemonSets)) }}
+{{- $agents = append $agents (print $name "-control-plane") }}
+{{- $pulls = append $pulls (print $name "-pull-control-plane") }}
 {{- end }}
 {{- $metadata := include "chunkd.hook" (dict "root" $root "name" $job "events" $events "weight" 0) }}
 {{- $globalMetadata := include "chunkd.hook" (dict "root" $root "name" $global "events" $events "weight" 0 "isGlobal" true) }}
@@ -35,12 +37,16 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- $metadata | nindent 2 }}
 rules:
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $agents }}], verbs: [get, patch]}
+  {{- if eq $action "pulled" }}
   - {apiGroups: [""], resources: [pods], verbs: [list]}
-  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $daemonSets }}], verbs: [get{{ if eq $action "leave" }}, patch{{ end }}]}
-  {{- if eq $action "leave" }}
+  - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $pulls }}], verbs: [get]}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-leave], verbs: [delete]}
+  {{- else if eq $action "leave" }}
+  - {apiGroups: [""], resources: [pods], verbs: [list]}
   - {apiGroups: [""], resources: [pods], resourceNames: [{{ $name }}-test], verbs: [delete]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $name }}-pull, {{ $name }}-pull-control-plane], verbs: [delete]}
-  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-pulled], verbs: [delete]}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-pulled, {{ $name }}-unblock], verbs: [delete]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -48,6 +54,7 @@ kind: RoleBinding
 metadata: {{- $metadata | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $job }}}
 subjects: {{- $subjects | nindent 2 }}
+{{- if ne $action "unblock" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -60,14 +67,13 @@ kind: ClusterRoleBinding
 metadata: {{- $globalMetadata | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $global }}}
 subjects: {{- $subjects | nindent 2 }}
+{{- end }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata: {{- include "chunkd.hook" (dict "root" $root "name" $job "events" $events "weight" 1) | nindent 2 }}
-    {{- if eq $action "leave" }}
-    # Its log says what is left to do.
+    # Its log names the nodes that were skipped, and says what is left to do.
     helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
-    {{- end }}
 spec:
   backoffLimit: 3
   podFailurePolicy:
@@ -87,10 +93,11 @@ spec:
           {{- include "chunkd.imageFields" $root | nindent 10 }}
           env:
             - {name: NAMESPACE, value: {{ $root.Release.Namespace | quote }}}
-            - {name: DAEMONSET, value: {{ join " " $daemonSets }}}
+            - {name: DAEMONSET, value: {{ ternary $pulls $agents (eq $action "pulled") | join " " }}}
             {{- if eq $action "pulled" }}
+            - {name: AGENTS, value: {{ join " " $agents }}}
             - {name: CONFIGURATION, value: {{ include "chunkd.checkedConfiguration" $root | quote }}}
-            {{- else }}
+            {{- else if eq $action "leave" }}
             # Hooks that nobody asked for may have reached kubectl, as from `helm template --dry-run=server`.
             - {name: ONLY_HELM_RELEASE, value: {{ ne "true" (get ($root.Values.hooks | default dict) "enabled" | toString) | quote }}}
             {{- with include "chunkd.startupTaints" $root }}

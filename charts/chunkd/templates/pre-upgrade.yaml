@@ -17,6 +17,7 @@ spec:
     metadata:
       labels: {{- $labels | nindent 8 }}
     spec:
+      # No priority class: on a full node, it would evict a workload.
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 0

@@ -1,0 +1,208 @@
+import HTTPTransfer
+import Kubernetes
+import Settings
+
+/// `chart-hook`: the jobs of the chart's hooks. DAEMONSET lists DaemonSets in NAMESPACE; the selector of the first
+/// matches the pods of all. Helm's `--timeout` bounds each job.
+///
+/// - `pulled`, before an upgrade or rollback: checks CONFIGURATION, and waits until the pods have pulled their image.
+///   Then it counts the sick nodes of the DaemonSets in AGENTS, and takes back an interrupted uninstall.
+/// - `unblock`, after either: lets the rollout go past those nodes.
+/// - `leave`, before an uninstall: has each node complete its images and return to overlayfs.
+struct ChartHook: Sendable {
+    private static let maxAttempts: Int = 10
+    private static let maxNames: Int = 20
+
+    private let pod: PodEnvironment
+    private let namespace: String
+    private let names: [String]
+    private let client: KubernetesClient
+    private let say: @Sendable (String) -> Void
+
+    private var podsPath: String { "/api/v1/namespaces/\(namespace)/pods" }
+    private var jobsPath: String { "/apis/batch/v1/namespaces/\(namespace)/jobs" }
+    private var daemonSetsPath: String { "/apis/apps/v1/namespaces/\(namespace)/daemonsets" }
+
+    init(_ pod: PodEnvironment, say: @escaping @Sendable (String) -> Void) throws {
+        (self.pod, self.say) = (pod, say)
+        namespace = KubernetesClient.escaped(try pod.required("NAMESPACE"))
+        names = pod.words("DAEMONSET").map(KubernetesClient.escaped)
+        guard !names.isEmpty else { throw ProgramError("DAEMONSET is not set", exitStatus: 2) }
+        client = try pod.client()
+    }
+
+    func run(_ arguments: [String]) async throws {
+        switch arguments {
+        case ["pulled"]: try await prepare()
+        case ["unblock"]: try await unblock()
+        case ["leave"]: try await leave()
+        default: throw ProgramError("usage: chart-hook pulled|unblock|leave", exitStatus: 2)
+        }
+        say("done")
+    }
+
+    /// The chart's schema cannot check everything that chunkd does.
+    private func checkConfiguration() throws {
+        try pod.write(try pod.required("CONFIGURATION") + "\n", to: "/tmp/config.yaml")
+        do { _ = try SettingsLoader(arguments: ["--config", pod.root + "/tmp/config.yaml"]).load() } catch {
+            throw ProgramError("\(error)", exitStatus: 2)
+        }
+    }
+
+    private func prepare() async throws {
+        try checkConfiguration()
+        let agents = pod.words("AGENTS").map(KubernetesClient.escaped)
+        // The uninstaller outlives an interrupted Helm, and would patch again if its pod were replaced.
+        if let first = agents.first { await delete("\(jobsPath)/\(first)-leave") }
+        let skipped = try await wait(for: .pulled, to: "pull the image").filter { $0.value != .unschedulable }
+        for name in agents {
+            let set: DaemonSet
+            // Argo CD also runs this before the first installation.
+            do { set = try await daemonSet(name) } catch let error as KubernetesError where error.status == 404 {
+                continue
+            }
+            var sick: Set<String> = []
+            try await retrying {
+                try await client.list(Pod.self, at: podsPath, selector: set.selector) { pod in
+                    guard let node = pod.node else { return }
+                    if skipped[node] != nil || !pod.isReady && !pod.isLeaving { sick.insert(node) }
+                }
+            }
+            if let change = set.patch(noting: sick.count) { try await patch(name, change) }
+            if let change = set.stayingPatch {
+                say("taking back the uninstall of \(name)")
+                try await patch(name, change)
+            }
+            try await disown(name)
+        }
+    }
+
+    private func unblock() async throws {
+        for name in names {
+            guard let change = try await daemonSet(name).unblockingPatch else { continue }
+            say("sick nodes use up maxUnavailable of \(name): raising it until the next upgrade")
+            try await patch(name, change)
+            try await disown(name)
+        }
+    }
+
+    private func leave() async throws {
+        let owner = try await daemonSet(names[0]).metadata.annotations?["meta.helm.sh/release-name"]
+        guard owner != nil || pod["ONLY_HELM_RELEASE"] != "true" else {
+            return say(
+                "Helm did not install the DaemonSet \(names[0]), so this is no uninstall: "
+                    + "render the chart with hooks.enabled=false")
+        }
+        // Helm leaves the pods of tests and of failed hooks, whose containers would keep chunkd on their nodes. After
+        // the wait, these names could belong to a rollback.
+        let first = names[0]
+        for path in [
+            "\(podsPath)/\(first)-test", "\(daemonSetsPath)/\(first)-pull",
+            "\(daemonSetsPath)/\(first)-pull-control-plane", "\(jobsPath)/\(first)-pulled",
+            "\(jobsPath)/\(first)-unblock",
+        ] {
+            await delete(path)
+        }
+        for name in names { try await patch(name, DaemonSet.leavingPatch) }
+        _ = try await wait(for: .left, to: "complete their images (kubectl logs POD -c gate)")
+        try await warnAboutTaints()
+    }
+
+    private func warnAboutTaints() async throws {
+        let keys = pod.words("STARTUP_TAINTS")
+        guard !keys.isEmpty else { return }
+        say(
+            "remove the startup taint \(keys.joined(separator: ", ")) from your node pools, if they have it: "
+                + "nothing removes it from new nodes any more")
+        let tainted = try await nodes { $0.taintKeys.contains(where: keys.contains) }
+        guard !tainted.isEmpty else { return }
+        say("these nodes still have it; run kubectl taint node NAME KEY-: \(Self.abridged(tainted))")
+    }
+
+    /// Waits for the pods of the DaemonSets, and returns the nodes that it has skipped.
+    private func wait(for goal: NodeWait.Goal, to task: String) async throws -> [String: NodeWait.Excuse] {
+        var wait = NodeWait(for: goal)
+        var reported: Set<String>?
+        let start = ContinuousClock.now
+        while true {
+            var sets: [DaemonSet] = []
+            for name in names { sets.append(try await daemonSet(name)) }
+            var progress: [String: NodeWait.Progress] = [:]
+            try await retrying {
+                progress = [:]
+                try await client.list(Pod.self, at: podsPath, selector: sets[0].selector) { pod in
+                    if let node = pod.node, progress[node] != .waiting { progress[node] = wait.progress(of: pod) }
+                }
+            }
+            let unready = try await nodes { $0.readiness != "True" }
+            let desired = sets.reduce(0) { $0 &+ ($1.status?.desiredNumberScheduled ?? 0) }
+            if sets.allSatisfy(\.isObserved) {
+                switch wait.verdict(on: progress, unready: unready, desired: desired, now: .now - start) {
+                case .over(let skipped):
+                    for excuse in NodeWait.Excuse.allCases where skipped.values.contains(excuse) {
+                        say("skipped, \(excuse.rawValue): \(Self.abridged(Set(skipped.filter { $1 == excuse }.keys)))")
+                    }
+                    return skipped
+                case .waiting(let rest):
+                    if rest != reported { say("waiting for \(rest.count) nodes to \(task): \(Self.abridged(rest))") }
+                    reported = rest
+                }
+            }
+            // Listing is expensive in a large cluster.
+            try await Task.sleep(for: .seconds(1 + progress.count / 100))
+        }
+    }
+
+    // MARK: - Requests
+
+    private func patch(_ name: String, _ body: String, type: String = "strategic-merge") async throws {
+        let request = KubernetesClient.Request(
+            .patch, "\(daemonSetsPath)/\(name)?fieldManager=\(DaemonSet.fieldManager)", body: Array(body.utf8),
+            contentType: "application/\(type)-patch+json")
+        _ = try await retrying { try await client.send(request) }
+    }
+
+    private func disown(_ name: String) async throws {
+        for attempt in 1... {
+            guard let change = try await daemonSet(name).disowningPatch else { return }
+            do { return try await patch(name, change, type: "json") } catch let error as KubernetesError {
+                // Every write of the status can reorder the list of managers.
+                guard error.status == 422, attempt < Self.maxAttempts else { throw error }
+            }
+        }
+    }
+
+    private func delete(_ path: String) async {
+        do { try await client.send(.init(.delete, path + "?propagationPolicy=Background")) } catch {
+            if error.status != 404 { say(error.message) }
+        }
+    }
+
+    private func daemonSet(_ name: String) async throws -> DaemonSet {
+        try await retrying { try await client.fetch(DaemonSet.self, .init(.get, "\(daemonSetsPath)/\(name)")) }
+    }
+
+    private func nodes(where isWanted: (Node) -> Bool) async throws -> Set<String> {
+        try await retrying {
+            var found: Set<String> = []
+            try await client.list(Node.self, at: Node.path) { if isWanted($0) { found.insert($0.metadata.name) } }
+            return found
+        }
+    }
+
+    /// Retries for three minutes. The status 410 means that a paged list has expired.
+    private func retrying<Value>(_ body: () async throws -> Value) async throws -> Value {
+        for attempt in 0..<Self.maxAttempts {
+            do { return try await body() } catch let error as KubernetesError {
+                guard error.isTransient || error.status == 410 else { throw error }
+                say("retrying: \(error)")
+            }
+            try await Task.sleep(for: .seconds(min(30, 1 << attempt)))
+        }
+        return try await body()
+    }
+
+    private static func abridged(_ names: Set<String>) -> String {
+        names.sorted().prefix(maxNames).joined(separator: " ")
+    }
+}
