@@ -307,7 +307,7 @@ let package = Package(
                 "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
                 "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "ImageFormat", "Images", "Integrity", "LazyIndex",
                 "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient",
-                "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
+                "ChartPrograms", "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
         tests(

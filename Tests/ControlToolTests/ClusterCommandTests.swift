@@ -46,6 +46,17 @@ import Testing
         #expect(try AnswerSchema.read().problems(of: JSONValue(json.output), as: "ClusterReply") == [])
     }
 
+    @Test func theClusterViewSaysWhyNodesAreNotSetUp() async throws {
+        var reply = reply(unanswered: "no_agent")
+        (reply.nodes[0].problems, reply.nodes[0].installerReason) = (["installer_incomplete"], "kata\u{1B}")
+        reply.unanswered[0].installerReason = "SELinux is enforcing"
+        let text = try await run("stat --cluster", reply).output.split(separator: " ").joined(separator: " ")
+        for part in ["0 of 2 nodes healthy", "installer incomplete\n", "\na kata?", "\ngone SELinux is enforcing"] {
+            #expect(text.contains(part), "\(text)")
+        }
+        #expect(try await run("images --cluster --wait r.example/a", reply).status == 0)
+    }
+
     @Test func waitingSucceedsOnlyWhenEverySelectedNodeIsKnownToBeReady() async throws {
         #expect(try await run("images --cluster --wait r.example/a", reply()).status == 0)
         #expect(try await run("images --cluster --wait", ClusterReply(node: "a")).status == 1)

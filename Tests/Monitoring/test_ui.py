@@ -180,6 +180,15 @@ class PageTests(unittest.TestCase):
         page.call("Input.insertText", text="node-777")
         self.assertEqual(page.each("#nodes td:first-child"), ["node-777"])
 
+    def test_shows_the_reasons_of_installers(self) -> None:
+        page, objects = self.browser, agent_objects()
+        objects["/v1/cluster"]["nodes"][5] |= {"problems": ["installer_incomplete"], "installerReason": "kata has a snapshotter"}
+        objects["/v1/cluster"]["unanswered"][0] |= {"reason": "no_agent", "installerReason": MARKUP}
+        page.open(self.stand_in_ui(objects).url)
+        page.wait_for("#nodes tbody", "installer incompletekata has a snapshotter")
+        page.wait_for("#nodes tbody", "no agent" + MARKUP)
+        page.screenshot("installers")
+
     def test_explains_why_it_has_no_data(self) -> None:
         page, objects = self.browser, agent_objects()
         del objects["/v1/cluster"], objects["/v1/residency"]

@@ -104,6 +104,8 @@ package struct Plan: Equatable, Sendable {
     package var steps: [Step] = []
     /// What holds after all steps.
     package var outcome = Outcome.done
+    /// Why the outcome is incomplete. Other nodes see it, so it names no image.
+    package var shortfall: String?
 
     package init(_ desired: DesiredState, _ node: Node) {
         var draft = Draft(desired: desired, node: node)
@@ -115,7 +117,7 @@ package struct Plan: Equatable, Sendable {
             }
             outcome = draft.isComplete ? .done : .incomplete
         } catch { outcome = .failed(error.description) }
-        steps = draft.steps
+        (steps, shortfall) = (draft.steps, draft.shortfall)
         if let end = steps.firstIndex(of: .planAgain) { (steps, outcome) = (Array(steps[...end]), .incomplete) }
     }
 }

@@ -122,6 +122,7 @@ package final class AgentRuntime: Sendable {
         indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
         let indexer: IndexerClient? = settings.indexer.store == .cluster ? indexerHTTP.map { IndexerClient($0) } : nil
         let pod = PodEnvironment()
+        InstallerMetric.declare(in: metrics.registry, pod: pod)
         services = ClusterServices(settings, cluster: cluster, indexer: indexerHTTP, controller: pod.controllerAddress)
         startup = NodeStartup(gate: gate, cluster: cluster, services: services, pod: pod, logger: logger)
         let indexRequests =

@@ -66,6 +66,12 @@ struct ClusterServices: Sendable {
         return await get("/readyz") == nil ? "no replica is ready at \(controller)" : nil
     }
 
+    /// Why nodes have no agent. Empty without a controller that answers promptly.
+    func missingAgents() async -> [String: String] {
+        let text = await get(MissingAgents.path, limit: MissingAgents.maxResponseBytes, timeout: .seconds(1))
+        return MissingAgents.reasons(in: text ?? "")
+    }
+
     // MARK: - Removed nodes
 
     /// Asks the controller whether members that stopped answering were removed, until the task is cancelled.
@@ -87,12 +93,14 @@ struct ClusterServices: Sendable {
     }
 
     /// A client of its own gives each request a new connection, and so possibly another replica.
-    private func get(_ target: String) async -> String? {
+    private func get(
+        _ target: String, limit: Int = ControllerProtocol.maxResponseBytes, timeout: Duration = Self.timeout
+    ) async -> String? {
         guard let controller else { return nil }
         let request = TransferRequest(
-            url: "http://\(controller)\(target)", timeouts: TransferTimeouts(total: Self.timeout))
+            url: "http://\(controller)\(target)", timeouts: TransferTimeouts(total: timeout))
         let client = TransferClient()
-        let result = try? await client.perform(request, sink: .collecting(limit: ControllerProtocol.maxResponseBytes))
+        let result = try? await client.perform(request, sink: .collecting(limit: limit))
         await client.shutDown()
         return result.flatMap { $0.head.status == 200 ? String(decoding: $0.body, as: UTF8.self) : nil }
     }

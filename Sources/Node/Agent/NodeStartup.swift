@@ -44,7 +44,9 @@ final class NodeStartup: Sendable {
 
     /// What the node waits for; nil if it has started. It looks only at files in memory, so an event loop may call it.
     var obstacle: String? {
-        if pod.isInstalling { return "waiting for the installer (kubectl logs POD -c gate)" }
+        if let status = pod.installation, status.state != .done {
+            return "waiting for the installer (kubectl logs POD -c gate): \(status.reason)"
+        }
         if gate.current == nil { return "no connection to chunkgate" }
         guard let step = step.withLock({ $0 }) else { return nil }
         let cause: String? = cluster?.issuerProblem.withLock { $0 } ?? cluster?.missingIdentity

@@ -57,6 +57,7 @@ struct SelfDescription: Encodable {
         _ = ClusterMetrics(registry)
         _ = MirrorMetrics(registry)
         _ = IndexerMetrics(registry)
+        InstallerMetric.declare(in: registry, pod: PodEnvironment())
         metrics = registry.declarations
     }
 }

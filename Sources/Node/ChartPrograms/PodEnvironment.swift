@@ -69,9 +69,10 @@ package struct PodEnvironment: Sendable {
 
     package var zone: String? { text(of: Self.zoneFile) }
 
-    /// Whether this is the chart's pod, and its installer has not finished.
-    package var isInstalling: Bool {
-        Directory.exists(root + Self.sharedDirectory) && !Directory.exists(root + Self.sharedDirectory + "/installed")
+    /// Nil outside the chart's pod. Its file is in memory, so an event loop may ask.
+    package var installation: InstallerStatus? {
+        guard Directory.exists(root + Self.sharedDirectory) else { return nil }
+        return InstallerStatus(text(of: Self.sharedDirectory + "/outcome"))
     }
 
     /// The addresses of the node and of its pods, as the container `gate` lists them. Nil outside the chart's pod.

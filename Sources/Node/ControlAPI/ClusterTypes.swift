@@ -95,6 +95,8 @@ package struct ClusterNodeStat: Codable, Equatable, Sendable {
     package var kernelFix: String?
     /// The codes of its `HealthProblem`s; empty if it is healthy.
     package var problems: [String] = []
+    /// Why the chart's installer is not done on this node: at most 255 bytes.
+    package var installerReason: String?
     package var counters: ClusterCounters = ClusterCounters()
     /// The four peers that it received the most from, in descending order.
     package var topPeers: [PeerTraffic] = []
@@ -106,13 +108,15 @@ package struct ClusterNodeStat: Codable, Equatable, Sendable {
     }
 }
 
-/// A member that did not answer.
+/// A member that did not answer, or a node of Kubernetes whose agent has not started.
 package struct UnansweredNode: Codable, Equatable, Sendable {
     package var name: String
     package var zone: String
     package var version: String
-    /// `dead`, `unreachable`, `timeout`, `refused`, `busy`, `older_version`, `invalid_response` or `not_asked`.
+    /// `dead`, `unreachable`, `timeout`, `refused`, `busy`, `older_version`, `invalid_response`, `not_asked` or `no_agent`.
     package var reason: String
+    /// Why its agent's pod has not started, if the controller knows.
+    package var installerReason: String?
 
     package init(name: String, zone: String, version: String, reason: String) {
         (self.name, self.zone, self.version, self.reason) = (name, zone, version, reason)

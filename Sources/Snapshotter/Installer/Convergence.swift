@@ -27,9 +27,10 @@ extension Machine {
     private static var maxPlans: Int { 8 }
 
     /// Plans and performs until a plan is complete.
-    package func converge(to desired: DesiredState) async throws -> Ending {
+    package func converge(to desired: DesiredState, onPlan: (Plan) -> Void = { _ in }) async throws -> Ending {
         planning: for _ in 0..<Self.maxPlans {
             let plan = Plan(desired, try await observe())
+            onPlan(plan)
             for step in plan.steps {
                 switch step == .planAgain ? .planAgain : try await perform(step) {
                 case .next: continue

@@ -48,6 +48,8 @@ import Testing
         (report.summary.engine, report.summary.kernelDefect) = ("fuse", "short_reads")
         var measured = NodeReport()
         measured.summary.wire = NodeReport.Wire(plainPulls: 9, peers: 5, otherZones: 2)
+        #expect(try NodeReport(decoding: measured.encoded().dropLast()) == measured, "an older release ends there")
+        measured.summary.installerReason = "containerd does not use chunkd"
         #expect(try NodeReport(decoding: measured.encoded()) == measured)
         #expect(measured.encoded().starts(with: NodeReport().encoded()))
         #expect(try report.encoded().starts(with: bytes) && NodeReport(decoding: report.encoded() + [1]) == report)

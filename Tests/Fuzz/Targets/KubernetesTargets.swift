@@ -14,7 +14,11 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
         cluster.note(node, age: .seconds(node.metadata.created ?? 0), now: .zero)
         latest[node.metadata.name] = node
     }
-    for case .changed(let pod) in pods.decode(bytes) { cluster.pods.note(pod, now: .zero) }
+    for case .changed(let pod) in pods.decode(bytes) {
+        cluster.pods.note(pod, now: .zero)
+        cluster.missing.note(pod)
+    }
+    require(cluster.missing.text { _ in false }.utf8.count <= MissingAgents.maxResponseBytes, "too long for an agent")
     let actions = cluster.taints.actions(pods: cluster.pods, arePodsCurrent: true, now: .seconds(180))
     require(actions.count == min(cluster.taints.count, StartupTaints.maxPatches), "a taint outlasts the limit")
     for case .remove(let removal) in actions {
@@ -23,10 +27,17 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
     }
 }
 
-/// What the controller and the agents send each other.
+/// What the controller, the agents and their installers send each other.
 @Sendable private func fuzzControllerText(_ bytes: [UInt8]) {
     let names = ControllerProtocol.names(in: String(decoding: bytes, as: UTF8.self))
     require(names.count <= ControllerProtocol.maxNames, "too many names")
+    let whole = String(decoding: bytes, as: UTF8.self)
+    let reasons = MissingAgents.reasons(in: whole)
+    require(reasons.count <= MissingAgents.maxNodes, "too many nodes")
+    for reason in Array(reasons.values) + [InstallerStatus(whole).reason] {
+        require(reason.utf8.count <= InstallerStatus.maxLineBytes, "too long a reason")
+        require(reason.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for a terminal")
+    }
     guard case .waiting(let text) = ControllerProtocol.answer(status: 503, body: bytes) else {
         return require(false, "a refusal counts as another answer")
     }

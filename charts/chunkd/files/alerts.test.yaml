@@ -644,3 +644,28 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdStartupTimeouts"}', value: 1}
+  - name: one node stops using chunkd for changing reasons, and a new one is still starting
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_installer_info{state="done", instance="a", job="k"}', values: 1x9 0x20}
+      - {series: 'chunkd_installer_info{state="waiting", reason="busy", instance="a", job="k"}', values: 0x9 1x7 0x12}
+      - {series: 'chunkd_installer_info{state="incomplete", reason="kata", instance="a", job="k"}', values: 0x17 1x12}
+      - {series: 'chunkd_installer_info{state="waiting", reason="busy", instance="b", job="k"}', values: _x14 1x15}
+    promql_expr_test:
+      - eval_time: 18m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 21m
+        expr: count by (alertname, reason) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdNodeNotSetUp", reason="kata"}', value: 1}
+  - name: a node has no agent
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_controller_missing_agents{instance="a", job="k"}', values: 1x30}
+      - {series: 'chunkd_controller_missing_agents{instance="b", job="k"}', values: 1x30}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdAgentsMissing"}', value: 1}

@@ -301,3 +301,21 @@ groups:
         annotations:
           summary: chunkd was not ready in time on at least three new nodes in the last hour
           description: The time limit passed or the installer refused them, and their pods started without chunkd. The nodes' events say why.
+  - name: chunkd-installer
+    rules:
+      - alert: ChunkdNodeNotSetUp
+        # Without `for` on the reason itself, which may change while the node stays as it is.
+        expr: >-
+          chunkd_installer_info{state!="done"} == 1 and on (instance, job) chunkd_installer_info offset 10m
+          unless on (instance, job) max_over_time(chunkd_installer_info{state="done"}[10m]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: New pods on {{ $labels.instance }} may not use chunkd
+          description: 'The installer has not been done for ten minutes: {{ $labels.reason }}.'
+      - alert: ChunkdAgentsMissing
+        expr: max by (job) (chunkd_controller_missing_agents) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The agent does not start on {{ $value }} nodes
+          description: The installer refuses them, or their pod cannot start. chunkctl stat --cluster names the nodes and the reasons.

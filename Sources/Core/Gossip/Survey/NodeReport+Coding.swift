@@ -32,6 +32,7 @@ extension NodeReport {
         }
         if let wire = summary.wire {
             for bytes in [wire.plainPulls, wire.peers, wire.otherZones] { tail.integer(bytes) }
+            tail.text(summary.installerReason)
         }
         var room: Int = Self.maxBytes - out.bytes.count - 2 - tail.bytes.count
         let fitting: ArraySlice<[UInt8]> = images.prefix(Self.maxImages).map(Self.encode).prefix { image in
@@ -81,6 +82,7 @@ extension NodeReport {
         guard let engine = try? input.text(), let defect = try? input.text() else { return }
         if !engine.isEmpty { (summary.engine, summary.kernelDefect) = (engine, defect) }
         summary.wire = try? Wire(plainPulls: input.number(), peers: input.number(), otherZones: input.number())
+        if summary.wire != nil { summary.installerReason = (try? input.text()) ?? "" }
     }
 }
 

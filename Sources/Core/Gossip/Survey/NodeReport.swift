@@ -51,6 +51,8 @@ package struct NodeReport: Equatable, Sendable {
         package var kernelDefect: String = ""
         /// Nil for an older release.
         package var wire: Wire?
+        /// Why the chart's installer is not done, or empty. It is sent only with `wire`.
+        package var installerReason: String = ""
     }
 
     package struct Image: Equatable, Sendable {

@@ -5,6 +5,7 @@ struct Draft {
     var node: Node
     private(set) var steps: [Step] = []
     private(set) var isComplete = true
+    private(set) var shortfall: String?
 
     init(desired: DesiredState, node: Node) { (self.desired, self.node) = (desired, node) }
 
@@ -18,6 +19,7 @@ struct Draft {
 
     mutating func leaveIncomplete(_ reason: String? = nil) {
         isComplete = false
+        shortfall = shortfall ?? reason
         if let reason { add(.say(reason)) }
     }
 

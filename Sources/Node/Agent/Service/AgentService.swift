@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import ChunkModel
 import Cluster
 import ControlAPI
@@ -146,7 +147,9 @@ package final class AgentService: ControlService {
     package func images() async throws -> ImagesReply { try await answering(status.list) }
     package func stat() async throws -> StatReply { await status.stat() }
     package func survey(_ request: ClusterRequest) async throws -> ClusterReply {
-        try await answering { try await clusterStatus.survey(request) }
+        async let missing: [String: String] = services.missingAgents()
+        let reply: ClusterReply = try await answering { try await clusterStatus.survey(request) }
+        return reply.adding(missingAgents: await missing)
     }
     package func residency() async throws -> ResidencyReply {
         var reply: ResidencyReply = try await answering(maps.all)
@@ -156,7 +159,8 @@ package final class AgentService: ControlService {
     package func doctor() async throws -> DoctorReply {
         async let remote = services.checks()
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
-        return DoctorReply(checks: await examiner.examine().checks + remote + hub)
+        let installer: [DoctorCheck] = status.pod.installation.map { [$0.check] } ?? []
+        return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

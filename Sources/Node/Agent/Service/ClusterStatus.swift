@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import ChunkModel
 import Cluster
 import Concurrency
@@ -27,7 +28,8 @@ struct ClusterStatus: Sendable {
             let preheat: [PreheatStatus] = images.preheat.report.images
             return LocalStatus(
                 stat: await status.stat(), preheat: preheat, freeBytes: free,
-                plainPullBytes: images.parts.metrics.plainPullBytes.value)
+                plainPullBytes: images.parts.metrics.plainPullBytes.value,
+                installerReason: status.pod.installation?.reason ?? "")
         }
         surveyor = Surveyor(cluster: images.parts.cluster, registry: images.parts.registry) {
             if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
@@ -35,7 +37,8 @@ struct ClusterStatus: Sendable {
             }
             return LocalStatus(
                 stat: status.fallback(), preheat: images.preheat.report.images, freeBytes: 0,
-                plainPullBytes: images.parts.metrics.plainPullBytes.value)
+                plainPullBytes: images.parts.metrics.plainPullBytes.value,
+                installerReason: status.pod.installation?.reason ?? "")
         }
     }
 

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import ChunkModel
 import Cluster
 import ControlAPI
@@ -20,6 +21,7 @@ final class NodeStatus: Sendable {
     /// Whether chunkgate lost its group while images were mounted.
     let integrityGap: Mutex<Bool> = Mutex(false)
     let images: ImageService
+    let pod: PodEnvironment = PodEnvironment()
     private let gate: GateClient
     private let pipeline: FetchPipeline
     private let metrics: AgentMetrics
@@ -114,6 +116,7 @@ final class NodeStatus: Sendable {
     private func problems() -> [HealthProblem] {
         var found: [HealthProblem] = []
         func add(_ code: String, _ message: String) { found.append(HealthProblem(code: code, message: message)) }
+        if let problem = pod.installation?.problem { found.append(problem) }
         let since: Double = WallClock.seconds - Self.failedReadSeconds
         if metrics.events.events(after: 0).events.contains(where: { $0.kind == .readFailed && $0.unixSeconds > since })
         {

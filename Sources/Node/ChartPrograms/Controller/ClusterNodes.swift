@@ -5,6 +5,7 @@ import PKI
 struct ClusterNodes {
     var taints: StartupTaints
     var pods = AgentPods()
+    var missing = MissingAgents()
     /// Whether the lists are loaded and being watched.
     var areNodesCurrent = false
     var arePodsCurrent = false

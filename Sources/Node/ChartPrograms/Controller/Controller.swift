@@ -46,7 +46,10 @@ package final class Controller: Sendable {
         if let address {
             server = try await TelemetryServer.start(
                 host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,
-                pages: [ControllerProtocol.absentPath: { [self] in absent(query: $0) }],
+                pages: [
+                    ControllerProtocol.absentPath: { [self] in absent(query: $0) },
+                    MissingAgents.path: { [self] _ in missing() },
+                ],
                 readiness: { [self] in
                     cluster.withLock { $0.isCurrent } ? .ready : .notReady(reason: "cannot watch nodes and pods")
                 })
@@ -71,6 +74,12 @@ package final class Controller: Sendable {
         let (isCurrent, count) = cluster.withLock { ($0.isCurrent, $0.taints.count) }
         metrics.ready.set(isCurrent ? 1.0 : 0.0)
         metrics.taintedNodes.set(count)
+        metrics.missingAgents.set(cluster.withLock { $0.missing.overdueCount(unixSeconds: WallClock.seconds) })
+    }
+
+    private func missing() -> (status: Int, text: String) {
+        let known: ClusterNodes = cluster.withLock { $0 }
+        return known.isCurrent ? (200, known.missing.text(without: known.isAbsent)) : (503, "not ready\n")
     }
 
     private func absent(query: Substring) -> (status: Int, text: String) {
@@ -103,9 +112,15 @@ package final class Controller: Sendable {
         await follow(Pod.self, at: podsPath, selector: selector, name: { $0.metadata.name }) { [self] update in
             cluster.withLock { cluster in
                 switch update {
-                case .changed(let pod): cluster.pods.note(pod, now: now)
-                case .deleted(let name): cluster.pods.forget(name)
-                case .listed(let names): cluster.pods.keep(only: names)
+                case .changed(let pod):
+                    cluster.pods.note(pod, now: now)
+                    cluster.missing.note(pod)
+                case .deleted(let name):
+                    cluster.pods.forget(name)
+                    cluster.missing.forget(name)
+                case .listed(let names):
+                    cluster.pods.keep(only: names)
+                    cluster.missing.keep(only: names)
                 case .current(let isCurrent): cluster.arePodsCurrent = isCurrent
                 }
             }

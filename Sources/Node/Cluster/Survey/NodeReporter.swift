@@ -14,8 +14,13 @@ package struct LocalStatus: Sendable {
     let preheat: [PreheatStatus]
     let freeBytes: UInt64
     let plainPullBytes: UInt64
+    let installerReason: String
 
-    package init(stat: StatReply, preheat: [PreheatStatus], freeBytes: UInt64, plainPullBytes: UInt64 = 0) {
+    package init(
+        stat: StatReply, preheat: [PreheatStatus], freeBytes: UInt64, plainPullBytes: UInt64 = 0,
+        installerReason: String = ""
+    ) {
+        self.installerReason = installerReason
         (self.stat, self.preheat, self.freeBytes, self.plainPullBytes) = (stat, preheat, freeBytes, plainPullBytes)
     }
 }
@@ -92,6 +97,7 @@ extension NodeReport {
         summary.cacheBytes = stat.cacheBytes + (stat.mirror?.cacheBytes ?? 0)
         summary.freeBytes = status.freeBytes
         (summary.engine, summary.kernelDefect) = (stat.reads.engine ?? "", stat.reads.kernelDefect ?? "")
+        summary.installerReason = status.installerReason
         summary.imageCount = UInt64(stat.images.count)
         summary.problems = Set((stat.problems ?? []).map(\.code)).sorted()
 

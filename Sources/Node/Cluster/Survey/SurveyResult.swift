@@ -82,6 +82,7 @@ struct SurveyResult: Sendable {
         var row: ClusterNodeStat = ClusterNodeStat(name: node.name, zone: node.zone, version: node.version)
         row.uptimeSeconds = summary.uptimeSeconds
         row.problems = summary.problems
+        row.installerReason = summary.installerReason.isEmpty ? nil : summary.installerReason
         row.engine = summary.engine.isEmpty ? nil : summary.engine
         row.kernelDefect = summary.kernelDefect.isEmpty ? nil : summary.kernelDefect
         row.kernelFix = KernelDefect(code: summary.kernelDefect)?.fixedIn

@@ -11,8 +11,6 @@ struct Supervisor {
     /// Nil unless the agent serves the Hub to the node's pods.
     let nodeAddress: String?
 
-    /// Tells the agent's container that the node is as desired.
-    private static let marker = "/run/chunkd-doctor/installed"
     /// `helm uninstall` waits for it.
     private static let left = "/tmp/left"
     /// Between two messages about a node that is never quiet.
@@ -20,6 +18,7 @@ struct Supervisor {
 
     private var log: InstallLog { machine.log }
     private let pod = NodeFiles(root: "")
+    private var report: OutcomeFile { OutcomeFile(pod: pod, log: log) }
 
     func run() async throws {
         if machine.desired.isLeaving { return try await leave() }
@@ -32,7 +31,12 @@ struct Supervisor {
                 !pod.exists(HostMachine.indexerAuthority.parentDirectory)
                 || pod.read(HostMachine.indexerAuthority)?.isEmpty == false
             let outcome = await converge()
-            mark(outcome == .done && isTrusting)
+            switch outcome {
+            case .done where isTrusting: report.write(.done)
+            case .done: report.write(.waiting, "the CA of the indexer has not been published")
+            case .incomplete: report.write(.incomplete, machine.shortfall ?? "")
+            case .failed, nil: break
+            }
             let socket = machine.files.local(machine.runtime.address)
             if let nodeAddress, listing == nil, outcome != nil {
                 let client = ContainerdClient(socket: socket, timeout: .seconds(10))
@@ -44,15 +48,10 @@ struct Supervisor {
             while Monotonic.now < end, FileStamp(path: HostMachine.indexerAuthority) == authority {
                 try await Task.sleep(for: .milliseconds(isTrusting ? 1000 : 200))
                 guard FileStamp(path: socket) != containerd else { continue }
-                mark(false)
+                report.write(.waiting, "containerd is restarting")
                 break
             }
         }
-    }
-
-    private func mark(_ isInstalled: Bool) {
-        guard pod.exists(Self.marker.parentDirectory), pod.exists(Self.marker) != isInstalled else { return }
-        do { try isInstalled ? pod.write(Self.marker, "") : pod.remove(Self.marker) } catch { log.sayOnce("\(error)") }
     }
 
     /// Runs the installer until it no longer waits for a quiet node. Nil after an error that may pass.
@@ -63,11 +62,11 @@ struct Supervisor {
             while true {
                 switch try await machine.run() {
                 case .finished(.failed(let reason)):
-                    mark(false)
+                    report.write(.failed, reason)
                     InstallLog.fail(reason)
                 case .finished(let outcome): return outcome
                 case .waiting(let reason):
-                    mark(false)
+                    report.write(.waiting, "containerd must be restarted, and the node is busy", detail: reason)
                     let waited = Monotonic.now.milliseconds(since: start) / 1000
                     if waited >= complaints * Self.complaintSeconds {
                         let advice =
@@ -85,6 +84,7 @@ struct Supervisor {
             }
         } catch {
             log.say("\(error); trying again")
+            report.write(.retrying, "a step of the installation has failed", detail: "\(error)")
             return nil
         }
     }
@@ -108,6 +108,7 @@ struct Supervisor {
             try serveNode()
             if machine.desired.leaseSeconds != 0 { try keepLease() }
             while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
+            report.write(.leaving, "chunkd is being uninstalled")
             while true {
                 do {
                     try completeImages()

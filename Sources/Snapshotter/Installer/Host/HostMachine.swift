@@ -12,6 +12,8 @@ final class HostMachine: Machine {
     let log = InstallLog()
     /// As last observed.
     private(set) var runtime = Node.Runtime()
+    /// Of the latest plan.
+    private(set) var shortfall: String?
 
     /// The chart's volume with the CA of its indexers.
     static let indexerAuthority = "/run/indexers/ca.crt"
@@ -49,7 +51,7 @@ final class HostMachine: Machine {
         try await poll(seconds: Self.lockSeconds, "another installer is still at work on this node") {
             lock.map { (try? $0.lock()) != nil } ?? true
         }
-        return try await converge(to: desired)
+        return try await converge(to: desired) { shortfall = $0.shortfall }
     }
 
     private func poll(seconds: Int, _ failure: @autoclosure () -> String, until isDone: () throws -> Bool) async throws

@@ -31,12 +31,23 @@ enum ClusterText {
             Table.pairs([("health", health)] + StatText.savings(reply.totals.traffic)),
             Table.render(header: header, rows: rows, right: Set(3...9)),
         ]
+        if let table = installers(reply) { parts.append(table) }
         if let table = zones(reply.zones ?? []) { parts.append(table) }
         if let table = engines(reply.nodes) { parts.append(table) }
         if !unhealthy.isEmpty {
             parts.append("For details, run chunkctl stat and chunkctl doctor on the affected node.")
         }
         return (parts + footer(reply)).joined(separator: "\n\n")
+    }
+
+    /// A row for each reason why nodes are not set up.
+    private static func installers(_ reply: ClusterReply) -> String? {
+        let all: [(String, String?)] =
+            reply.nodes.map { ($0.name, $0.installerReason) } + reply.unanswered.map { ($0.name, $0.installerReason) }
+        var names: [String: [String]] = [:]
+        for case (let name, let reason?) in all { names[reason, default: []].append(name) }
+        let rows: [[String]] = names.sorted { $0.key < $1.key }.map { [list($0.value), $0.key] }
+        return rows.isEmpty ? nil : Table.render(header: ["NOT SET UP", "REASON"], rows: rows)
     }
 
     /// The bytes that each zone has received, beside those of plain pulls.
@@ -149,12 +160,15 @@ enum ClusterText {
         "dead": "declared dead by the cluster", "unreachable": "connection failed", "timeout": "timed out",
         "refused": "certificate rejected: see chunkctl peers", "busy": "too many requests",
         "older_version": "its version has no cluster view", "invalid_response": "invalid response",
-        "not_asked": "not asked before the time limit",
+        "not_asked": "not asked before the time limit", "no_agent": "its agent has not started",
     ]
 
     private static func footer(_ reply: ClusterReply) -> [String] {
         let rows: [[String]] = reply.unanswered.map {
-            [$0.name, $0.zone.isEmpty ? "-" : $0.zone, $0.version, reasons[$0.reason] ?? $0.reason]
+            [
+                $0.name, $0.zone.isEmpty ? "-" : $0.zone, $0.version.isEmpty ? "-" : $0.version,
+                reasons[$0.reason] ?? $0.reason,
+            ]
         }
         var parts: [String] = []
         if !rows.isEmpty { parts.append(Table.render(header: ["NO ANSWER", "ZONE", "VERSION", "REASON"], rows: rows)) }

@@ -15,9 +15,13 @@ package enum ContainerdCheck {
             guard let containerd: ContainerdConfiguration = try configuration() else { return [] }
             // Docker does not use the CRI, and has a check of its own.
             if Directory.exists(DockerPlan.recordFile), !containerd.isDefault, containerd.handlers.isEmpty { return [] }
-            let snapshotter: DoctorCheck? = judge(
+            var snapshotter: DoctorCheck? = judge(
                 containerd, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)
+            // The installer refuses a configuration to which chunkd was added by hand.
+            if let found = snapshotter, found.status != .ok, Directory.exists(Paths.unit(Units.settler)) {
+                snapshotter = check(found.status, found.found, "the chart configures it: see the check `installer`")
+            }
             return [snapshotter, MirrorCheck.run(containerd, settings)].compactMap { $0 }
         } catch {
             return [check(.warn, "its configuration cannot be read", "run chunkctl doctor as root")]

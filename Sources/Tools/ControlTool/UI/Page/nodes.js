@@ -57,14 +57,18 @@ const nodeTable = new PagedTable({
   section: "#nodes",
   pageSize: 20,
   whenEmpty: "No nodes.",
-  text: (node) => [node.name, node.zone, node.version, ...statuses(node)].join(" "),
+  text: (node) => [node.name, node.zone, node.version, ...statuses(node), node.installerReason].join(" "),
   columns: [
     label("Node", "name"),
     label("Zone", "zone"),
     {
       title: "Status",
       key: severity,
-      cell: (node) => statuses(node).map((text) => badge(["good", "warning", "bad"][severity(node)], text)),
+      style: "name",
+      cell: (node) => [
+        ...statuses(node).map((text) => badge(["good", "warning", "bad"][severity(node)], text)),
+        node.installerReason && note(node.installerReason),
+      ],
     },
     counter("Registry", bytes, (counters) => counters.traffic.registryBytes),
     counter("Peers", bytes, (counters) => counters.traffic.peerBytes),
