@@ -21,7 +21,7 @@ import Testing
         let endpoint = MetricsEndpoint(
             AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port)), metrics: AgentMetrics(), logger: logger)
         let keeper = PortKeeper([endpoint.servedPort], gate: client, logger: logger)
-        await endpoint.run(gate: client, obstacle: { nil }, onShortage: {})
+        await endpoint.run(gate: client, obstacle: { _ in nil }, onShortage: {})
         #expect(endpoint.port == Int(port))
 
         // Without a connection, nothing counts as sent.

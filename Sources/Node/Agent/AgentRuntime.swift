@@ -237,7 +237,9 @@ package final class AgentRuntime: Sendable {
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
             onShortage: onShortage)
         await metricsEndpoint?.run(
-            gate: gate, cluster: cluster, obstacle: { [startup] in startup.obstacle }, onShortage: onShortage)
+            gate: gate, cluster: cluster,
+            obstacle: { [startup, run = settings.runDirectory] in startup.obstacle(query: $0, runDirectory: run) },
+            onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
         await mirror?.run(waitsForImages: false, onShortage: onShortage)

@@ -27,10 +27,12 @@ final class MetricsEndpoint: Sendable {
 
     /// `obstacle` says what the node's start waits for.
     func run(
-        gate: GateClient, cluster: ClusterNode? = nil, obstacle: @escaping @Sendable () -> String?,
+        gate: GateClient, cluster: ClusterNode? = nil, obstacle: @escaping @Sendable (_ query: Substring) -> String?,
         onShortage: @escaping @Sendable () -> Void
     ) async {
-        let startup: TelemetryServer.Page = { _ in obstacle().map { (503, "not ready: \($0)\n") } ?? (200, "ok\n") }
+        let startup: TelemetryServer.Page = { query in
+            obstacle(query).map { (503, "\(ControllerProtocol.notReady)\($0)\n") } ?? (200, "ok\n")
+        }
         await servedPort.open { [self] in
             let server = try await TelemetryServer.start(
                 host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,

@@ -43,10 +43,11 @@ final class NodeStartup: Sendable {
     }
 
     /// What the node waits for; nil if it has started. It looks only at files in memory, so an event loop may call it.
-    var obstacle: String? {
-        if let status = pod.installation, status.state != .done {
-            return "waiting for the installer (kubectl logs POD -c gate): \(status.reason)"
-        }
+    func obstacle(query: Substring, runDirectory: String) -> String? {
+        pod.startupObstacle(own: ownObstacle, query: query, runDirectory: runDirectory)
+    }
+
+    private var ownObstacle: String? {
         if gate.current == nil { return "no connection to chunkgate" }
         guard let step = step.withLock({ $0 }) else { return nil }
         let cause: String? = cluster?.issuerProblem.withLock { $0 } ?? cluster?.missingIdentity

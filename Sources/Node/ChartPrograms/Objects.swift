@@ -63,7 +63,7 @@ struct Pod: Decodable, Sendable {
     }
 
     struct Container: Decodable, Sendable {
-        struct Detail: Decodable, Sendable { let reason: String?, message: String? }
+        struct Detail: Decodable, Sendable { let reason: String?, message: String?, exitCode: Int? }
         struct State: Decodable, Sendable { let waiting: Detail?, terminated: Detail? }
 
         let name: String
@@ -99,14 +99,15 @@ struct Pod: Decodable, Sendable {
     var isUnschedulable: Bool { status?.conditions?.contains { $0.reason == "Unschedulable" } ?? false }
     var isLeaving: Bool { metadata.annotations?[Self.leavingAnnotation] == "true" }
 
-    /// Why the installer has refused the node in its latest run: its termination message, up to the words with which
-    /// `Installation.plan` ends every refusal.
+    /// The installer's exit status for a node that another attempt would not set up either.
+    static let refusalStatus: Int = 3
+
+    /// Why the installer has refused the node in its latest run: its termination message.
     var refusal: String? {
         guard let installer = status?.initContainerStatuses?.first(where: { $0.name == "install" }),
-            let message = (installer.state?.terminated ?? installer.lastState?.terminated)?.message,
-            let end = message.firstRange(of: ". Nothing was changed on this node")
+            let end = installer.state?.terminated ?? installer.lastState?.terminated, end.exitCode == Self.refusalStatus
         else { return nil }
-        return String(message[..<end.lowerBound])
+        return end.message.map { String(printable: $0.utf8.prefix(512)) } ?? "see the log of the container install"
     }
 
     /// How far the pod has started, for people.

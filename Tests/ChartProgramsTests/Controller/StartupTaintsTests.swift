@@ -1,3 +1,5 @@
+import Foundation
+import LinuxSystem
 import Testing
 
 @testable import ChartPrograms
@@ -22,7 +24,7 @@ import Testing
         var removals: [TaintRemoval] = []
         for action in taints.actions(pods: pods, arePodsCurrent: arePodsCurrent, now: .seconds(second)) {
             switch action {
-            case .probe(let node, let uid, _): taints.probed(node, uid: uid, answer, now: .seconds(second))
+            case .probe(let node, let uid, _, _): taints.probed(node, uid: uid, answer, now: .seconds(second))
             case .remove(let removal): removals.append(removal)
             }
         }
@@ -80,12 +82,12 @@ import Testing
     }
 
     @Test mutating func aRefusedNodeIsReleasedAtOnce() throws {
-        let refused = #"{"terminated":{"message":"SELinux is enforcing. Nothing was changed on this node: see docs"}}"#
+        let refused = #"{"terminated":{"exitCode":3,"message":"SELinux is enforcing"}}"#
         let states = [
             "first": #""state":\#(refused)"#,
             "again": #""state":{"waiting":{"reason":"CrashLoopBackOff"}},"lastState":\#(refused)"#,
             "repaired": #""state":{"terminated":{"reason":"Completed"}},"lastState":\#(refused)"#,
-            "failed": #""state":{"terminated":{"message":"systemd has closed the connection"}}"#,
+            "failed": #""state":{"terminated":{"exitCode":1,"message":"systemd has closed the connection"}}"#,
         ]
         for (name, state) in states {
             try note(Fixture.node(name))
@@ -97,6 +99,28 @@ import Testing
             #expect(removal.reason == .refused && removal.message.hasSuffix("node: SELinux is enforcing"))
             #expect(String(decoding: try removal.event(at: ""), as: UTF8.self).contains("Warning"))
         }
+    }
+
+    /// A node from a node image has chunkd already, so its agent runs whatever the installer finds.
+    @Test mutating func theAgentPassesRefusalsAndTheControllersWaitOn() throws {
+        let pod = PodEnvironment(variables: [:], root: try Directory.createTemporary("startup", in: "/tmp"))
+        defer { try? FileManager.default.removeItem(atPath: pod.root) }
+        for path in ["/run", "/run/chunkd-doctor"] { try Directory.create(pod.root + path, mode: 0o755) }
+        func ask(_ query: Substring, own: String? = nil) -> StartupTaints.Answer {
+            let text = pod.startupObstacle(own: own, query: query, runDirectory: "/run") ?? ""
+            return ControllerProtocol.answer(status: 503, body: Array((ControllerProtocol.notReady + text).utf8))
+        }
+        try note(Fixture.node("a"))
+        try note(pod: Fixture.pod(on: "a"))
+        step(1, ask("uid", own: "joining the cluster"))
+        step(2, ask(Substring(repeating: "x", count: 65)))
+        #expect(pod.text(of: "/run/awaited") == nil, "an interrupted pull would be repeated without peers")
+        step(3, ask("uid"))
+        #expect(step(4, ask("")).isEmpty && pod.text(of: "/run/awaited") == "uid")
+        try pod.write("incomplete\nanother snapshotter", to: "/run/chunkd-doctor/outcome")
+        step(5, ask("uid", own: "joining the cluster"))
+        let removal = step(5).first
+        #expect(removal?.reason == .refused && removal?.message.hasSuffix("node: another snapshotter") == true)
     }
 
     @Test mutating func anOverdueNodeIsAskedFirstAndALaterTaintGetsTheWholeLimit() throws {
@@ -157,7 +181,7 @@ import Testing
             let now = Duration.milliseconds(100 * tick)
             let actions = taints.actions(pods: pods, arePodsCurrent: true, now: now)
             #expect(actions.count <= StartupTaints.maxProbes)
-            for case .probe(let node, let uid, _) in actions {
+            for case .probe(let node, let uid, _, _) in actions {
                 asked.append(node)
                 taints.probed(node, uid: uid, .waiting("x"), now: now)
             }

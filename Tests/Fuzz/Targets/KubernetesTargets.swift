@@ -38,8 +38,10 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
         require(reason.utf8.count <= InstallerStatus.maxLineBytes, "too long a reason")
         require(reason.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for a terminal")
     }
-    guard case .waiting(let text) = ControllerProtocol.answer(status: 503, body: bytes) else {
-        return require(false, "a refusal counts as another answer")
+    let text: String
+    switch ControllerProtocol.answer(status: 503, body: bytes) {
+    case .waiting(let reason), .refused(let reason): text = reason
+    case .started, .unavailable: return require(false, "a refusal counts as another answer")
     }
     require(text.utf8.count <= 512 && text.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for an event")
 }

@@ -3,6 +3,7 @@ struct AgentPods {
     /// What is kept of a pod: about 200 bytes.
     struct Agent {
         let name: String
+        let uid: String
         let node: String
         /// Nil before the pod has one, and while it is being deleted.
         let address: String?
@@ -25,7 +26,8 @@ struct AgentPods {
         guard let node = pod.node, !pod.isLeaving else { return }
         let isDeleted = pod.metadata.deletionTimestamp != nil
         byName[name] = Agent(
-            name: name, node: node, address: isDeleted ? nil : pod.status?.podIP, progress: pod.progress,
+            name: name, uid: pod.metadata.uid ?? "", node: node, address: isDeleted ? nil : pod.status?.podIP,
+            progress: pod.progress,
             refusal: isDeleted ? nil : pod.refusal,
             readySince: pod.isReady && !isDeleted ? old?.readySince ?? now : nil)
         byNode[node, default: []].insert(name)

@@ -178,17 +178,18 @@ package final class Controller: Sendable {
 
     private func perform(_ action: StartupTaints.Action) async {
         switch action {
-        case .probe(let node, let uid, let address):
-            let answer = await probe(address)
+        case .probe(let node, let uid, let address, let podUID):
+            let answer = await probe(address, podUID: podUID)
             cluster.withLock { $0.taints.probed(node, uid: uid, answer, now: now) }
         case .remove(let removal): await remove(removal)
         }
     }
 
-    private func probe(_ address: String) async -> StartupTaints.Answer {
+    private func probe(_ address: String, podUID: String) async -> StartupTaints.Answer {
         guard address.allSatisfy({ $0.isHexDigit || ".:".contains($0) }) else { return .unavailable("invalid address") }
         let request = TransferRequest(
-            url: "http://\(socketAddress(address, agentPort))\(ControllerProtocol.startupPath)",
+            url: "http://\(socketAddress(address, agentPort))\(ControllerProtocol.startupPath)?"
+                + KubernetesClient.escaped(podUID),
             timeouts: Self.probeTimeouts)
         do {
             let result = try await agents.perform(

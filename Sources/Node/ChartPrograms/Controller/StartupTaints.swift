@@ -4,7 +4,7 @@
 struct StartupTaints {
     enum Action: Equatable, Sendable {
         /// Ask the agent at this IP address whether the node has started.
-        case probe(node: String, uid: String, address: String)
+        case probe(node: String, uid: String, address: String, podUID: String)
         case remove(TaintRemoval)
     }
 
@@ -12,6 +12,8 @@ struct StartupTaints {
     enum Answer: Equatable, Sendable {
         case started
         case waiting(String)
+        /// The installer has finished without setting up containerd.
+        case refused(String)
         /// The port is closed or filtered, or the agent is of an earlier release.
         case unavailable(String)
     }
@@ -114,7 +116,7 @@ struct StartupTaints {
             } else if let address = agent?.address, !entry.isProbing, now >= entry.nextProbe, probes < Self.maxProbes {
                 (entry.isProbing, probes) = (true, probes + 1)
                 entry.nextProbe = now + max(Self.probeInterval, Self.probeSpacing * entries.count)
-                actions.append(.probe(node: name, uid: entry.uid, address: address))
+                actions.append(.probe(node: name, uid: entry.uid, address: address, podUID: agent?.uid ?? ""))
             }
         }
         return actions
@@ -130,7 +132,8 @@ struct StartupTaints {
             }
             return now >= entry.deadline ? (.timedOut, "the time limit passed, and the node has no agent") : nil
         }
-        if let refusal = agent.refusal { return (.refused, "the installer has refused this node: " + refusal) }
+        let refusal: String? = if case .refused(let reason) = entry.answer { reason } else { agent.refusal }
+        if let refusal { return (.refused, "the installer has refused this node: " + refusal) }
         if case .unavailable(let cause) = entry.answer, let ready = agent.readySince,
             now - max(ready, entry.lastResponse) >= Self.fallbackDelay
         {
