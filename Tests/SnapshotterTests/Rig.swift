@@ -9,6 +9,7 @@ import TestSupport
 final class ScriptedHost: SnapshotHost {
     struct State {
         var made: [UInt64: GateProtocol.SnapshotLike] = [:]
+        var seals: [UInt64: UInt64] = [:]
         /// Root's numbers in the user namespaces that directories were made for.
         var roots: [UInt64: UInt32] = [:]
         /// containerd has changed the owners of what lies below.
@@ -65,6 +66,13 @@ final class ScriptedHost: SnapshotHost {
             return MadeDirectory(isNew: isNew, isShifted: namespace != nil && state.isShifted)
         }
     }
+    func seal(of id: UInt64) async throws(SnapshotError) -> UInt64? {
+        guard try attempt({ $0.made.keys.contains(id) }) else { throw SnapshotError(.notFound, "no directory") }
+        return try attempt { state in
+            state.seals[id] = state.seals[id] ?? .random(in: 2...UInt64.max)
+            return state.seals[id]
+        }
+    }
     func removeDirectory(_ id: UInt64) async throws(SnapshotError) {
         if state.withLock({ $0.busy.contains(id) }) { throw SnapshotError(.unavailable, "\(id) is mounted") }
         try attempt { ($0.made[id], $0.added[id]) = (nil, nil) }
@@ -94,6 +102,9 @@ final class ScriptedHost: SnapshotHost {
     func addLayer(_ layer: GateProtocol.SnapshotLayer) async throws(SnapshotError) {
         if let failure = state.withLock({ $0.addFailure }) { throw failure }
         if state.withLock({ $0.lost.contains(layer.chain) }) { throw SnapshotError(.notFound, "no such layer") }
+        if let other = state.withLock({ $0.added[layer.id] }), other.chain != layer.chain {
+            throw SnapshotError(.exists, "another layer")
+        }
         try attempt { $0.added[layer.id] = layer }
     }
     func fetchLayers(of image: SnapshotRecord.Image, from lowest: Digest) async throws(SnapshotError) {

@@ -12,11 +12,17 @@ package struct DatabaseDamage: Encodable, Equatable, Sendable {
 /// Follows the damage to an open database. Thread-safe.
 package final class DamageWatch: Sendable {
     private let file: DatabaseFile
-    private let condition: DatabaseCondition
+    private let condition: Mutex<DatabaseCondition>
     private let found: Mutex<DatabaseDamage?> = Mutex(nil)
 
     package init(_ file: DatabaseFile, _ condition: DatabaseCondition) {
-        (self.file, self.condition) = (file, condition)
+        self.file = file
+        self.condition = Mutex(condition)
+    }
+
+    /// Reports a loss of rows that the database's owner has found, like one of a rebuild.
+    package func noteLoss(_ reason: String, setAside: String) {
+        condition.withLock { $0 = .damaged(DatabaseDamage(reason: reason, setAside: setAside)) }
     }
 
     /// Describes the error of a query, and remembers it if it means damage.
@@ -29,7 +35,9 @@ package final class DamageWatch: Sendable {
     /// A rebuild is reported until its damaged file is deleted.
     package var current: DatabaseDamage? {
         if let damage = found.withLock({ $0 }) { return damage }
-        guard case .damaged(let damage) = condition, (try? file.damagedFiles()) != [] else { return nil }
+        guard case .damaged(let damage) = condition.withLock({ $0 }), (try? file.damagedFiles()) != [] else {
+            return nil
+        }
         return damage
     }
 }

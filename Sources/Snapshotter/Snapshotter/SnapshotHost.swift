@@ -9,6 +9,9 @@ package protocol SnapshotHost: PullHost {
     func makeDirectory(
         _ id: UInt64, like: GateProtocol.SnapshotLike, in namespace: UserNamespace?
     ) async throws(SnapshotError) -> MadeDirectory
+    /// The number that identifies a snapshot's directory, made at the first call. Nil if chunkgate is too old for that.
+    /// Throws `notFound` if there is no directory.
+    func seal(of id: UInt64) async throws(SnapshotError) -> UInt64?
     /// Removes the directories or the layer of a snapshot. It is no error if they do not exist.
     func removeDirectory(_ id: UInt64) async throws(SnapshotError)
     /// Returns when the space of the removed snapshots is free.

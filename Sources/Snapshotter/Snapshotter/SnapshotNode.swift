@@ -59,6 +59,14 @@ struct SnapshotNode: SnapshotHost {
         return MadeDirectory(isNew: errno == 0, isShifted: value == 1)
     }
 
+    func seal(of id: UInt64) async throws(SnapshotError) -> UInt64? {
+        do throws(SnapshotError) {
+            let answer = try await ask(.makeSnapshot(id: id, like: .snapshot(id)), within: Self.slowCall)
+            guard case .reply(_, let value, _) = answer else { throw Self.unexpected }
+            return value
+        } catch  where error.code == .exists { return nil }
+    }
+
     func removeDirectory(_ id: UInt64) async throws(SnapshotError) {
         try await ask(.removeSnapshot(id: id), within: Self.slowCall)
     }

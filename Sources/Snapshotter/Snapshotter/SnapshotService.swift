@@ -130,9 +130,12 @@ package struct SnapshotService: Sendable {
 
     package func commit(_ key: String, as name: String, parent: String, labels: [String: String]) async throws {
         try Self.check(name, labels)
-        let usage = try await host.usage(of: try await ledger.activeID(key))
+        let id: UInt64 = try await ledger.activeID(key)
+        let usage = try await host.usage(of: id)
+        // After an error it is sealed later.
+        let seal: UInt64? = try? await host.seal(of: id)
         try await ledger.commit(
-            key, as: name, parent: parent.isEmpty ? nil : parent, labels: labels, usage: usage, at: now())
+            key, as: name, parent: parent.isEmpty ? nil : parent, labels: labels, usage: usage, seal: seal, at: now())
     }
 
     /// Removes a snapshot from the ledger first, and then its directory. `cleanup` finds a directory that is left, but

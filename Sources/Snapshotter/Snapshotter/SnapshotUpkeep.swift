@@ -49,7 +49,7 @@ struct SnapshotUpkeep {
         if let last = lost.last {
             state.noteOrphans()
             logger.warning(
-                "directories of lost snapshots are kept: see docs/operate/storage.md, Damaged databases",
+                "directories of lost snapshots are kept: see docs/operate/storage.md, Lost or restored data",
                 metadata: ["count": "\(lost.count)", "last": "\(host.directory(of: last))"])
         }
         let orphans = found.filter { $0 >= firstID && !known.contains($0) }

@@ -73,6 +73,8 @@ final class SnapshotterProgram: ServingProgram {
         }
         let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, now: now)
+        try await LedgerAudit(service).run()
+        Task { try await LedgerAudit(service).keepSealing() }
         await service.pending.restore()
         Task { try await service.counters.report(ledger, send: node.agent.report) }
         return service

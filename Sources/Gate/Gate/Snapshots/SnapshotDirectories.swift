@@ -67,8 +67,9 @@ final class SnapshotDirectories: Sendable {
         return true
     }
 
-    private func carryOut(_ request: GateProtocol.Request, _ answer: SnapshotAnswer) {
+    private func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) {
         switch request {
+        case .makeSnapshot(let id, .snapshot(let model), _) where model == id: seal(id, answer)
         case .makeSnapshot(let id, let like, let namespace):
             attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in
                 let (isNew, isShifted) = try make(id, like: like, in: namespace)
@@ -96,6 +97,17 @@ final class SnapshotDirectories: Sendable {
             attempt(answer, .snapshotUsageErrors) { () throws(SystemError) in .snapshots(try list(after: after)) }
         default: break
         }
+    }
+
+    private func seal(_ id: UInt64, _ answer: @escaping SnapshotAnswer) {
+        let seal = SnapshotSeal(directory: "\(path)/\(id)")
+        do throws(SystemError) {
+            if let value: UInt64 = try seal.read() { return answer(.done(value)) }
+            let isQueued: Bool = slow.add { [self] in
+                attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in .done(try seal.make()) }
+            }
+            if !isQueued { throw SystemError(EAGAIN, "seal snapshot", "\(id): too many pending requests") }
+        } catch { refuse(answer, .snapshotMakeErrors, error) }
     }
 
     private func measure(_ id: UInt64, _ answer: SnapshotAnswer) {

@@ -75,6 +75,11 @@ struct SnapshotsProvider: Sendable {
         case Self.path + "Cleanup":
             try await service.cleanup()
             try reply(Google_Protobuf_Empty())
+        case InventoryEntry.method:
+            let checksData: Bool = try read(WireListRequest.self).filters.contains(InventoryEntry.dataFilter)
+            for entry in try await LedgerAudit(service).inventory(checksData: checksData) {
+                try reply(WireInfoMessage.with { $0.info = entry.info })
+            }
         default: throw RPCError(.unimplemented, "no method \(path)")
         }
     }

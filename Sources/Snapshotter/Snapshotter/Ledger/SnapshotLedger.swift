@@ -1,6 +1,7 @@
 package import Catalogue
 internal import ChunkModel
 internal import GRDB
+internal import LinuxSystem
 internal import Synchronization
 
 /// The list of container snapshots, in an SQLite database of its own: docs/internals/formats/snapshots.md. Unlike the catalogue,
@@ -22,6 +23,9 @@ package final class SnapshotLedger: Sendable {
 
     /// It changes only on the database's queue.
     let committed: Mutex<CommittedSnapshots> = Mutex(CommittedSnapshots())
+
+    /// The `firstID` that a full disk had no room for.
+    private let unsavedFirstID: Mutex<UInt64?> = Mutex(nil)
 
     /// Limit of `active`. The numbers of other snapshots are looked up in the database.
     private static let maxActive = 4096
@@ -49,12 +53,34 @@ package final class SnapshotLedger: Sendable {
     /// The lowest number of a directory that may be removed for having no snapshot. Those below it are older than a
     /// loss of rows, and containers may still use them. That ends when the operator deletes the damaged file.
     func firstID() async throws -> UInt64 {
+        if let id: UInt64 = unsavedFirstID.withLock({ $0 }) { return id }
         if try await read({ try $0.tableExists("salvage") }), !isInMemory, try file.damagedFiles().isEmpty {
             do {
                 try await write { try $0.execute(sql: "UPDATE ledger SET firstID = 1; DROP TABLE IF EXISTS salvage") }
             } catch let error as CatalogueError where file.lacksSpace(error) { return 1 }
         }
         return try await read { try Int64.fetchOne($0, sql: "SELECT firstID FROM ledger") }.map(UInt64.init) ?? .max
+    }
+
+    /// Does for a ledger that is intact, but does not match the directories, what a rebuild does for a damaged one.
+    func keepDirectories(through id: UInt64, because reason: String) async throws {
+        let (marker, last): (String, Int64) = (path + ".damaged-1", min(Int64(clamping: id), .max - 1))
+        do {
+            if !Directory.exists(marker) { try Directory.replaceFile(marker, []) }
+            try await write { database in
+                try database.execute(
+                    sql: """
+                        UPDATE sqlite_sequence SET seq = max(seq, ?) WHERE name = 'snapshot';
+                        UPDATE ledger SET firstID = max(firstID, ?);
+                        DROP TABLE IF EXISTS salvage;
+                        CREATE TABLE salvage (reason TEXT NOT NULL, isComplete BOOLEAN NOT NULL);
+                        INSERT INTO salvage VALUES (?, 0)
+                        """, arguments: [last, last + 1, reason])
+            }
+            watch.noteLoss(reason, setAside: marker)
+        } catch  where file.lacksSpace(CatalogueError(error, path: path)) {
+            unsavedFirstID.withLock { $0 = UInt64(last + 1) }
+        }
     }
 
     // MARK: - Changing
@@ -109,7 +135,7 @@ package final class SnapshotLedger: Sendable {
     ///   files that it deletes would come back.
     package func commit(
         _ key: String, as name: String, parent: String?, labels: [String: String], usage: SnapshotRecord.Usage,
-        at time: Int64
+        seal: UInt64? = nil, at time: Int64
     ) async throws {
         active.withLock { $0[key] = nil }
         try await write { database in
@@ -134,6 +160,7 @@ package final class SnapshotLedger: Sendable {
                     Int64(clamping: usage.inodes), Int64(record.id),
                 ])
             try Self.setLabels(labels, of: Int64(record.id), database)
+            if let seal { try Self.note(seals: [record.id: seal], database) }
         }
     }
 
