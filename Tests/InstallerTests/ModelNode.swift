@@ -23,6 +23,7 @@ final class ModelNode: Machine {
     /// May take the place of a step.
     var beforeStep: (Step) throws -> Continuation? = { _ in nil }
     var afterStart: () -> Void = {}
+    var onStep: (Step) -> Void = { _ in }
 
     /// containerd exits when it is started with chunkd's settings.
     var rejects = false
@@ -146,6 +147,7 @@ final class ModelNode: Machine {
         guard stepsLeft > 0 else { throw Interruption() }
         stepsLeft -= 1
         if let continuation = try beforeStep(step) { return continuation }
+        onStep(step)
         switch step {
         case .write(let path, let text), .edit(let path, let text), .link(let path, let text): disk[path] = text
         case .makeDirectory(let path): disk[path] = ""
@@ -170,6 +172,7 @@ final class ModelNode: Machine {
             }
             adoptionFailure = isRequired ? "chunksnap does not answer" : nil
             if isRequired { return .planAgain }
+        case .reconcile: #expect(health == .up && applied != nil)
         case .forget: hasLazy = false
         case .purge: #expect(!hasContainers && !hasLazy && settings?.isDefault != true)
         case .say(let text): said.append(text)

@@ -14,6 +14,10 @@ package struct DesiredState: Equatable, Sendable {
     package var action: Action
     package let paths: Paths
     package let stateDirectory: String
+    /// Whether nobody has chosen the state directory, so that a new installation may put it beside containerd's data.
+    package let followsContainerd: Bool
+    /// The share of a disk below which the kubelet evicts pods.
+    package let minFreePercent: Int
     package let runDirectory: String
     package let snapshotterSocket: String
     package let controlSocket: String
@@ -33,6 +37,7 @@ package struct DesiredState: Equatable, Sendable {
 
     /// After `helm uninstall` has prepared the node, nothing is gained by waiting.
     package static let leavingLeaseSeconds = 20
+    private static let usualMinFreePercent: Int = 15
 
     package init(_ action: Action, variables: [String: String]) throws(InstallError) {
         let given = variables.filter { !$0.value.isEmpty }
@@ -52,6 +57,8 @@ package struct DesiredState: Equatable, Sendable {
         self.action = action
         paths = Paths(directory: try path("HOST_DIR", "/opt/chunkd"))
         stateDirectory = try path("STATE_DIR", "/var/lib/chunkd")
+        followsContainerd = try flag("STATE_FOLLOWS_CONTAINERD", given["STATE_DIR"] == nil)
+        minFreePercent = try number("MIN_FREE_PERCENT", Self.usualMinFreePercent)
         runDirectory = try path("RUN_DIR", "/run/chunkd")
         snapshotterSocket = try path("SNAPSHOTTER_SOCKET", runDirectory + "/snapshotter.sock")
         controlSocket = given["CONTROL_SOCKET"] ?? runDirectory + "/control.sock"
@@ -107,6 +114,6 @@ package struct DesiredState: Equatable, Sendable {
         REMOVE_STATE=\(removesState)
         SNAPSHOTTER_SOCKET=\(snapshotterSocket)
 
-        """
+        """ + (minFreePercent == Self.usualMinFreePercent ? "" : "MIN_FREE_PERCENT=\(minFreePercent)\n")
     }
 }

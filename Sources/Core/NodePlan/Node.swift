@@ -7,6 +7,7 @@ package struct Node: Equatable, Sendable {
     package var resolved: [String: String] = [:]
     /// The outermost directory above the state directory that other users may not search.
     package var closedDirectory: String?
+    package var storage = NodeStorage()
     package var activeUnits: Set<String> = []
     /// Why the node cannot run chunkd at all, such as a missing systemd.
     package var defect: String?

@@ -27,7 +27,10 @@ package enum Step: Equatable, Sendable {
     case restartContainerd(Purpose)
     /// Writes HOST_DIR/containerd-rejected, with containerd's log.
     case recordRejection(fingerprint: String)
-    /// Gives chunksnap the layers of overlayfs. If it is required and chunksnap cannot serve, the node is planned again.
+    /// Has containerd let go of the snapshots that the node has lost.
+    case reconcile
+    /// Reconciles, and gives chunksnap the layers of overlayfs. If it is required and chunksnap cannot serve, the node is
+    /// planned again.
     case adopt(isRequired: Bool)
     /// Gives overlayfs the layers of chunkd's own image and the sandbox image.
     case keepOnOverlayfs
@@ -77,6 +80,7 @@ package enum Step: Equatable, Sendable {
         case .requireQuiet: ("wait", "until no image is pulled and no container is created")
         case .restartContainerd: ("restart", "containerd")
         case .recordRejection: ("record", "that containerd rejected the settings")
+        case .reconcile: ("compare", "containerd's snapshots with chunksnap's")
         case .adopt: ("adopt", "the images that only overlayfs has")
         case .keepOnOverlayfs: ("keep", "chunkd's image and the sandbox image on overlayfs")
         case .forget: ("forget", "the images that overlayfs cannot unpack")

@@ -258,6 +258,7 @@ package final class AgentRuntime: Sendable {
             tasks.addTask { await notices.answerEngine() }
             tasks.addTask { await self.maintain() }
             tasks.addTask { await self.preheater.run() }
+            tasks.addTask { await self.announceLosses() }
             tasks.addTask { await self.service.clusterStatus.recordHistory() }
             if let scrubber { tasks.addTask { await scrubber.run() } }
             if let cluster { tasks.addTask { await cluster.maintain() } }
@@ -306,6 +307,13 @@ package final class AgentRuntime: Sendable {
         logger.error(
             "no file descriptors are left: raise the limit of this process (LimitNOFILE=)",
             metadata: ["limit": "\(DescriptorLimit.current)", "peersClosed": "\(closed)"])
+    }
+
+    private func announceLosses() async {
+        let (directory, events) = (settings.stateDirectory + "/agent", metrics.events)
+        repeat {
+            await images.parts.disk.run { LossReports.announce(from: directory, to: events) }
+        } while (try? await Task.sleep(for: .seconds(10))) != nil
     }
 
     private func maintain() async {

@@ -40,6 +40,8 @@ package struct NodeEvent: Codable, Equatable, Sendable {
         case imageStranded
         /// A registry was unavailable, so a tag was resolved by an earlier answer.
         case tagFallback
+        /// Data of the node was lost or came from a backup, and the installer has repaired the rest.
+        case stateLost
         case other
 
         package init(from decoder: any Decoder) throws {

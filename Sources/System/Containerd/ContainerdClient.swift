@@ -28,9 +28,13 @@ package struct ContainerdClient: Sendable {
         _ = try await call(method, request, as: Google_Protobuf_Empty.self)
     }
 
-    /// What is gone already counts as removed.
-    private func remove(_ method: String, _ request: some Message) async throws {
-        do { try await perform(method, request) } catch let error as RPCError where error.code == .notFound {}
+    /// What is gone already counts as removed, and gives false.
+    @discardableResult
+    private func remove(_ method: String, _ request: some Message) async throws -> Bool {
+        do { try await perform(method, request) } catch let error as RPCError where error.code == .notFound {
+            return false
+        }
+        return true
     }
 
     // MARK: - The daemon
@@ -133,14 +137,17 @@ package struct ContainerdClient: Sendable {
         try await perform("leases.v1.Leases/AddResource", request)
     }
 
-    /// Takes all snapshots of one snapshotter out of a lease. It keeps the rest.
-    package func release(snapshotsOf snapshotter: String, from lease: String) async throws {
+    /// Takes the snapshots of one snapshotter out of a lease. It keeps the rest.
+    package func release(snapshotsOf snapshotter: String, from lease: String, except kept: Set<String> = [])
+        async throws
+    {
         let held: WireLeaseResources
         do {
             held = try await call(
                 "leases.v1.Leases/ListResources", WireName.with { $0.name = lease }, as: WireLeaseResources.self)
         } catch let error as RPCError where error.code == .notFound { return }
-        for resource in held.resources where resource.type == "snapshots/\(snapshotter)" {
+        for resource in held.resources where resource.type == "snapshots/\(snapshotter)" && !kept.contains(resource.id)
+        {
             let request = WireLeaseResource.with { ($0.lease, $0.resource) = (lease, resource) }
             try await remove("leases.v1.Leases/DeleteResource", request)
         }
@@ -159,6 +166,11 @@ package struct ContainerdClient: Sendable {
     package func snapshots(of snapshotter: String) async throws -> [WireInfo] {
         let request = WireListRequest.with { $0.snapshotter = snapshotter }
         return try await stream("snapshots.v1.Snapshots/List", request, as: WireListResponse.self).flatMap(\.info)
+    }
+
+    package func usage(of name: String, in snapshotter: String) async throws -> WireUsageResponse {
+        let request = WireKeyRequest.with { ($0.snapshotter, $0.key) = (snapshotter, name) }
+        return try await call("snapshots.v1.Snapshots/Usage", request, as: WireUsageResponse.self)
     }
 
     /// Creates an active snapshot, or a view.
@@ -185,8 +197,10 @@ package struct ContainerdClient: Sendable {
 
     /// Only for active snapshots and views. containerd's garbage collector does not unlink what it collects from the
     /// parent, so a committed snapshot may be refused for a child that is long gone. Only the collector removes those.
-    package func removeSnapshot(_ key: String, from snapshotter: String) async throws {
+    /// - Returns: whether containerd had it.
+    @discardableResult
+    package func removeSnapshot(_ key: String, from snapshotter: String) async throws -> Bool {
         let request = WireKeyRequest.with { ($0.snapshotter, $0.key) = (snapshotter, key) }
-        try await remove("snapshots.v1.Snapshots/Remove", request)
+        return try await remove("snapshots.v1.Snapshots/Remove", request)
     }
 }

@@ -32,6 +32,9 @@ let installerFuzzTargets: [FuzzTarget] = [
             "storing changes HOST_DIR")
     }
     _ = (Trial(text: text), ContainerdRelease(text), text.words.flag("c", "config"))
+    for next in Generations([.agent: text]).nextTexts {
+        require(!Generations([.agent: next]).behind.contains(.agent), "a new generation is behind")
+    }
     // TOMLKit passes strings as C strings.
     guard !bytes.contains(0), bytes.count < 256 else { return }
     var tree = TOML.table([:])

@@ -198,7 +198,8 @@ spec:
         - {name: labels, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         - {name: host, hostPath: {path: /}}
         - {name: run, hostPath: {path: {{ include "chunkd.runDir" . | quote }}, type: DirectoryOrCreate}}
-        - {name: state, hostPath: {path: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}, type: DirectoryOrCreate}}
+        # The gate creates it. The kubelet could not, behind a link to a disk that was erased.
+        - {name: state, hostPath: {path: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}, type: ""}}
         # The container `install` creates it, unless the node is not supported.
         - {name: node, hostPath: {path: {{ printf "%s/node" .Values.gate.hostDir | quote }}}}
         {{- if and $is.snapshots $is.peers }}

@@ -25,6 +25,7 @@ enum ContainerdSwitch {
         if !runtime.runsPod { return "the kubelet does not use the containerd of \(runtime.platform.unit)" }
         if case .failure(let error) = runtime.launch { return error.description }
         guard runtime.release?.number ?? 0 >= 107 else { return "containerd 1.7 or later is required" }
+        if let shortage = StatePlacement.shortage(draft, for: settings) { return shortage }
         guard let config = runtime.config else { return "containerd cannot print its configuration" }
         do throws(InstallError) { _ = try Derivation(config, settings) } catch { return error.description }
         return nil

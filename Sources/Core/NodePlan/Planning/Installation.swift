@@ -6,7 +6,9 @@ enum Installation {
         if let reason = refusal(draft) {
             throw InstallError("\(reason). Nothing was changed on this node: see docs/install/platforms.md")
         }
+        if StatePlacement.plan(&draft) { return }
         let options = try gateOptions(&draft)
+        if !draft.node.isInstalled, !draft.node.has(draft.paths.settings) { Removal.removeGenerations(&draft) }
         writeFiles(&draft, gateOptions: options)
         Services.writeSnapshotter(&draft)
         Services.writeWatchdog(&draft)
@@ -19,6 +21,7 @@ enum Installation {
             for unit in [Units.snapshotter, Units.watchdog, Units.driver] where draft.node.has(Paths.enabling(unit)) {
                 draft.run(unit)
             }
+            Recovery.reconcile(&draft)
             draft.add(draft.desired.installsMirror ? .installMirror : .removeMirror)
         }
         try ContainerdSwitch.plan(&draft)

@@ -21,6 +21,11 @@ enum Removal {
         removeFiles(&draft)
     }
 
+    /// The next installation would take what a removal has deleted for lost.
+    static func removeGenerations(_ draft: inout Draft) {
+        for path in NodePart.generationFiles(draft.desired, draft.node) { draft.remove(path) }
+    }
+
     private static func removeFiles(_ draft: inout Draft) {
         let (desired, paths) = (draft.desired, draft.paths)
         // The gate's unit refuses to be stopped, and it has ended.
@@ -32,10 +37,14 @@ enum Removal {
         draft.removeDropIn(Paths.podDropIn(Units.gate))
         for platform in NodePlatform.all { draft.removeDropIn(platform.killModeDropIn) }
         draft.add(.removeMirror)
+        removeGenerations(&draft)
         // Only what is ours below it: the directory may be a file system of its own.
         if desired.removesState {
             draft.add(.remove(["gate", "agent", "snapshotter"].map { "\(desired.stateDirectory)/\($0)" }))
             draft.add(.removeIfEmpty(desired.stateDirectory))
+            if let target = StatePlacement.target(desired, draft.node) {
+                draft.add(.removeIfEmpty(target), .remove([desired.stateDirectory]))
+            }
         }
         let data = [
             paths.gateOptions, paths.snapshotOptions, paths.indexers, paths.rejected, paths.mayRestart, paths.trial,

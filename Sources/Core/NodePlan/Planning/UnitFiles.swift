@@ -18,6 +18,7 @@ struct UnitFiles {
         [Service]
         RuntimeDirectory=
         ExecStartPre=
+        ExecStartPre=\(StatePlacement.preparation(desired, node))
         EnvironmentFile=
         EnvironmentFile=\(paths.gateOptions)
         ExecStart=
@@ -51,7 +52,8 @@ struct UnitFiles {
         let state = node.resolved[desired.stateDirectory] ?? desired.stateDirectory
         let programs = (node.resolved[paths.directory] ?? paths.directory) + "/bin"
         // An upgrade of containerd may close its root at any time.
-        let closed = node.closedDirectory ?? (state.hasPrefix(node.runtime.root + "/") ? node.runtime.root : nil)
+        let root = node.resolved[node.runtime.root] ?? node.runtime.root
+        let closed = node.closedDirectory ?? (state.hasPrefix(root + "/") ? root : nil)
         let hidden = ["/home", "/root"] + (closed.map { [$0] } ?? [])
         let binds = [("BindReadOnlyPaths=", programs), ("BindPaths=-", state + "/snapshotter")]
             .filter { _, path in hidden.contains { path.hasPrefix($0 + "/") } }.map { $0 + $1 }

@@ -169,7 +169,8 @@ struct Doctor {
                 advice: "check the disk and delete \(aside)*" + Self.seeDamage)
             : DoctorCheck(
                 name: "snapshots", status: .fail, found: found + "snapshots are lost, so some containers cannot start",
-                advice: "drain the node, remove all its pods and images, and then delete \(aside)*" + Self.seeDamage)
+                advice: "reboot the node; without the chart, remove all its pods and images, and then delete \(aside)*"
+                    + Self.seeDamage)
     }
 
     private func snapshotCheck() -> DoctorCheck? {

@@ -24,6 +24,7 @@ final class HostMachine: Machine {
 
     private let observer: NodeObserver
     private let runtimeObserver: RuntimeObserver
+    private let repair: StateRepair
     private let podUID: String?
     /// The images of this pod's containers, once containerd has shown them.
     private var ownImages: Set<String> = []
@@ -38,6 +39,7 @@ final class HostMachine: Machine {
         releaseFiles = ReleaseFiles(configuration: variables["CHUNKD_CONFIG"])
         observer = NodeObserver(desired: desired, files: files)
         runtimeObserver = RuntimeObserver(files)
+        repair = StateRepair(desired: desired, files: files, log: log)
         podUID = variables["POD_UID"]
     }
 
@@ -80,7 +82,14 @@ final class HostMachine: Machine {
             node.runtime = runtime
             try observer.observeProcesses(&node)
         }
-        observer.observeImageLink(&node)
+        observer.observeRoot(&node)
+        observer.observeStorage(&node)
+        if desired.action == .install, desired.usesSnapshotter, !desired.isLeaving, runtime.health == .up,
+            runtime.config?.snapshotter == "overlayfs", runtime.settings?.isDefault != true,
+            StatePlacement.newTarget(desired, node) == nil
+        {
+            node.storage.shortage = try await adoption(from: "overlayfs", to: "chunkd").shortage()
+        }
         return node
     }
 
@@ -136,6 +145,7 @@ final class HostMachine: Machine {
         case .restartContainerd(let purpose): return try await restartContainerd(purpose)
         case .recordRejection(let fingerprint): recordRejection(fingerprint)
         case .adopt(let isRequired): return await adopt(isRequired: isRequired)
+        case .reconcile: await reconcile()
         case .keepOnOverlayfs: await keepOnOverlayfs()
         case .forget: if runtime.health == .up { try await forget() }
         case .purge: try await Snapshots(client: client).purge()
@@ -233,9 +243,27 @@ final class HostMachine: Machine {
     /// The images without which this pod cannot start.
     private var essentialImages: Set<String> { ownImages.union([runtime.config?.sandboxImage].compactMap(\.self)) }
 
+    private func adoption(from: String, to: String) -> Adoption {
+        let (ours, theirs) = (
+            desired.stateDirectory + "/gate", runtime.root + "/io.containerd.snapshotter.v1.overlayfs"
+        )
+        return Adoption(client: client, files: files, from: from, to: to) { [files, desired] in
+            if files.shareMount(ours, theirs) { return nil }
+            return try files.budget(at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent)
+        }
+    }
+
+    /// The pod tries again in a minute.
+    private func reconcile() async {
+        do { try await repair.run(on: runtime, seconds: desired.action == .settle ? 10 : 0) } catch {
+            log.sayOnce("containerd's snapshots were not compared with chunksnap's: \(error)")
+        }
+    }
+
     private func adopt(isRequired: Bool) async -> Continuation {
-        let adoption = Adoption(client: client, files: files, from: "overlayfs", to: "chunkd")
+        let adoption = adoption(from: "overlayfs", to: "chunkd")
         do {
+            if isRequired { try await repair.run(on: runtime, seconds: 60) } else { await reconcile() }
             let snapshots = Snapshots(client: ContainerdClient(socket: files.local(runtime.address)))
             let failures = try await adoption.adoptAll(essential: essentialImages, log: log) {
                 if isRequired { try await snapshots.awaitAnswer() }
@@ -262,7 +290,7 @@ final class HostMachine: Machine {
             let targets = Set(essential.map(\.target.digest))
             guard !targets.isSubset(of: keptImages) else { return }
             let images = try await client.storedImages().filter { targets.contains($0.target) && !$0.worksOnOverlayfs }
-            try await Adoption(client: client, files: files, from: "chunkd", to: "overlayfs").adopt(images)
+            try await adoption(from: "chunkd", to: "overlayfs").adopt(images)
             keptImages = targets
         } catch { log.sayOnce("chunkd's image or the sandbox image is not on overlayfs: \(error)") }
     }

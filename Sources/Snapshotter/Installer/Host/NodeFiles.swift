@@ -79,9 +79,11 @@ struct NodeFiles: Sendable {
     ) throws {
         try makeDirectory(path.parentDirectory)
         let temporary = entry(path) + ".new"
+        // In a directory of another user, it may be any kind of file.
+        unlink(temporary)
         do {
             do {
-                let file = try File(path: temporary, flags: O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW)
+                let file = try File(path: temporary, flags: O_WRONLY | O_CREAT | O_EXCL)
                 try fill(file)
                 if let group { try retrying("fchown", path) { fchown(file.descriptor, 0, group) } }
                 try retrying("fchmod", path) { fchmod(file.descriptor, mode) }

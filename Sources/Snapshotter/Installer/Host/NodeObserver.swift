@@ -68,16 +68,13 @@ struct NodeObserver {
         if node.activeUnits.contains(Units.gate), let pid = try systemd.mainPID(of: Units.gate) {
             node.gateCommand = files.strings(of: pid, "cmdline")
             node.gateLacksCapabilities = GateRestart.lacksCapabilities(pid, files)
+            node.storage.isGateDisplaced =
+                node.gateCommand.flag("state-dir").map { isDisplaced(gate: pid, state: $0) } ?? false
         }
         node.kubeletCommand = try kubelet(of: node.runtime.platform, systemd).map { files.strings(of: $0, "cmdline") }
-        let mounts = try readProcFile(files.root + "/proc/1/mounts", limit: 256 << 20)
-        let overlays = String(decoding: mounts, as: UTF8.self).lines.filter { $0.hasPrefix("overlay ") }
-        for directory in [desired.stateDirectory, node.gateCommand.flag("state-dir") ?? desired.stateDirectory] {
-            // Mount tables have no symbolic links.
-            let path = files.resolved(directory) + "/"
-            if overlays.contains(where: { strstr($0, "=" + path) != nil || strstr($0, ":" + path) != nil }) {
-                node.busyStateDirectories.insert(directory)
-            }
+        for directory in Set([desired.stateDirectory, node.gateCommand.flag("state-dir") ?? desired.stateDirectory])
+        where try !files.overlays(in: directory).isEmpty {
+            node.busyStateDirectories.insert(directory)
         }
         let kubelet = node.kubeletDirectory(desired)
         node.resolved[kubelet] = files.resolved(kubelet)
@@ -86,7 +83,11 @@ struct NodeObserver {
             node.has(Paths.unit(Units.driver)) && node.installedKubeletDirectory(desired).map(hasVolumes) == true
     }
 
-    func observeImageLink(_ node: inout Node) { look(Paths.imageLink(root: node.runtime.root), &node) }
+    /// The paths that depend on containerd's root.
+    func observeRoot(_ node: inout Node) {
+        look(Paths.imageLink(root: node.runtime.root), &node)
+        for path in NodePart.generationFiles(desired, node) where files.exists(path) { node.files[path] = "" }
+    }
 
     /// The kubelet's own records also cover volumes that are still downloading, or not yet mounted after a reboot.
     private func hasVolumes(in kubelet: String) -> Bool {

@@ -9,6 +9,8 @@ struct Adoption: Sendable {
     let files: NodeFiles
     let from: String
     let to: String
+    /// The room for copies; nil where hard links are possible.
+    let budget: @Sendable () throws -> DiskBudget?
 
     /// The name of the lease, and the start of the names of temporary snapshots.
     static let prefix = "chunkd-adopt"
@@ -22,6 +24,8 @@ struct Adoption: Sendable {
         let isEssential: Bool
         let reason: String
     }
+
+    private struct Shortage: Error, CustomStringConvertible { let description: String }
 
     /// An image by its config, and its layers' snapshots, lowest first.
     private struct Chain: Sendable {
@@ -41,22 +45,47 @@ struct Adoption: Sendable {
         return try await adoptListed(essential: essential, log: log)
     }
 
-    private func adoptListed(essential: Set<String>, log: InstallLog) async throws -> [Failure] {
+    /// Why not all images can be adopted without disk pressure. It needs only the snapshotter that has them.
+    func shortage() async throws -> String? {
+        guard var room: DiskBudget = try budget() else { return nil }
+        return room.take(try await sizes(of: Set(try await unadopted().flatMap(\.layers))))
+    }
+
+    private func sizes(of layers: Set<String>) async throws -> [String: DiskBudget.Amount] {
+        var sizes: [String: DiskBudget.Amount] = [:]
+        for layer in layers {
+            do {
+                let usage: WireUsageResponse = try await client.usage(of: layer, in: from)
+                sizes[layer] = .init(bytes: Double(usage.size), inodes: Double(usage.inodes))
+            } catch let error as RPCError where error.code == .notFound {}
+        }
+        return sizes
+    }
+
+    private func unadopted() async throws -> [Chain] {
         var tops: [String: String] = [:]
         for blob in try await client.blobs() where blob.labels[StoredImage.snapshotLabel + to] == nil {
             tops[blob.digest] = blob.labels[StoredImage.snapshotLabel + from]
         }
-        let chains = try await chains(tops)
+        return try await chains(tops)
+    }
+
+    private func adoptListed(essential: Set<String>, log: InstallLog) async throws -> [Failure] {
+        let chains = try await unadopted()
         guard !chains.isEmpty else { return [] }
         log.sayOnce("making \(chains.count) images of \(from) available to chunksnap")
         let used = Set(try await client.containers().map(\.image))
         var ranks: [String: Int] = [:]
+        var discarded: Set<String> = []
         for image in try await client.storedImages() {
+            if !image.missingLayers.isEmpty { discarded.insert(image.config) }
             let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
             ranks[image.config] = min(rank, ranks[image.config] ?? rank)
         }
         return try await adopt(chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 }).map {
-            Failure(isEssential: ranks[$0.key] == 0, reason: "the image with the config \($0.key): \($0.value)")
+            // A shortage does not pass. containerd unpacks such an image when a pod needs it, if it still has the layers.
+            let isEssential: Bool = $0.value is Shortage ? discarded.contains($0.key) : ranks[$0.key] == 0
+            return Failure(isEssential: isEssential, reason: "the image with the config \($0.key): \($0.value)")
         }
     }
 
@@ -89,12 +118,22 @@ struct Adoption: Sendable {
                 if snapshotter == to, snapshot.kind == .committed { present.insert(snapshot.name) }
             }
         }
+        var refused: [String: any Error] = [:]
+        if var room: DiskBudget = try budget() {
+            for chain in chains {
+                let sizes = try await sizes(of: Set(chain.layers).subtracting(present))
+                if let reason: String = room.take(sizes) { refused[chain.config] = Shortage(description: reason) }
+            }
+        }
+        let fitting: [Chain] = chains.filter { refused[$0.config] == nil }
+        guard !fitting.isEmpty else { return refused }
         let leased = Adoption(
-            client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to)
+            client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to, budget: budget
+        )
         let layers = Layers(leased, present: present)
         let errors = await withTaskGroup(of: [String: any Error].self) { group in
             var errors: [String: any Error] = [:]
-            for (index, chain) in chains.enumerated() {
+            for (index, chain) in fitting.enumerated() {
                 if index >= Self.width { errors.merge(await group.next() ?? [:]) { $1 } }
                 group.addTask {
                     do { try await leased.adopt(chain, layers) } catch { return [chain.config: error] }
@@ -104,7 +143,7 @@ struct Adoption: Sendable {
             return await group.reduce(into: errors) { $0.merge($1) { $1 } }
         }
         try await client.removeLease(Self.prefix, collecting: true)
-        return errors
+        return errors.merging(refused) { $1 }
     }
 
     private static var key: String { "\(prefix)-\(UInt64.random(in: 0...UInt64.max))" }

@@ -13,13 +13,20 @@ struct Snapshots {
         while true {
             do {
                 _ = try await client.prepare(key, parent: "", in: "chunkd")
-                return try await client.removeSnapshot(key, from: "chunkd")
+                try await client.removeSnapshot(key, from: "chunkd")
+                return
             } catch let error as RPCError where error.code == .notFound || error.code == .alreadyExists {
                 return
             } catch  where Monotonic.now < deadline {
                 try await Task.sleep(for: .milliseconds(100))
             }
         }
+    }
+
+    /// containerd has no call that only collects.
+    func collect() async throws {
+        try await client.removeLease(Adoption.prefix)
+        try await client.lease(Adoption.prefix, seconds: 60).removeLease(Adoption.prefix, collecting: true)
     }
 
     func areInUse() async throws -> Bool {
@@ -46,8 +53,7 @@ struct Snapshots {
         where snapshot.labels[ContainerdClient.rootLabel] != nil {
             try await client.unpin(snapshot.name, in: "chunkd")
         }
-        // containerd has no call that only collects.
-        try await client.lease(Adoption.prefix, seconds: 60).removeLease(Adoption.prefix, collecting: true)
+        try await collect()
         let left = try await client.snapshots(of: "chunkd")
         guard let first = left.first else { return }
         throw InstallError("containerd still refers to \(left.count) snapshots of chunksnap, such as \(first.name)")

@@ -20,7 +20,7 @@ package enum NodeChecks {
         if let port = MirrorCheck.foreignListener(settings) { checks.append(port) }
         if let authorities = indexerAuthorities(in: "/etc/chunkd/indexers.pem") { checks.append(authorities) }
         if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
-        return checks + ContainerdCheck.run(settings)
+        return checks + StorageChecks.run(settings) + ContainerdCheck.run(settings)
     }
 
     /// Pre-content events came with Linux 6.14. Without them reads come through FUSE, as chunkgate needs it since Linux 5.12.

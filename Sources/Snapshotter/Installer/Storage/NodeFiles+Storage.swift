@@ -1,0 +1,68 @@
+internal import Foundation
+internal import LinuxSystem
+internal import NodePlan
+
+extension NodeFiles {
+    /// The local path of a directory, or of the nearest one above it that exists.
+    private func nearest(_ path: String) -> String {
+        root + (sequence(first: resolved(path), next: \.parentDirectory).first { $0 == "/" || exists($0) } ?? "/")
+    }
+
+    /// Whether a hard link is possible: it crosses neither a bind mount nor a btrfs subvolume.
+    func shareMount(_ first: String, _ second: String) -> Bool {
+        func mount(_ path: String) -> String? {
+            guard let file = try? File(naming: nearest(path)) else { return nil }
+            defer { withExtendedLifetime(file) {} }
+            guard let device = try? FileIdentity(descriptor: file.descriptor).device else { return nil }
+            // A node image may be built without /proc.
+            let info: [UInt8] = (try? readProcFile("/proc/self/fdinfo/\(file.descriptor)")) ?? []
+            return "\(device) " + (String(decoding: info, as: UTF8.self).lines.first { $0.hasPrefix("mnt_id:") } ?? "")
+        }
+        return mount(first).map { $0 == mount(second) } ?? false
+    }
+
+    func budget(at path: String, minFreePercent: Int) throws -> DiskBudget {
+        var disk = statvfs()
+        try retrying("statvfs", path) { statvfs(nearest(path), &disk) }
+        return DiskBudget(
+            free: .init(bytes: Double(disk.f_bavail) * Double(disk.f_frsize), inodes: Double(disk.f_ffree)),
+            total: .init(bytes: Double(disk.f_blocks) * Double(disk.f_frsize), inodes: Double(disk.f_files)),
+            minFreePercent: minFreePercent)
+    }
+
+    /// The lines of the node's mount table for overlays that have directories in this one.
+    func overlays(in directory: String) throws -> [String] {
+        // Mount tables have no symbolic links.
+        let path: String = resolved(directory) + "/"
+        return String(decoding: try readProcFile(root + "/proc/1/mounts", limit: 256 << 20), as: UTF8.self).lines
+            .filter { $0.hasPrefix("overlay ") && (strstr($0, "=" + path) != nil || strstr($0, ":" + path) != nil) }
+    }
+}
+
+extension NodeObserver {
+    /// Needs `node.runtime`.
+    func observeStorage(_ node: inout Node) {
+        let (state, root) = (desired.stateDirectory, node.runtime.root)
+        node.resolved[root] = files.resolved(root)
+        // The kubelet makes an empty `agent` for the pod of an earlier chart, also on a node that is then refused.
+        node.storage.isVacant =
+            files.linkTarget(state) == nil && files.shareMount(state + "/agent", state.parentDirectory)
+            && files.names(state).allSatisfy { $0 == "agent" } && files.names(state + "/agent").isEmpty
+        node.storage.isApart = !files.shareMount(state, root)
+        node.storage.hasStateInRoot = files.exists("\(root)/\(StatePlacement.name)/gate")
+    }
+
+    /// Whether the directory that the gate has locked is no longer the one at its path.
+    func isDisplaced(gate pid: Int, state: String) -> Bool {
+        let descriptors: String = files.root + "/proc/\(pid)/fd"
+        // The lock is taken early, and thousands of descriptors may follow it.
+        let numbers: [Int] = ((try? Directory.names(descriptors)) ?? []).compactMap { Int($0) }.sorted()
+        let lock: String? = numbers.lazy.map { "\(descriptors)/\($0)" }.first {
+            ["gate", "gate (deleted)"].contains(Directory.target(ofLink: $0)?.lastComponent)
+        }
+        guard let lock, let held = try? FileIdentity(path: lock + "/") else { return false }
+        do throws(SystemError) { return try held != FileIdentity(path: files.local(state + "/gate")) } catch {
+            return error.errno == ENOENT
+        }
+    }
+}

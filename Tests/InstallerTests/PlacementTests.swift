@@ -1,0 +1,67 @@
+import Installer
+import NodePlan
+import Testing
+
+@testable import NodeTestSupport
+
+@Suite struct PlacementTests {
+    private let state: String = "/var/lib/chunkd"
+    private let target: String = "/data/containerd/chunkd-state"
+
+    private func addDataDisk(to node: ModelNode, isVacant: Bool = true) {
+        node.change = { [unowned node] seen in
+            seen.resolved[seen.runtime.root] = target.parentDirectory
+            seen.resolved[state] = node.disk[state]
+            seen.storage.isApart = node.disk[state] == nil
+            seen.storage.isVacant = isVacant && node.disk[state] == nil
+        }
+    }
+
+    @Test(arguments: 0..<8) func aNewInstallationFollowsContainerd(interruptedAfter steps: Int) async throws {
+        let node = try ModelNode(.kubeadm)
+        let before: [String: String] = node.persistent
+        addDataDisk(to: node)
+        node.stepsLeft = steps
+        _ = try? await node.run()
+        node.stepsLeft = .max
+        #expect(try await node.run() == .done)
+        #expect(node.disk[state] == target)
+        #expect(node.disk[Paths.podDropIn(Units.gate)]?.contains("data.mount") == true)
+        #expect(node.disk[Paths.podDropIn(Units.snapshotter)]?.contains("BindPaths=-\(target)/snapshotter") == true)
+        node.onStep = { [unowned node] in if $0 == .removeIfEmpty(target) { node.disk[target] = nil } }
+        #expect(try await node.run(.remove(byTimer: false)) == .done)
+        #expect(node.persistent == before)
+    }
+
+    @Test(arguments: ["explicit", "installed", "kept"]) func otherStateStays(_ reason: String) async throws {
+        let node = try ModelNode(.kubeadm)
+        if reason == "installed" { try await node.run() }
+        addDataDisk(to: node, isVacant: reason != "kept")
+        #expect(try await node.run(.install, reason == "explicit" ? ["STATE_DIR": state] : [:]) == .done)
+        #expect(node.disk[state] == nil)
+    }
+
+    @Test func aNodeWhoseImagesDoNotFitIsRefused() async throws {
+        let node = try ModelNode(.kubeadm)
+        let before: [String: String] = node.disk
+        node.change = { $0.storage.shortage = "no room" }
+        #expect(try await node.run().failure.contains("chunkd.stateDir"))
+        #expect(node.disk == before && node.restarts == 0)
+    }
+
+    @Test func copiesStayAboveTheKubeletsThresholds() {
+        var budget = DiskBudget(
+            free: .init(bytes: 500, inodes: 20), total: .init(bytes: 1000, inodes: 100), minFreePercent: 15)
+        let images: [[String: DiskBudget.Amount]] = [
+            ["a": .init(bytes: 200), "b": .init(bytes: 101)], ["a": .init(bytes: 200)], ["c": .init(inodes: 11)],
+            ["a": .init(bytes: 200), "d": .init(bytes: 100, inodes: 10)], ["e": .init(bytes: 1)],
+        ]
+        let fits: [Bool] = images.map { budget.take($0) == nil }
+        #expect(fits == [false, true, false, true, false])
+    }
+
+    @Test func theNodeKeepsTheThreshold() throws {
+        let stored: String = try DesiredState(.install, variables: ["MIN_FREE_PERCENT": "30"]).stored
+        #expect(try DesiredState(.settle, variables: stored.assignments).minFreePercent == 30)
+    }
+}

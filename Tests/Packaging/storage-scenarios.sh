@@ -1,0 +1,136 @@
+# shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
+# The scenarios of check-installer about the node's disks, for the long tier: heals, follows_containerd and spares_small_disk.
+
+boots() {
+    boot
+    await is_default
+    await has_settled
+}
+# works COUNT WHEN: that many images are on chunksnap, each with its own files.
+works() {
+    local top
+    is_default || fail "$2: containerd has lost chunkd"
+    has_unpacked chunkd "$1" || fail "$2: chunksnap has $(unpacked chunkd) of $1 images"
+    for top in $(tops chunkd); do has_same_files "$top"; done
+}
+reported() { on grep -q "$1" /var/lib/chunkd/agent/losses || fail "no report says: $1"; }
+# back_up NAME: of a node that is off.
+back_up() { mkdir "$work/$1" && cp -a "$work"/disk/{chunkd,containerd} "$work/$1/"; }
+# restore BACKUP:PATH…: the backup `lost` has nothing.
+restore() {
+    local part
+    for part in "$@"; do
+        rm -rf --one-file-system "${work:?}/disk/${part#*:}"
+        [ "${part%:*}" = lost ] || cp -a "$work/${part/://}" "$work/disk/${part#*:}"
+    done
+}
+
+heals() {
+    local parts count report
+    import 1
+    installs
+    power_off
+    back_up old
+    boots
+    import 2
+    discard
+    installs
+    ctr leases create --id foreign >/dev/null
+    ctr containers create --snapshotter chunkd registry.test/preloaded-2:1 ended
+    hold foreign chunkd "$(ctr snapshots --snapshotter chunkd info ended | jq -r .Parent)"
+    ctr snapshots --snapshotter chunkd mounts /mnt ended | on sh
+    on sh -c 'echo written >/mnt/result && umount /mnt'
+    on test ! -e /var/lib/chunkd/agent/losses || fail "a loss is reported after a plain boot"
+    power_off
+    back_up new
+    # Another history, in which the same numbers are other layers.
+    restore lost:chunkd lost:containerd
+    boots
+    BUSYBOX=/dev/null import 3
+    installs
+    power_off
+    back_up other
+    while IFS='|' read -r -u 3 parts count report; do
+        power_off
+        # shellcheck disable=SC2086  # a list
+        restore new:chunkd new:containerd $parts
+        boots
+        works "$count" "$parts"
+        reported "$report"
+        [[ $parts = *gate* || $parts = lost:chunkd ]] || [ -n "$(find "$work/disk/chunkd/gate" -path '*/fs/result')" ] ||
+            fail "$parts: a container's file was deleted"
+        ! compgen -G "$work/disk/chunkd/snapshotter/*damaged*" || fail "$parts: the ledger still counts as damaged"
+        rm "$work/disk/chunkd/agent/losses"
+        import 2
+        installs
+        works 2 "$parts, with the pod"
+        on test ! -e /var/lib/chunkd/agent/losses || fail "$parts: the loss is reported twice"
+    done 3<<'CASES'
+lost:chunkd|2|ledger was lost, the gate's data was lost, the agent's directory was lost
+lost:chunkd/snapshotter|2|ledger was lost
+old:chunkd/snapshotter|2|ledger is an older copy
+lost:chunkd/gate|2|gate's data was lost
+old:chunkd/gate lost:chunkd/agent|2|gate's data is an older copy, the agent's directory was lost
+other:chunkd/gate|2|snapshots of 2 images and 1 containers
+old:containerd|1|root is an older copy
+lost:containerd|0|root was lost
+CASES
+    rm -r "$work"/{old,new,other}
+    removes
+}
+
+is_linked() { [ "$(on readlink /var/lib/chunkd)" = "$1/chunkd-state" ] || fail "the state is not in $1"; }
+follows_containerd() {
+    # As by a boot script, of which systemd knows nothing.
+    local mount='mount --bind /var/lib/data /var/lib/containerd'
+    on sh -ec "systemctl stop containerd; mkdir -m 700 /var/lib/data; mkdir -p /var/lib/chunkd/agent; $mount"
+    restart
+    import 2
+    installs
+    is_linked /var/lib/containerd
+    works 2 "a bind mount"
+    [ -z "$(find "$work/disk/data/chunkd-state" -name layer-5 -links 1)" ] || fail "the layers were copied"
+    power_off
+    rm "$work/disk/chunkd"
+    boots
+    is_linked /var/lib/containerd
+    on sh -ec "systemctl stop containerd; $mount"
+    restart
+    await has_settled
+    works 2 "a disk that is mounted late"
+    removes
+    ! compgen -G "$work/disk/data/*chunkd*" || fail "the removal leaves files in containerd's root"
+
+    on sh -ec 'systemctl stop containerd; umount /var/lib/containerd; cd /var/lib; rm -r containerd data
+        mkdir -m 700 data; mount --bind data data; mkdir data/root; ln -s data/root containerd'
+    restart
+    import 1
+    installs
+    is_linked /var/lib/data/root
+    works 1 "a link"
+    removes
+    on sh -ec 'systemctl stop containerd; cd /var/lib; umount data; rm -r containerd data'
+    restart
+}
+
+spares_small_disk() {
+    local small=/var/lib/small
+    local values=({CHUNKD_,}"STATE_DIR=$small/chunkd")
+    on sh -ec "mkdir $small; mount -t tmpfs -o size=64m tmpfs $small; [ -e /dev/fuse ] || mknod -m 666 /dev/fuse c 10 229"
+    head -c 56M /dev/zero >"$work/large"
+    BUSYBOX=$work/large import 1
+    if pod "${values[@]}" chunkgate-host install; then fail "images that do not fit were accepted"; fi
+    said 'less than 20% of the disk free.*chunkd.stateDir.*Nothing was changed'
+    remove_image 1
+    import 2
+    installs "${values[@]}"
+    works 2 "another file system"
+    remove_image 1
+    BUSYBOX=$work/large import 1
+    installs "${values[@]}"
+    said '1 images were not adopted.*less than 20%'
+    on CHUNKD_CONFIG=/etc/pod.yaml "${values[0]}" chunkctl doctor >"$work/said" 2>&1 || true
+    said 'warn *state disk'
+    removes
+    on umount $small
+}
