@@ -122,6 +122,7 @@ package final class AgentRuntime: Sendable {
         indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
         let indexer: IndexerClient? = settings.indexer.store == .cluster ? indexerHTTP.map { IndexerClient($0) } : nil
         let pod = PodEnvironment()
+        InstallerMetric.declare(in: metrics.registry, pod: pod)
         services = ClusterServices(settings, cluster: cluster, indexer: indexerHTTP, controller: pod.controllerAddress)
         startup = NodeStartup(gate: gate, cluster: cluster, services: services, pod: pod, logger: logger)
         let indexRequests =
@@ -236,7 +237,9 @@ package final class AgentRuntime: Sendable {
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
             onShortage: onShortage)
         await metricsEndpoint?.run(
-            gate: gate, cluster: cluster, obstacle: { [startup] in startup.obstacle }, onShortage: onShortage)
+            gate: gate, cluster: cluster,
+            obstacle: { [startup, run = settings.runDirectory] in startup.obstacle(query: $0, runDirectory: run) },
+            onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
         await mirror?.run(waitsForImages: false, onShortage: onShortage)
@@ -255,6 +258,7 @@ package final class AgentRuntime: Sendable {
             tasks.addTask { await notices.answerEngine() }
             tasks.addTask { await self.maintain() }
             tasks.addTask { await self.preheater.run() }
+            tasks.addTask { await self.announceLosses() }
             tasks.addTask { await self.service.clusterStatus.recordHistory() }
             if let scrubber { tasks.addTask { await scrubber.run() } }
             if let cluster { tasks.addTask { await cluster.maintain() } }
@@ -303,6 +307,13 @@ package final class AgentRuntime: Sendable {
         logger.error(
             "no file descriptors are left: raise the limit of this process (LimitNOFILE=)",
             metadata: ["limit": "\(DescriptorLimit.current)", "peersClosed": "\(closed)"])
+    }
+
+    private func announceLosses() async {
+        let (directory, events) = (settings.stateDirectory + "/agent", metrics.events)
+        repeat {
+            await images.parts.disk.run { LossReports.announce(from: directory, to: events) }
+        } while (try? await Task.sleep(for: .seconds(10))) != nil
     }
 
     private func maintain() async {

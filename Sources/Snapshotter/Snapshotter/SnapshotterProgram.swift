@@ -77,6 +77,8 @@ final class SnapshotterProgram: ServingProgram {
         let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, reuse: reuse, now: now
         )
+        try await LedgerAudit(service).run()
+        Task { try await LedgerAudit(service).keepSealing() }
         await service.pending.restore()
         Task { try await service.counters.report(ledger, send: node.agent.report) }
         return service

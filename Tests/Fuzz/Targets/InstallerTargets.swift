@@ -24,6 +24,8 @@ let installerFuzzTargets: [FuzzTarget] = [
     let text = String(decoding: bytes, as: UTF8.self)
     if case .wrapped(let command)? = try? Launch.wrapping(UnitText([text])) {
         require(command.lines.count == 1, "a command of several lines")
+        let update = StartCommand.Update(UnitText([text]), Paths(directory: "/opt/chunkd")) { _ in "" }
+        require(update.dropIn?.lines.count == 4, "a drop-in with further lines")
     }
     if let desired = try? DesiredState(.settle, variables: text.assignments) {
         require(
@@ -31,6 +33,9 @@ let installerFuzzTargets: [FuzzTarget] = [
             "storing changes HOST_DIR")
     }
     _ = (Trial(text: text), ContainerdRelease(text), text.words.flag("c", "config"))
+    for next in Generations([.agent: text]).nextTexts {
+        require(!Generations([.agent: next]).behind.contains(.agent), "a new generation is behind")
+    }
     // TOMLKit passes strings as C strings.
     guard !bytes.contains(0), bytes.count < 256 else { return }
     var tree = TOML.table([:])

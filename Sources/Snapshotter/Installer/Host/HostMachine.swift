@@ -12,6 +12,8 @@ final class HostMachine: Machine {
     let log = InstallLog()
     /// As last observed.
     private(set) var runtime = Node.Runtime()
+    /// Of the latest plan.
+    private(set) var shortfall: String?
 
     /// The chart's volume with the CA of its indexers.
     static let indexerAuthority = "/run/indexers/ca.crt"
@@ -22,6 +24,7 @@ final class HostMachine: Machine {
 
     private let observer: NodeObserver
     private let runtimeObserver: RuntimeObserver
+    private let repair: StateRepair
     private let podUID: String?
     /// The images of this pod's containers, once containerd has shown them.
     private var ownImages: Set<String> = []
@@ -36,6 +39,7 @@ final class HostMachine: Machine {
         releaseFiles = ReleaseFiles(configuration: variables["CHUNKD_CONFIG"])
         observer = NodeObserver(desired: desired, files: files)
         runtimeObserver = RuntimeObserver(files)
+        repair = StateRepair(desired: desired, files: files, log: log)
         podUID = variables["POD_UID"]
     }
 
@@ -49,7 +53,7 @@ final class HostMachine: Machine {
         try await poll(seconds: Self.lockSeconds, "another installer is still at work on this node") {
             lock.map { (try? $0.lock()) != nil } ?? true
         }
-        return try await converge(to: desired)
+        return try await converge(to: desired) { shortfall = $0.shortfall }
     }
 
     private func poll(seconds: Int, _ failure: @autoclosure () -> String, until isDone: () throws -> Bool) async throws
@@ -78,7 +82,14 @@ final class HostMachine: Machine {
             node.runtime = runtime
             try observer.observeProcesses(&node)
         }
-        observer.observeImageLink(&node)
+        observer.observeRoot(&node)
+        observer.observeStorage(&node)
+        if desired.action == .install, desired.usesSnapshotter, !desired.isLeaving, runtime.health == .up,
+            runtime.config?.snapshotter == "overlayfs", runtime.settings?.isDefault != true,
+            StatePlacement.newTarget(desired, node) == nil
+        {
+            node.storage.shortage = try await adoption(from: "overlayfs", to: "chunkd").shortage()
+        }
         return node
     }
 
@@ -100,7 +111,8 @@ final class HostMachine: Machine {
     /// Why containerd must not be restarted now.
     func reasonToWait() async -> String? {
         let socket = try? File(naming: files.local(runtime.address)).modificationSeconds()
-        do { return try await Activity(of: client, startedAt: socket ?? 0).reasonToWait } catch {
+        let isAwaited = files.isAwaited(pod: podUID, runDirectory: desired.runDirectory)
+        do { return try await Activity(of: client, startedAt: socket ?? 0, isAwaited: isAwaited).reasonToWait } catch {
             return "containerd does not say what it is doing: \(error)"
         }
     }
@@ -133,8 +145,9 @@ final class HostMachine: Machine {
         case .restartContainerd(let purpose): return try await restartContainerd(purpose)
         case .recordRejection(let fingerprint): recordRejection(fingerprint)
         case .adopt(let isRequired): return await adopt(isRequired: isRequired)
+        case .reconcile: await reconcile()
         case .keepOnOverlayfs: await keepOnOverlayfs()
-        case .forget: try await forget()
+        case .forget: if runtime.health == .up { try await forget() }
         case .purge: try await Snapshots(client: client).purge()
         case .trustIndexers: try trustIndexers()
         case .shareSettings: try await shareSettings()
@@ -230,9 +243,27 @@ final class HostMachine: Machine {
     /// The images without which this pod cannot start.
     private var essentialImages: Set<String> { ownImages.union([runtime.config?.sandboxImage].compactMap(\.self)) }
 
+    private func adoption(from: String, to: String) -> Adoption {
+        let (ours, theirs) = (
+            desired.stateDirectory + "/gate", runtime.root + "/io.containerd.snapshotter.v1.overlayfs"
+        )
+        return Adoption(client: client, files: files, from: from, to: to) { [files, desired] in
+            if files.shareMount(ours, theirs) { return nil }
+            return try files.budget(at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent)
+        }
+    }
+
+    /// The pod tries again in a minute.
+    private func reconcile() async {
+        do { try await repair.run(on: runtime, seconds: desired.action == .settle ? 10 : 0) } catch {
+            log.sayOnce("containerd's snapshots were not compared with chunksnap's: \(error)")
+        }
+    }
+
     private func adopt(isRequired: Bool) async -> Continuation {
-        let adoption = Adoption(client: client, files: files, from: "overlayfs", to: "chunkd")
+        let adoption = adoption(from: "overlayfs", to: "chunkd")
         do {
+            if isRequired { try await repair.run(on: runtime, seconds: 60) } else { await reconcile() }
             let snapshots = Snapshots(client: ContainerdClient(socket: files.local(runtime.address)))
             let failures = try await adoption.adoptAll(essential: essentialImages, log: log) {
                 if isRequired { try await snapshots.awaitAnswer() }
@@ -259,7 +290,7 @@ final class HostMachine: Machine {
             let targets = Set(essential.map(\.target.digest))
             guard !targets.isSubset(of: keptImages) else { return }
             let images = try await client.storedImages().filter { targets.contains($0.target) && !$0.worksOnOverlayfs }
-            try await Adoption(client: client, files: files, from: "chunkd", to: "overlayfs").adopt(images)
+            try await adoption(from: "chunkd", to: "overlayfs").adopt(images)
             keptImages = targets
         } catch { log.sayOnce("chunkd's image or the sandbox image is not on overlayfs: \(error)") }
     }
