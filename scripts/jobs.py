@@ -4,8 +4,8 @@ from job_queue import Job, Needs
 
 ROOT, FANOTIFY = Needs.ROOT, Needs.FANOTIFY
 PROGRAMS = '"$CHUNKD_PROGRAMS"'
-HISTORIES = "Tests/Histories/run --containerd"
 PYTEST = "scripts/pytest Tests/System"
+HISTORIES = f"{PYTEST}/histories/test_histories.py --containerd"
 OLDER_ENGINES = ("fuse", "loop", "tree")
 
 SYSTEM = "^(KernelTests|EndToEndTests)[.]"
@@ -55,28 +55,28 @@ TEST = [
     *(job for engine in ("fuse", "tree") for job in swift(f"engine-{engine}", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine=engine)),
     Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
     *(Job(f"models-{index}", 120, f"{PYTEST}/models --shard {index}/2", FANOTIFY) for index in (1, 2)),
-    Job("hub-histories", 60, "Tests/System/models/histories", FANOTIFY),
+    Job("hub-histories", 60, f"{PYTEST}/hub_histories", FANOTIFY),
     Job("chaos", 160, "Tests/Chaos/run --seconds 120", ROOT),
     *(Job(f"chaos-{engine}", 70, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --short", ROOT) for engine in ("loop", "tree")),
     # This kernel returns zeros after a killed reader, unless chunkgate avoids the defect.
     Job("linux-6.17", 150, "scripts/try-kernel --quick --kills 30 6.17", downloads=True),
     Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
-    Job("monitoring", 45, "Tests/Monitoring/run", ROOT),
+    Job("monitoring", 45, f"{PYTEST}/monitoring", ROOT),
     Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py --rounds 2", ROOT),
     Job("sources", 60, f"{PYTEST}/tenants/test_sources.py", ROOT),
     *(Job(f"unattended-{version}", 120, f"{PYTEST}/unattended --containerd {version}", ROOT) for version in ("1.7", "2.1")),
     Job("layers", 90, f"{PYTEST}/layers", ROOT),
     Job("pulls", 90, f"{PYTEST}/test_pulls.py", ROOT),
-    Job("history-rules", 5, "python3 -m unittest discover --start-directory Tests/Histories"),
-    *(Job(f"histories-{version}", 60, f"{HISTORIES} {version} --regressions --seconds 35", ROOT) for version in ("1.7", "2.1")),
+    Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
+    *(Job(f"histories-{version}", 60, f"{HISTORIES} {version} --exitfirst --seconds 35", ROOT) for version in ("1.7", "2.1")),
     Job("fleet", 130, f"{PYTEST}/fleet", ROOT),
     Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
-    Job("first-round", 40, "Tests/FirstRound/run", ROOT),
-    Job("readme", 60, "Tests/Readme/run", ROOT),
+    Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT),
+    Job("readme", 60, f"{PYTEST}/readme", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 90, f"Tests/Packaging/check-installer {PROGRAMS}", ROOT),
     Job("host-upgrade", 50, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
-    Job("docker", 80, "Tests/Docker/run daily_use as_without_chunkd", FANOTIFY),
+    Job("docker", 80, f"{PYTEST}/docker", FANOTIFY),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
     Job("chart", 90, "scripts/check-chart"),
     Job("install", 15, "scripts/check-install"),
@@ -106,7 +106,7 @@ LONG = [
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),
     *from_releases("layers-upgrade", PYTEST + '/layers/test_upgrade.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("model-loaders", 260, f"{PYTEST}/models -m long", ROOT, downloads=True),
-    Job("hub-histories-long", 1000, "Tests/System/models/histories --long --seconds 900", FANOTIFY, downloads=True),
+    Job("hub-histories-long", 1000, f"{PYTEST}/hub_histories -m long --seconds 900", FANOTIFY, downloads=True),
     Job("peers", 150, f"{PYTEST}/test_peers.py", ROOT),
     Job("sources-upgrade", 2400, f'{PYTEST}/tenants/test_sources.py --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"',
         ROOT, downloads=True),
@@ -129,8 +129,8 @@ LONG = [
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")
     ),
     Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
-    Job("docker", 200, "Tests/Docker/run slow_pulls promoted failures own_containerd exports podman", FANOTIFY, downloads=True),
-    Job("podman-peers", 15, "Tests/Docker/peers", ROOT),
+    Job("docker", 200, f"{PYTEST}/docker -m 'long and isolated'", FANOTIFY, downloads=True),
+    Job("podman-peers", 15, f"{PYTEST}/docker/test_peers.py -m long", ROOT),
     Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
 ]
 

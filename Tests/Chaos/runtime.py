@@ -12,7 +12,7 @@ from rig import cri
 TIMEOUT = 120
 
 
-class Containerd:
+class Kubelet:
     def __init__(self, directory: str) -> None:
         self.socket = f"{directory}/containerd/containerd.sock"
         self.downloads = Path(directory, "containerd/root/io.containerd.content.v1.content/ingest")
@@ -56,3 +56,7 @@ class Containerd:
         except rig.Failed as failure:
             if "not found" not in str(failure):
                 raise
+
+
+# The name that machines.py imports.
+Containerd = Kubelet

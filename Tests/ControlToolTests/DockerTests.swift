@@ -4,7 +4,7 @@ import Testing
 
 @testable import ControlTool
 
-/// The pure parts of `chunkctl docker` and `chunkctl layers`. Tests/Docker runs the rest against the real programs.
+/// The pure parts of `chunkctl docker` and `chunkctl layers`. Tests/System/docker runs the rest.
 @Suite struct DockerTests {
     private static let daemon = "/etc/docker/daemon.json"
     private static let containerd = "/etc/containerd/config.toml"

@@ -18,7 +18,7 @@ enum Repository {
     /// The folders that hold scripts, units and charts.
     static let scriptFolders = [
         "scripts", "cluster", "packaging", "Benchmarks", "charts", ".ci", "Tests/Chaos", "Tests/Chart",
-        "Tests/Packaging", "Tests/Monitoring",
+        "Tests/Packaging", "Tests/System",
     ]
 
     /// Every Swift file of ours.

@@ -24,9 +24,7 @@ struct TidinessTests {
         let manifest = try Repository.text("Package.swift")
         // Fixtures and tools that the targets use, and tests that are scripts.
         let others = [
-            "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Monitoring",
-            "Readme", "Races", "Scripts", "FirstRound", "Docker",
-            "Histories", "System",
+            "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Races", "Scripts", "System",
         ]
         let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
         #expect(directories.contains("RepositoryTests"))

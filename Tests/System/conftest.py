@@ -1,5 +1,6 @@
 """The options and fixtures of all scenarios, and their report to the test queue."""
 
+import argparse
 import os
 import signal
 
@@ -23,6 +24,15 @@ def pytest_addoption(parser):
     add("--stacks", type=int, default=20, help="layers: the number of random stacks (default: 20)")
     add("--pulls", type=int, default=5000, help="layers: the number of pulls in the soak test (default: 5000)")
     add("--rounds", type=int, default=3, help="tenants: the orders to try, each with new images (default: 3)")
+    add("--histories", type=int, metavar="N", help="histories, hub_histories: generate this many (default: 10 and 20)")
+    add("--seconds", type=float, metavar="N", help="histories, hub_histories: begin new ones for this long")
+    add("--keep-going", action="store_true", help="histories, hub_histories: generate more after a failure")
+    add("--shrink", type=float, default=240, metavar="SECONDS", help="histories: the time for shrinking a failure (default: 240)")
+    add("--patience", type=float, default=90, metavar="SECONDS", help="histories: the limit for what must finish (default: 90)")
+    add("--replay", action="append", default=[], metavar="HISTORY", help="histories: run only these steps; repeatable")
+    add("--first", type=int, default=0, metavar="N", help="hub_histories: begin with history N")
+    add("--report", default="", metavar="REGEX", help="hub_histories: only differences whose kind matches, such as 'wrong bytes'")
+    add("--isolated", action="store_true", help=argparse.SUPPRESS)
 
 
 def pytest_configure():
@@ -40,6 +50,15 @@ def pytest_collection_modifyitems(config, items):
     chosen = [item for item in items if config.option.previous or "previous" not in item.fixturenames][config.option.shard]
     config.hook.pytest_deselected(items=[item for item in items if item not in chosen])
     items[:] = chosen
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem):
+    marker = pyfuncitem.get_closest_marker("isolated")
+    if not marker or pyfuncitem.config.option.isolated:
+        return None
+    harness.run_isolated(pyfuncitem, marker.args)
+    return True
 
 
 @pytest.hookimpl(hookwrapper=True)

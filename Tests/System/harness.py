@@ -1,6 +1,10 @@
 """What the fixtures of the scenarios are made of."""
 
 import contextlib
+import itertools
+import os
+import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -61,6 +65,30 @@ def container_disk(config, gibibytes):
             pytest.skip(str(error))
         print(f"containerd {cri.version()}")
         yield Path(ending.enter_context(disk).directory)
+
+
+def run_isolated(item, wrapper):
+    """Runs a test in a second pytest, behind a command that isolates it and limits its time."""
+    variables = {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": f"{rig.CLUSTER}-in", "CHUNKD_TEST_SEED": str(rig.SEED)}
+    command = [*wrapper, "scripts/pytest", item.nodeid, "--isolated", "-m", "isolated", "-qq"]
+    process = subprocess.Popen(command, cwd=rig.TOP, env=os.environ | variables, stdin=subprocess.DEVNULL)
+    try:
+        status = process.wait()
+    finally:
+        # Unlike a kill, this lets it remove its mounts.
+        process.terminate()
+        process.wait(60)
+    if status == SKIPPED:
+        pytest.skip("see the output above")
+    if status != 0:
+        pytest.fail(f"status {status}: see the output above", pytrace=False)
+
+
+def history_numbers(options, first, default_count):
+    """Consecutive numbers, until --histories or --seconds is reached."""
+    end = time.monotonic() + (options.seconds or float("inf"))
+    count = default_count if options.histories is None and not options.seconds else options.histories
+    return itertools.takewhile(lambda _: time.monotonic() < end, itertools.islice(itertools.count(first), count))
 
 
 def first_programs(request):

@@ -1,5 +1,5 @@
 # Alert rules of chunkd. Usable as a rule file of Prometheus as it is; docs/operate/alerts.md has a runbook for each.
-# Tested by alerts.test.yaml (make chart), and in a live Prometheus by Tests/Monitoring.
+# Tested by alerts.test.yaml (make chart), and in a live Prometheus by Tests/System/monitoring.
 groups:
   - name: chunkd-integrity
     rules:

@@ -1,0 +1,1 @@
+"""Docker, ctr, Trivy, Podman and skopeo. Each isolated test gets a new host from `boot`."""

@@ -1,0 +1,1 @@
+"""Histories on containerd with and without chunkd: see README.md."""

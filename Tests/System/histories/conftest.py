@@ -1,0 +1,13 @@
+from . import steps
+
+
+def pytest_generate_tests(metafunc):
+    if "history" in metafunc.fixturenames:
+        given = {str(number): steps.parse(text) for number, text in enumerate(metafunc.config.option.replay, 1)} or steps.regressions()
+        metafunc.parametrize("history", given.values(), ids=list(given))
+
+
+def pytest_collection_modifyitems(config, items):
+    if config.option.replay:
+        config.hook.pytest_deselected(items=[item for item in items if "history" not in item.fixturenames])
+        items[:] = [item for item in items if "history" in item.fixturenames]

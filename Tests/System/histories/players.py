@@ -1,0 +1,325 @@
+"""Runs a history on overlayfs, and then on chunkd, which must keep up with that record step by step."""
+
+import collections
+import concurrent.futures
+import shutil
+import threading
+import time
+from dataclasses import dataclass, field
+
+import grpc
+import rig
+from rig.cri import TIMEOUT
+
+from .facts import RACE, Difference, Facts, Pod
+from .registries import Contents
+from .steps import Step
+
+# The containers get their shell from the host, so that images can be tiny.
+BUSYBOX = shutil.which("busybox")
+READ_ALL = ("/busybox", "sh", "-c", "/busybox sha256sum /data/*")
+# How long to watch an operation that need not finish: alone, and beside others, for which it may wait without a trace.
+# These times decide only how much a history covers.
+GLANCE_SECONDS, SHORT_GLANCE_SECONDS = 3, 0.5
+# containerd 2 gives up a request after 30 s without a response, with any snapshotter.
+REQUEST_SECONDS = 25
+# A page whose read has failed fails again for a second.
+FAILED_PAGE_SECONDS = 1.5
+
+
+class Mismatch(Exception):
+    """`kind` is the same for the same fault in a shorter history."""
+
+    def __init__(self, kind, place, detail):
+        super().__init__(f"{kind}: {detail}")
+        self.kind, self.place = kind, place
+
+
+@dataclass(frozen=True)
+class Outcome:
+    value: str = ""
+    error: str | None = None
+
+
+@dataclass(eq=False)
+class Operation:
+    place: int
+    step: Step
+    pod: Pod | None
+    future: object
+    began: float = field(default_factory=time.monotonic)
+    # What allowed it to fail at some time since it began.
+    excuse: Difference | None = None
+
+    def __str__(self):
+        return f"`{self.step}` (step {self.place + 1})"
+
+    def outcome(self):
+        try:
+            result = self.future.result()
+        except grpc.RpcError as error:
+            return Outcome(error=error.details())
+        except rig.Failed as error:
+            return Outcome(error=str(error))
+        if self.step.verb == "read":
+            return Outcome(result.stdout.decode(), f"status {result.exit_code}: {result.stderr.decode()}" if result.exit_code else None)
+        return Outcome(result.image_ref if self.step.verb == "pull" else "")
+
+
+@dataclass
+class Record:
+    """What happened on overlayfs, by the place of the step that began it."""
+
+    performed: set[int] = field(default_factory=set)
+    # The place of the step after which it had ended.
+    ends: dict[int, int] = field(default_factory=dict)
+    # None for a pull that has raced.
+    outcomes: dict[int, Outcome | None] = field(default_factory=dict)
+
+
+def in_background(action):
+    future = concurrent.futures.Future()
+
+    def work():
+        try:
+            future.set_result(action())
+        except Exception as error:
+            future.set_exception(error)
+
+    future.set_running_or_notify_cancel()
+    threading.Thread(target=work, daemon=True).start()
+    return future
+
+
+def wait(seconds, condition):
+    end = time.monotonic() + seconds
+    while not condition() and time.monotonic() < end:
+        time.sleep(0.01)
+    return condition()
+
+
+class Player:
+    """Performs steps on one containerd. `patience` is the time for an operation that must finish."""
+
+    def __init__(self, containerd, contents, patience):
+        self.containerd, self.contents, self.patience = containerd, contents, patience
+        self.facts, self.open = Facts(), []
+        self.images, self.containers = {}, {}
+        self.place, self.arrivals = 0, collections.Counter()
+
+    def play(self, history):
+        for self.place, step in enumerate([*history, Step("release", ("all",))]):
+            if self.takes(step):
+                self.arrivals = self.count_arrivals()
+                self.facts.apply(step)
+                self.contents.apply(step)
+                self.perform(step)
+            self.settle(step)
+
+    def takes(self, step):
+        return self.facts.is_possible(step)
+
+    def perform(self, step):
+        name = step.words[0] if step.words else None
+        pod, containerd = self.facts.pods.get(name), self.containerd
+        if step.verb in ("cancel", "stop"):
+            self.abandon(pod, "pull" if step.verb == "cancel" else "read")
+        match step.verb:
+            case "pull":
+                future = self.begin_pull(step)
+            case "start":
+                future = in_background(
+                    lambda: self.containers.update({name: containerd.run_reference(self.images[name], host_files=[BUSYBOX])}))
+            case "read":
+                future = containerd.begin("Runtime", "ExecSync", container_id=self.containers[name].name, cmd=READ_ALL)
+            case "stop":
+                future = in_background(lambda: containerd.end(self.containers.pop(name)))
+            case "remove":
+                future = containerd.begin("Image", "RemoveImage", image={"image": self.images[name]})
+            case "collect":
+                future = in_background(containerd.collect_garbage)
+            case _:
+                return
+        self.open.append(Operation(self.place, step, pod, future))
+
+    def begin_pull(self, step):
+        name, options = step.words[1], step.words[2:]
+        return self.containerd.begin("Image", "PullImage", image={"image": self.contents.reference(name, "digest" in options)},
+                                     auth=self.contents.login(name, options))
+
+    def abandon(self, pod, verb):
+        for operation in [each for each in self.open if each.pod is pod and each.step.verb == verb]:
+            self.open.remove(operation)
+            # A read ends with its container.
+            if verb == "pull":
+                operation.future.cancel()
+
+    def close(self, operation):
+        self.open.remove(operation)
+        outcome = operation.outcome()
+        if operation.step.verb == "pull":
+            self.facts.end_pull(operation.pod, not outcome.error)
+            self.images[operation.step.words[0]] = outcome.value
+        return outcome
+
+    def count_arrivals(self):
+        with self.contents.registries.holds.changed:
+            return self.contents.registries.holds.arrivals.copy()
+
+    def glance(self, operation):
+        """Lets a new operation get as far as it can: to its end, or to a download that is held."""
+        if operation.place == self.place:
+            keys = [self.contents.key(layer) for layer in operation.pod.build.layers]
+            is_alone = operation.step.verb == "pull" and not any(
+                other is not operation and set(other.pod.build.chain) & set(operation.pod.build.chain) for other in self.open if other.pod)
+            wait(GLANCE_SECONDS if is_alone else SHORT_GLANCE_SECONDS,
+                 lambda: operation.future.done() or any((self.count_arrivals() - self.arrivals)[key] for key in keys))
+
+    def clean_up(self):
+        """Leaves containerd with only its pod, and the registries without this history."""
+        def remove_all():
+            for operation in self.open:
+                if not operation.future.cancel():
+                    wait(self.patience, operation.future.done)
+            for container in self.containers.values():
+                self.containerd.end(container)
+            for image in self.containerd.cri("Image", "ListImages").images:
+                if self.containerd.pause.reference not in image.repo_tags:
+                    self.containerd.cri("Image", "RemoveImage", image={"image": image.id})
+
+        self.contents.registries.holds.release_all()
+        try:
+            in_background(remove_all).result(self.patience)
+        except (TimeoutError, rig.Failed) as error:
+            raise Mismatch("the final removals fail", self.place, str(error) or "they do not finish") from None
+        finally:
+            self.contents.clear()
+
+
+class Reference(Player):
+    def __init__(self, containerd, registries, salt):
+        super().__init__(containerd, Contents(registries, salt, has_indexes=False), TIMEOUT)
+        self.record = Record()
+
+    def perform(self, step):
+        self.record.performed.add(self.place)
+        super().perform(step)
+
+    def settle(self, step):
+        for operation in list(self.open):
+            if operation.step.verb != "pull" or not self.facts.held:
+                if not wait(self.patience, operation.future.done):
+                    raise rig.Failed(f"{operation} does not finish on overlayfs")
+            elif self.facts.pull_may_wait(operation.pod):
+                self.glance(operation)
+            elif operation.place == self.place or step.verb in ("release", "cancel"):
+                # Other pulls may have all of containerd's concurrent downloads.
+                wait(GLANCE_SECONDS if len(self.open) > 1 else self.patience, operation.future.done)
+            if operation.future.done():
+                self.note(operation)
+        # Without garbage, overlayfs never has a layer merely because its collector is late.
+        if step.verb in ("stop", "cancel"):
+            self.containerd.collect_garbage()
+
+    def note(self, operation):
+        outcome = self.close(operation)
+        if outcome.error and operation.step.verb != "pull":
+            raise rig.Failed(f"{operation} fails on overlayfs: {outcome.error}")
+        self.record.ends[operation.place] = self.place
+        self.record.outcomes[operation.place] = None if operation.step.verb == "pull" and operation.pod.has_raced else outcome
+
+
+class Comparison(Player):
+    def __init__(self, node, registries, salt, record, patience):
+        super().__init__(node.containerd, Contents(registries, salt, has_indexes=True), patience)
+        self.node, self.record = node, record
+        # The verbs whose outcomes were equal, and the allowed differences that were seen.
+        self.tally, self.late = collections.Counter(), set()
+        self.last_failed_read = 0
+
+    def takes(self, step):
+        return self.place in self.record.performed and super().takes(step)
+
+    def perform(self, step):
+        if step.verb == "restart":
+            self.restart({"agent": "chunkd"}.get(step.words[0], step.words[0]), "killed" in step.words)
+        if step.verb == "read":
+            time.sleep(max(0, self.last_failed_read + FAILED_PAGE_SECONDS - time.monotonic()))
+        super().perform(step)
+
+    def restart(self, daemon, is_killed):
+        self.node.kill(daemon) if is_killed else self.node.processes.pop(daemon).stop()
+        self.node.start(daemon)
+        if daemon == "chunksnap":
+            self.containerd.retry(lambda: self.containerd.usage(self.containerd.pause))
+            for operation in self.open:
+                if operation.step.verb == "pull":
+                    operation.excuse = Difference.INTERRUPTED_PULL
+
+    def settle(self, _):
+        # Pulls come first, since one that ends gives reads another source.
+        for operation in sorted(self.open, key=lambda each: each.step.verb != "pull"):
+            if self.follow(operation):
+                self.judge(operation)
+        for daemon, process in self.node.processes.items():
+            if process.child.poll() is not None:
+                raise Mismatch(f"{daemon} exits", self.place, f"status {process.child.returncode}")
+
+    def follow(self, operation):
+        """Waits as long as overlayfs and the allowed differences say. Returns whether the operation has ended."""
+        verb, excuse = operation.step.verb, None
+        if verb == "pull":
+            excuse = self.facts.pull_may_wait(operation.pod)
+        elif verb == "read":
+            excuse = self.facts.read_may_wait(operation.pod)
+            operation.excuse = operation.excuse or self.facts.read_may_fail(operation.pod)
+        is_due = self.record.ends.get(operation.place, float("inf")) <= self.place
+        if is_due and not excuse:
+            if not wait(self.patience, operation.future.done):
+                held = f"while {', '.join(sorted(self.facts.held))} is held" if self.facts.held else "although nothing is held"
+                raise Mismatch(f"{verb} waits", self.place, f"{operation} has finished on overlayfs, but not with chunkd, {held}")
+            return True
+        self.glance(operation)
+        is_done = operation.future.done()
+        if is_due != is_done and operation not in self.late:
+            self.late.add(operation)
+            self.tally[excuse if is_due else Difference.EARLIER_SUCCESS] += is_due or not operation.outcome().error
+        return is_done
+
+    def judge(self, operation):
+        verb, pod, expected = operation.step.verb, operation.pod, self.record.outcomes.get(operation.place)
+        if verb == "pull" and operation.outcome().error and self.repeats(operation):
+            return
+        found = self.close(operation)
+        if verb == "read" and found.error:
+            self.last_failed_read = time.monotonic()
+        if expected is None or verb == "pull" and pod.has_raced:
+            self.tally[RACE] += 1
+        elif verb == "read" and (wrong := set(found.value.splitlines()) - set(expected.value.splitlines())):
+            raise Mismatch("wrong data", self.place, f"{operation} gives {sorted(wrong)}, and on overlayfs:\n{expected.value}")
+        elif found.error and not expected.error:
+            excuse = self.facts.pull_may_fail(pod) if verb == "pull" else operation.excuse
+            self.allow(excuse, f"{verb} fails", f"{operation} succeeds on overlayfs, and with chunkd gives: {found.error}")
+        elif expected.error and not found.error:
+            self.allow(self.facts.pull_may_succeed(pod), "pull succeeds", f"{operation} fails only on overlayfs: {expected.error}")
+        elif found.value != expected.value:
+            raise Mismatch("wrong data", self.place, f"{operation} gives {found.value!r}, and on overlayfs {expected.value!r}")
+        else:
+            self.tally[verb] += 1
+
+    def repeats(self, operation):
+        """Begins a failed pull again, as the kubelet does, if a restart or the machine's slowness can be the cause."""
+        was_held_long = operation.place < self.place and time.monotonic() - operation.began > REQUEST_SECONDS
+        if operation.pod.has_raced or not (operation.excuse or was_held_long):
+            return False
+        self.tally[operation.excuse or RACE] += 1
+        self.open[self.open.index(operation)] = again = Operation(
+            operation.place, operation.step, operation.pod, self.begin_pull(operation.step))
+        if self.follow(again):
+            self.judge(again)
+        return True
+
+    def allow(self, difference, kind, detail):
+        if not difference:
+            raise Mismatch(kind, self.place, detail)
+        self.tally[difference] += 1

@@ -1,0 +1,107 @@
+"""The parts that need no containerd."""
+
+import re
+import unittest
+from pathlib import Path
+
+import pytest
+
+from . import steps
+from .facts import Difference, Facts
+from .generator import generate
+from .shrinker import shrink, tidy
+from .steps import parse
+
+HISTORIES = [generate(seed) for seed in range(300)]
+
+
+@pytest.fixture(scope="module")
+def workspace():
+    """Replaces the fixture that needs root."""
+
+
+def after(history):
+    """The facts if every pull succeeds at once, unless one of its layers is held."""
+    facts = Facts()
+    for step in parse(history):
+        facts.apply(step)
+        for pod in facts.pods.values():
+            if pod.is_pulling and not facts.held & set(pod.build.layers):
+                facts.end_pull(pod, pod.gets_layers)
+    return facts
+
+
+class GeneratorTests(unittest.TestCase):
+    def test_a_seed_gives_one_history(self):
+        self.assertEqual(HISTORIES[:20], [generate(seed) for seed in range(20)])
+        self.assertEqual(len(HISTORIES), len(set(map(tuple, HISTORIES))))
+
+    def test_a_history_survives_its_text(self):
+        for history in HISTORIES:
+            self.assertEqual(history, parse(steps.text(history)))
+
+    def test_every_word_of_the_grammar_occurs(self):
+        everything = " ".join(map(steps.text, HISTORIES))
+        for word in set(re.findall(r"[a-z][a-z0-9-]{3,}", " ".join([*steps.GRAMMAR, *steps.GRAMMAR.values()]))) - {"a-z0-9-"}:
+            self.assertIn(word, everything)
+
+    def test_regressions_name_only_what_exists(self):
+        for title, history in steps.regressions().items():
+            self.assertEqual(history, tidy(history), title)
+
+    def test_a_mistyped_step_is_refused(self):
+        for text in ("pul p1 plain/app:1", "pull p1", "push plain/app:1 a.xz", "share plain/app:1", "collect now"):
+            with self.assertRaisesRegex(ValueError, "not a step"):
+                parse(text)
+
+
+class ShrinkerTests(unittest.TestCase):
+    def test_only_what_the_failure_needs_remains(self):
+        def fails(history):
+            return bool(re.search(r"indexed.*; pull .*; rotate .*; read ", steps.text(history)))
+
+        failing = [history for history in HISTORIES if fails(tidy(history))]
+        self.assertGreater(len(failing), 5)
+        for history in failing:
+            *_, shortest = [history, *shrink(history, fails)]
+            self.assertTrue(fails(shortest))
+            self.assertLessEqual(len(shortest), 9, steps.text(shortest))
+            for place in range(len(shortest)):
+                self.assertFalse(fails(tidy(shortest[:place] + shortest[place + 1:])))
+
+    def test_no_history_is_tried_twice(self):
+        tried = []
+        self.assertEqual([], list(shrink(HISTORIES[0], lambda history: tried.append(tuple(history)))))
+        self.assertEqual(len(tried), len(set(tried)))
+
+    def test_layers_and_options_go(self):
+        history = parse("push plain/app:1 a,b,c indexed; hold b; pull p1 plain/app:1 digest; start p1")
+        *_, shortest = shrink(history, lambda candidate: bool(re.search("hold b.*pull", steps.text(candidate))))
+        self.assertEqual("push plain/app:1 b; hold b; pull p1 plain/app:1", steps.text(shortest))
+
+
+class DifferenceTests(unittest.TestCase):
+    def test_the_manual_has_the_same_names(self):
+        page = (Path(__file__).parents[3] / "docs/use/limits.md").read_text()
+        section = page.split("## Allowed differences\n")[1].split("\n#")[0]
+        self.assertLessEqual(set(Difference), set(re.findall(r"^\| `([a-z-]+)` \|", section, re.MULTILINE)))
+
+    def test_a_pod_may_die_only_when_no_repository_of_its_pulls_serves_it(self):
+        promoted = "push plain/one:1 a; pull p1 plain/one:1; push plain/two:1 a; delete plain/one"
+        rotated = "push plain/private:1 a; pull p1 plain/private:1; rotate plain/private"
+        for history, allowed in ((promoted, Difference.DELETED_IMAGE), (f"{promoted}; pull p2 plain/two:1", None),
+                                 (rotated, Difference.REVOKED_CREDENTIALS), (f"{rotated}; pull p2 plain/private:1", None),
+                                 (f"{rotated}; pull p2 plain/private:1 old-secret", Difference.REVOKED_CREDENTIALS)):
+            facts = after(history)
+            self.assertEqual(allowed, facts.read_may_fail(facts.pods["p1"]), history)
+
+    def test_a_pull_may_wait_only_for_its_own_layers(self):
+        facts = after("push plain/large:1 a,b; push plain/small:1 a,c; hold b; pull p1 plain/large:1")
+        self.assertEqual(Difference.UNFINISHED_PULL, facts.pull_may_wait(facts.pods["p1"]))
+        self.assertIsNone(facts.pull_may_wait(facts.new_pod("plain/small:1", ())))
+
+    def test_a_layer_that_never_arrived_gives_no_access(self):
+        history = "push plain/private:1 a; push plain/tenant:1 a.false; hold a; pull p1 plain/private:1; pull p2 plain/tenant:1"
+        for ending, allowed in (("cancel p1; release a", None), ("release a", Difference.EARLIER_SUCCESS)):
+            facts = after(f"{history}; {ending}")
+            self.assertEqual(allowed, facts.pull_may_succeed(facts.pods["p2"]), ending)

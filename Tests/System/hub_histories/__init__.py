@@ -1,0 +1,1 @@
+"""Generated histories of the Hub's clients, run with and without chunkd."""

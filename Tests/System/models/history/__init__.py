@@ -1,1 +1,0 @@
-"""Generated histories of the Hub's clients, run with and without chunkd. The command is ../histories."""
