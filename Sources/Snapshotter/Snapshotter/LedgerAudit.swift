@@ -20,7 +20,10 @@ struct LedgerAudit {
     func run() async throws {
         let all: [SnapshotRecord] = try await records()
         let present: Set<UInt64>
-        do { present = Set(try await host.directories()) } catch  where all.isEmpty { return }
+        do { present = Set(try await host.directories()) } catch {
+            guard all.isEmpty else { throw error }
+            return
+        }
         let seals: [UInt64: UInt64] = try await ledger.seals()
         var whole: [String: SnapshotRecord] = [:]
         var lost: [SnapshotRecord] = []

@@ -62,7 +62,7 @@ struct ChartHook: Sendable {
                 continue
             }
             var sick: Set<String> = []
-            try await retrying {
+            _ = try await retrying {
                 try await client.list(Pod.self, at: podsPath, selector: set.selector) { pod in
                     guard let node = pod.node else { return }
                     if skipped[node] != nil || !pod.isReady && !pod.isLeaving { sick.insert(node) }

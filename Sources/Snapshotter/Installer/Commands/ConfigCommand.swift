@@ -78,7 +78,8 @@ struct ConfigCommand {
         let node = try config(dump)
         try admit(node, Paths(directory: path.parentDirectory))
         let settings = wanted.fitting(node)
-        do { _ = try Derivation(node, wanted) } catch  where settings != wanted {
+        do { _ = try Derivation(node, wanted) } catch {
+            guard settings != wanted else { throw error }
             InstallLog().say("\(error): chunkd stays registered, but is not the default snapshotter")
         }
         let derivation = try Derivation(node, settings, canDrop: file == nil)
