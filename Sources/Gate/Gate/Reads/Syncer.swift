@@ -7,6 +7,7 @@ final class Syncer: Sendable {
     private struct State {
         var dirtySince: Monotonic?
         var urgent = false
+        var hasCompleteBlob: Bool = false
         var completions: [@Sendable () -> Void] = []
     }
 
@@ -32,7 +33,11 @@ final class Syncer: Sendable {
     func start() throws(SystemError) {
         try Thread.start("sync") { [self] in
             while true {
-                let completions: [@Sendable () -> Void] = waitForWork()
+                guard let completions: [@Sendable () -> Void] = waitForWork() else {
+                    // A small layer is often complete while its container starts, which needs the disk for itself.
+                    for open in blobs.all where open.blob.isComplete { sync(open) }
+                    continue
+                }
                 syncAll()
                 for completion in completions { completion() }
             }
@@ -46,7 +51,7 @@ final class Syncer: Sendable {
             return state.dirtySince == nil
         }
         // Waking the thread costs a system call, so it is woken only for the first chunk and for a complete blob.
-        if first || complete { state.update { if complete { $0.urgent = true } } }
+        if first || complete { state.update { if complete { $0.hasCompleteBlob = true } } }
     }
 
     /// Syncs the chunks that were written without the usual delay.
@@ -62,10 +67,10 @@ final class Syncer: Sendable {
         }
     }
 
-    /// Returns the completions of the sync that is due.
-    private func waitForWork() -> [@Sendable () -> Void] {
+    /// Returns the completions of the sync that is due; nil if only complete blobs are due.
+    private func waitForWork() -> [@Sendable () -> Void]? {
         var due: Monotonic?
-        var completions: [@Sendable () -> Void] = []
+        var completions: [@Sendable () -> Void]?
         while true {
             let ready: Bool? = state.wait(until: due) { state in
                 guard let since = state.dirtySince else { return nil }
@@ -74,7 +79,9 @@ final class Syncer: Sendable {
                     due = end
                     return false
                 }
-                guard state.urgent || Monotonic.now >= end else { return nil }
+                guard state.urgent || Monotonic.now >= end else {
+                    return exchange(&state.hasCompleteBlob, with: false) ? true : nil
+                }
                 (completions, state) = (state.completions, State())
                 return true
             }
