@@ -111,7 +111,7 @@ private struct ModelData {
             node.disk[path] = backups[fates[.programs] ?? 0].disk[path]
         }
         let surviving: [String: ModelData.Image] = data.containerd.images
-        node.boot()
+        node.boot(hasPrograms: fates[.programs] != 2)
         if fates[.programs] == 2 {
             #expect(node.startsPods, "\(fates)")
             #expect(try await node.run() == .done, "\(fates)")

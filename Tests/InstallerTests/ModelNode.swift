@@ -86,10 +86,10 @@ final class ModelNode: Machine {
         mustSettle = false
     }
 
-    func boot() {
+    func boot(hasPrograms: Bool = true) {
         disk = persistent.filter { file in !layout.volatile.contains { file.key.hasPrefix($0) } }
         (loaded, active, hasContainers) = (disk, [:], false)
-        for unit in Units.all where disk[Paths.enabling(unit)] != nil { start(unit) }
+        for unit in Units.all where hasPrograms && disk[Paths.enabling(unit)] != nil { start(unit) }
         startContainerd()
     }
 

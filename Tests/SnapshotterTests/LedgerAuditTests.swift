@@ -99,5 +99,8 @@ struct LedgerAuditTests {
         #expect(entries.filter { $0.state == .incomplete }.map(\.name) == [top])
         #expect(entries.compactMap { InventoryEntry($0.info) } == entries)
         #expect(rig.host.state.withLock { $0.refetched.isEmpty })
+
+        rig.host.state.withLock { $0.addFailure = SnapshotError(.unavailable, "cannot mount") }
+        #expect(try await LedgerAudit(rig.service).inventory(checksData: true).allSatisfy { $0.state == .incomplete })
     }
 }

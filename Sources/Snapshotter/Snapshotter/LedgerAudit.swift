@@ -101,10 +101,19 @@ struct LedgerAudit {
             .map { InventoryEntry(id: $0, name: "", state: .unlisted) }
         for record in all {
             var state: InventoryEntry.State = record.kind == .active ? .writable : .readOnly
-            if checksData, try await !isComplete(record) { state = .incomplete }
+            if checksData, try await !isUsable(record) { state = .incomplete }
             entries.append(InventoryEntry(id: record.id, name: record.name, state: state))
         }
         return entries
+    }
+
+    /// One layer that cannot be mounted must not fail the repair of all others. A chunkgate that is away must.
+    private func isUsable(_ record: SnapshotRecord) async throws -> Bool {
+        for _ in 0..<2 {
+            if let isComplete: Bool = try? await isComplete(record) { return isComplete }
+            _ = try await host.directories()
+        }
+        return false
     }
 
     private func isComplete(_ record: SnapshotRecord) async throws -> Bool {
