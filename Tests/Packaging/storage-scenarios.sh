@@ -15,7 +15,7 @@ works() {
 }
 reported() { on grep -q "$1" /var/lib/chunkd/agent/losses || fail "no report says: $1"; }
 # back_up NAME: of a node that is off.
-back_up() { mkdir "$work/$1" && cp -a "$work"/disk/{chunkd,containerd} "$work/$1/"; }
+back_up() { mkdir "$work/$1" && cp -a "$work"/disk/{chunkd,containerd} "$root/opt/chunkd/node/generation" "$work/$1/"; }
 # restore BACKUP:PATH…: the backup `lost` has nothing.
 restore() {
     local part
@@ -54,6 +54,7 @@ heals() {
         power_off
         # shellcheck disable=SC2086  # a list
         restore new:chunkd new:containerd $parts
+        cp "$work/new/generation" "$root/opt/chunkd/node/"
         boots
         works "$count" "$parts"
         reported "$report"
@@ -68,13 +69,21 @@ heals() {
     done 3<<'CASES'
 lost:chunkd|2|ledger was lost, the gate's data was lost, the agent's directory was lost
 lost:chunkd/snapshotter|2|ledger was lost
-old:chunkd/snapshotter|2|ledger is an older copy
+old:chunkd/snapshotter|2|^the snapshot ledger is an older copy.dropped
 lost:chunkd/gate|2|gate's data was lost
 old:chunkd/gate lost:chunkd/agent|2|gate's data is an older copy, the agent's directory was lost
 other:chunkd/gate|2|snapshots of 2 images and 1 containers
 old:containerd|1|root is an older copy
 lost:containerd|0|root was lost
 CASES
+    power_off
+    restore new:chunkd new:containerd lost:chunkd/gate
+    rm -r "$root/opt/chunkd"
+    boot
+    await is_plain
+    installs
+    works 2 "without the programs"
+    reported "gate's data was lost, the program directory was lost"
     rm -r "$work"/{old,new,other}
     removes
 }
