@@ -84,9 +84,25 @@ import Testing
             if node.health == .up, node.settings?.isDefault == true { node.hasLazy = true }
         }
 
+        /// A move has the same effect before and after any other step.
+        private func concernsContainerd(_ step: Step) -> Bool {
+            switch step {
+            case .reloadSystemd, .requireQuiet, .restartContainerd, .adopt, .forget, .keepOnOverlayfs: true
+            case .write(let path, _): isReadAtStart(path)
+            case .remove(let paths): paths.contains(where: isReadAtStart)
+            default: false
+            }
+        }
+
+        private func isReadAtStart(_ path: String) -> Bool {
+            let dropIns = [node.platform.dropIn, node.platform.commandDropIn]
+            return (dropIns + [node.paths.containerd, Paths.due("systemd"), Paths.bypass, Paths.confirmed]).contains(
+                path)
+        }
+
         /// Steps that call containerd fail while it is away.
         private func intercept(_ step: Step) throws -> Continuation? {
-            tick()
+            if concernsContainerd(step) { tick() }
             switch step {
             case .requireQuiet where node.health != .up: return .wait("no answer")
             case .adopt(let isRequired) where node.health != .up || node.applied == nil:
@@ -125,10 +141,10 @@ import Testing
 
     @Test(arguments: Story.allCases, programs)
     func bothProgramsGetTheirWay(story: Story, program: Program) async throws {
-        for pace in [0, 1, 3, 8, 30] {
+        for pace in [0, 1, 2, 5] {
             var delay = 0
             while try await overlaps(story, program, delay: delay, pace: pace) { delay += 1 }
-            #expect(delay > 5)
+            #expect(delay > 1)
         }
     }
 
@@ -158,8 +174,8 @@ import Testing
         } else {
             try #require(ending == .done, race.place)
         }
-        // A trial, its rollback, a bypass and another trial.
-        try #require(node.restarts <= 4, race.place)
+        // A trial, its rollback, a bypass after that and after the other program's start, and another trial.
+        try #require(node.restarts <= 5, race.place)
         let restarts = node.restarts
         try #require(try await node.run(.install, story.variables) == ending && node.restarts == restarts, race.place)
         return withExtendedLifetime(race) { overlaps == true }

@@ -11,6 +11,8 @@ package struct Paths: Equatable, Sendable {
     package static let applied = "/run/chunkd-containerd"
     /// chunksnap has served that containerd. Its next start empties the directory.
     package static let confirmed = applied + "/confirmed"
+    /// The instance that has lost chunkd as its default, once it lists no image that overlayfs cannot unpack.
+    static let forgotten = note("containerd-forgotten")
     package static let registries = "/etc/containerd/certs.d"
     package static let containerdConfig = "/etc/containerd/config.toml"
     static let udevRules = "/etc/udev/rules.d/59-chunkd.rules"
@@ -69,7 +71,7 @@ package struct Paths: Equatable, Sendable {
         let own = [
             settings, gateOptions, snapshotOptions, driverOptions, containerd, trial, rejected, mayRestart, wasDefault,
             shared, Self.udevRules, Self.containerdConfig, Self.formerImport, Self.due("systemd"),
-            Self.due("containerd"), Self.confirmed,
+            Self.due("containerd"), Self.confirmed, Self.forgotten,
         ]
         let units = Units.all.flatMap { [Self.unit($0), Self.podDropIn($0), Self.enabling($0), Self.due($0)] }
         let dropIns = NodePlatform.all.flatMap { [$0.dropIn, $0.killModeDropIn, $0.commandDropIn] }

@@ -196,11 +196,14 @@ enum ContainerdSwitch {
     /// containerd may have started without chunkd as its default, after its own configuration changed or the node lost files.
     static func forgetIfLost(_ draft: inout Draft) {
         let runtime = draft.runtime
+        guard runtime.health == .up else { return }
+        guard runtime.hasSnapshotter else { return draft.add(.forget) }
         let staged = draft.node.files[draft.paths.containerd].flatMap(ContainerdSettings.init)
         let isReduced = staged?.isDefault == true && runtime.settings?.isDefault == false
-        // The images that the class pulls after that start stay.
-        let mayForget = runtime.settings?.hasClass == false || draft.desired.action == .settle
-        if runtime.health == .up, !runtime.hasSnapshotter || isReduced && mayForget { draft.add(.forget) }
+        // Once for each start, so that the images stay that the class pulls afterwards.
+        guard isReduced, draft.node.files[Paths.forgotten] != runtime.instance else { return }
+        draft.add(.forget)
+        draft.write(Paths.forgotten, runtime.instance)
     }
 
     /// Has new containers start on overlayfs. The node is planned again after a restart.
