@@ -73,7 +73,7 @@ apiVersion: batch/v1
 kind: Job
 metadata: {{- include "chunkd.hook" (dict "root" $root "name" $job "events" $events "weight" 1) | nindent 2 }}
     # Its log names the nodes that were skipped, and says what is left to do.
-    helm.sh/hook-output-log-policy: hook-succeeded,hook-failed
+    helm.sh/hook-output-log-policy: {{ if ne $action "unblock" }}hook-succeeded,{{ end }}hook-failed
 spec:
   backoffLimit: 3
   podFailurePolicy:
