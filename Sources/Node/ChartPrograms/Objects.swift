@@ -2,6 +2,8 @@ import Glibc
 
 /// The fields of Kubernetes objects that the chart's programs read. A field that is absent decodes as nil.
 struct Metadata: Decodable, Sendable {
+    struct Owner: Decodable, Sendable { let manager: String? }
+
     let name: String
     let uid: String?
     let generation: Int?
@@ -9,6 +11,7 @@ struct Metadata: Decodable, Sendable {
     let deletionTimestamp: String?
     let labels: [String: String]?
     let annotations: [String: String]?
+    let managedFields: [Owner]?
 
     /// Seconds since 1970. The API server writes RFC 3339 in UTC, without a fraction.
     var created: Double? {
@@ -60,7 +63,7 @@ struct Pod: Decodable, Sendable {
     }
 
     struct Container: Decodable, Sendable {
-        struct Detail: Decodable, Sendable { let reason: String?, message: String? }
+        struct Detail: Decodable, Sendable { let reason: String?, message: String?, exitCode: Int? }
         struct State: Decodable, Sendable { let waiting: Detail?, terminated: Detail? }
 
         let name: String
@@ -71,6 +74,7 @@ struct Pod: Decodable, Sendable {
     }
 
     struct Status: Decodable, Sendable {
+        let phase: String?
         let podIP: String?
         let conditions: [Condition]?
         let initContainerStatuses: [Container]?
@@ -95,14 +99,15 @@ struct Pod: Decodable, Sendable {
     var isUnschedulable: Bool { status?.conditions?.contains { $0.reason == "Unschedulable" } ?? false }
     var isLeaving: Bool { metadata.annotations?[Self.leavingAnnotation] == "true" }
 
-    /// Why the installer has refused the node in its latest run: its termination message, up to the words with which
-    /// `Installation.plan` ends every refusal.
+    /// The installer's exit status for a node that another attempt would not set up either.
+    static let refusalStatus: Int = 3
+
+    /// Why the installer has refused the node in its latest run: its termination message.
     var refusal: String? {
         guard let installer = status?.initContainerStatuses?.first(where: { $0.name == "install" }),
-            let message = (installer.state?.terminated ?? installer.lastState?.terminated)?.message,
-            let end = message.firstRange(of: ". Nothing was changed on this node")
+            let end = installer.state?.terminated ?? installer.lastState?.terminated, end.exitCode == Self.refusalStatus
         else { return nil }
-        return String(message[..<end.lowerBound])
+        return end.message.map { String(printable: $0.utf8.prefix(512)) } ?? "see the log of the container install"
     }
 
     /// How far the pod has started, for people.
@@ -117,7 +122,40 @@ struct Pod: Decodable, Sendable {
 
 struct DaemonSet: Decodable, Sendable {
     struct Selector: Decodable, Sendable { let matchLabels: [String: String] }
-    struct Spec: Decodable, Sendable { let selector: Selector }
+    struct Template: Decodable, Sendable {
+        struct Metadata: Decodable, Sendable { let annotations: [String: String]? }
+
+        let metadata: Metadata?
+    }
+
+    /// A number of nodes, or a percentage of them.
+    struct Share: Decodable, Sendable {
+        private let text: String
+
+        init(from decoder: any Decoder) throws {
+            text = try (try? Int32(from: decoder))?.description ?? String(from: decoder)
+        }
+
+        /// Rounded up, as the DaemonSet controller does.
+        func count(of nodes: Int) -> Int? {
+            guard text.hasSuffix("%") else { return Int(text) }
+            return UInt8(text.dropLast()).map { (Int($0) &* nodes &+ 99) / 100 }
+        }
+    }
+
+    struct Strategy: Decodable, Sendable {
+        struct Rolling: Decodable, Sendable { let maxUnavailable: Share? }
+
+        let type: String?
+        let rollingUpdate: Rolling?
+    }
+
+    struct Spec: Decodable, Sendable {
+        let selector: Selector
+        let updateStrategy: Strategy?
+        let template: Template?
+    }
+
     struct Status: Decodable, Sendable {
         let observedGeneration: Int?
         let desiredNumberScheduled: Int?

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import ChunkModel
 import Cluster
 import ControlAPI
@@ -87,14 +88,19 @@ package final class AgentService: ControlService {
         node.metrics.snapshots.mirror(request)
         return SnapshotterCountersReply()
     }
+    package func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
+        guard let chain = Digest(request.chain) else {
+            throw ControlError(.invalidRequest, "the chain is not a digest")
+        }
+        return ReusedLayerReply(
+            keepsCredentials: pulls.keepsCredentials, mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain))
+    }
     package func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         guard let image = try? Reference(request.reference), image.digest != nil else {
             throw ControlError(.invalidRequest, "the reference is not HOST/NAME@DIGEST")
         }
         try await answering(sync.waitUntilSynced)
-        let layers: Set<Digest> = Set(request.layers.compactMap { Digest($0) })
-        guard await pulls.note(image, with: layers) else { return PulledImageReply(isSource: false) }
-        return PulledImageReply(isSource: true, needsPull: await pulls.needsPull(image, with: layers))
+        return PulledImageReply(isSource: await pulls.note(image, with: Set(request.layers.compactMap { Digest($0) })))
     }
 
     // MARK: - Operations
@@ -146,7 +152,9 @@ package final class AgentService: ControlService {
     package func images() async throws -> ImagesReply { try await answering(status.list) }
     package func stat() async throws -> StatReply { await status.stat() }
     package func survey(_ request: ClusterRequest) async throws -> ClusterReply {
-        try await answering { try await clusterStatus.survey(request) }
+        async let missing: [String: String] = services.missingAgents()
+        let reply: ClusterReply = try await answering { try await clusterStatus.survey(request) }
+        return reply.adding(missingAgents: await missing)
     }
     package func residency() async throws -> ResidencyReply {
         var reply: ResidencyReply = try await answering(maps.all)
@@ -156,7 +164,8 @@ package final class AgentService: ControlService {
     package func doctor() async throws -> DoctorReply {
         async let remote = services.checks()
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
-        return DoctorReply(checks: await examiner.examine().checks + remote + hub)
+        let installer: [DoctorCheck] = status.pod.installation.map { [$0.check] } ?? []
+        return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChartPrograms
 import ChunkModel
 import Cluster
 import Concurrency
@@ -22,12 +23,15 @@ struct ClusterStatus: Sendable {
         self.status = status
         let flights: SingleFlight<Bool, LocalStatus> = SingleFlight()
         let collect: @Sendable () async -> LocalStatus = {
-            let free: UInt64 = await images.parts.disk.run { (try? FileSystemSpace(at: stateDirectory))?.free ?? 0 }
+            let free: UInt64 = await images.parts.disk.run {
+                (try? FileSystemSpace(at: stateDirectory + "/agent"))?.free ?? 0
+            }
             // Read first, so that an entry is never ready while its image appears incomplete.
             let preheat: [PreheatStatus] = images.preheat.report.images
             return LocalStatus(
                 stat: await status.stat(), preheat: preheat, freeBytes: free,
-                plainPullBytes: images.parts.metrics.plainPullBytes.value)
+                plainPullBytes: images.parts.metrics.plainPullBytes.value,
+                installerReason: status.pod.installation?.reason ?? "")
         }
         surveyor = Surveyor(cluster: images.parts.cluster, registry: images.parts.registry) {
             if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
@@ -35,7 +39,8 @@ struct ClusterStatus: Sendable {
             }
             return LocalStatus(
                 stat: status.fallback(), preheat: images.preheat.report.images, freeBytes: 0,
-                plainPullBytes: images.parts.metrics.plainPullBytes.value)
+                plainPullBytes: images.parts.metrics.plainPullBytes.value,
+                installerReason: status.pod.installation?.reason ?? "")
         }
     }
 

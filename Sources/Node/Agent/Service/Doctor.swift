@@ -86,7 +86,7 @@ struct Doctor {
     private func spaceCheck() async -> DoctorCheck {
         let path = stateDirectory
         do {
-            let space = try await disk.run { () throws(SystemError) in try FileSystemSpace(at: path) }
+            let space = try await disk.run { () throws(SystemError) in try FileSystemSpace(at: path + "/agent") }
             let found = "\(space.free >> 20) MiB of \(space.total >> 20) MiB free in \(path)"
             return space.free >= Self.lowSpace
                 ? DoctorCheck(name: "space", status: .ok, found: found)
@@ -169,7 +169,8 @@ struct Doctor {
                 advice: "check the disk and delete \(aside)*" + Self.seeDamage)
             : DoctorCheck(
                 name: "snapshots", status: .fail, found: found + "snapshots are lost, so some containers cannot start",
-                advice: "drain the node, remove all its pods and images, and then delete \(aside)*" + Self.seeDamage)
+                advice: "reboot the node; without the chart, remove all its pods and images, and then delete \(aside)*"
+                    + Self.seeDamage)
     }
 
     private func snapshotCheck() -> DoctorCheck? {
