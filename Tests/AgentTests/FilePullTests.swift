@@ -1,5 +1,4 @@
 import ChunkModel
-import ChunkResolution
 import Concurrency
 import Fetching
 import Glibc
@@ -8,7 +7,6 @@ import LinuxSystem
 import OCISpec
 import PeerNetwork
 import RegistryClient
-import Synchronization
 import TestSupport
 import Testing
 
@@ -59,35 +57,6 @@ import Testing
             try await nodes.concurrentMap { try await Self.pull(jobs, from: image.repository, on: $0) }
             let ratio = Double(nodes.reduce(0) { $0 + $1.bytes(from: origin) }) / 51_001_000
             #expect(ratio >= 1 && ratio < 1.3)
-        }
-    }
-
-    @Test func piecesThatTimeOutWhileThisNodeIsStalledAreRequestedAgain() async throws {
-        let image = try await OrdinaryImage.push(to: registry, "model", layers: [1000])
-        let job = Self.jobs(image)[0]
-        try await cluster.with(2, registry) { nodes in
-            try await Self.hold(job, image.blobs[1], on: nodes[0])
-            try #require(await PullTests.isKnown(nodes[0], to: nodes[1]))
-            await nodes[1].holdAnnouncements()
-            let (node, part) = (nodes[1].cluster, SharedFile(job.file.content, key: nil).part(0))
-            node.view.stalls.withLock { $0.noteTimer(due: .zero) }
-            let requests = Monitor(0)
-            let senders: [NodeName?] = try await (0..<6).concurrentMap { _ in
-                try await node.transfers.search(
-                    for: part, of: "model", in: .first, within: .seconds(60), isLastResort: false
-                ) { _, _, _ in
-                    let number: Int = requests.withLock { count in
-                        count += 1
-                        return count
-                    }
-                    if number > 6 { return nil }
-                    _ = await Wait.eventually(.seconds(30)) { requests.withLock { $0 >= 6 } }
-                    // The pause is the stall, in which the timer is overdue.
-                    try await Task.sleep(for: .milliseconds(200))
-                    throw PeerError(.timeout, "no response")
-                }
-            }
-            #expect(senders.allSatisfy { $0 == nodes[0].cluster.own })
         }
     }
 

@@ -313,12 +313,7 @@ package final class ClusterNode: Sendable {
         await withTaskGroup(of: Void.self) { group in
             group.addTask { await self.again(every: Self.identityInterval) { await self.checkIdentity() } }
             group.addTask { await self.again(every: Self.addressInterval) { self.checkRecord() } }
-            group.addTask {
-                while !Task.isCancelled {
-                    self.announce()
-                    await self.view.pauseWatchingForStalls(TrackerSchedule.announceInterval)
-                }
-            }
+            group.addTask { await self.again(every: TrackerSchedule.announceInterval) { self.announce() } }
             group.addTask { await self.again(every: Self.expiryInterval) { self.metadata.expire(at: self.view.now) } }
             group.addTask { await self.again(every: Self.expiryInterval) { self.deltas.expire(at: self.view.now) } }
             group.addTask { await self.again(every: Self.identityInterval) { self.view.updateMetrics() } }

@@ -86,11 +86,11 @@ package final class PeerChunkSource: PeerFetcher {
         @Sendable func note(_ outcome: PeerSelector.Outcome) {
             guard !isNoted.exchange(true, ordering: .relaxed) else { return }
             let time = now
-            let judged: PeerSelector.Outcome = view.excuse(name, since: begun) ? outcome.excused : outcome
             view.state.withLock {
                 $0.selector.noteEnded(
                     name, bytes: asking.bytes, of: asking.request.blob, segment: asking.segment, fetch: isFetch,
-                    judged, now: time)
+                    outcome,
+                    now: time)
             }
         }
         @Sendable func take(_ piece: UnsafeRawBufferPointer, _ frame: PeerFrame?) -> SinkDecision {
@@ -266,17 +266,6 @@ package final class PeerChunkSource: PeerFetcher {
                 if error.errno == ENOENT || error.code == .gateAway { return }
                 view.logger.warning("a blob cannot be served to peers", metadata: ["error": "\(error)"])
             }
-        }
-    }
-}
-
-extension PeerSelector.Outcome {
-    /// The outcome without the faults that a stall of this node can have caused.
-    var excused: Self {
-        switch self {
-        case .failed, .stalled, .trickled, .cancelled: .cancelled(silence: .zero)
-        case .served(let bytes, let firstByte, _): .served(bytes: bytes, firstByte: firstByte, elapsed: firstByte)
-        case .absent, .disowned, .busy, .crowded, .refused: self
         }
     }
 }

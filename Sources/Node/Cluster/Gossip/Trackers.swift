@@ -123,9 +123,7 @@ final class Trackers: MountHandler {
     /// Returns the ids for which the answer has named a node; nil without an answer, which costs only hints.
     private func send(_ request: MountMessage, to node: NodeName, within time: Duration) async -> Set<WireID>? {
         guard let endpoint = view.endpoint(of: node), let body = try? request.encoded(),
-            let answer = try? await view.retryingAfterStall({
-                try await client.mount(body, to: endpoint, timeout: time)
-            })
+            let answer = try? await client.mount(body, to: endpoint, timeout: time)
         else { return nil }
         guard !answer.isEmpty, let message = try? MountMessage(bytes: answer) else { return [] }
         // A tracker of version 1 sends records of nodes, which are signed.

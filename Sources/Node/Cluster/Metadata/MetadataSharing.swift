@@ -204,10 +204,8 @@ package final class MetadataSharing: Sendable {
         let request: PartRequest = PartRequest(
             part: shared.name(of: number, asker: view.own, holder: peer), at: number, blob: shared.id, wait: wait)
         do {
-            return try await view.retryingAfterStall {
-                try await withPeerTimeout(time, peer) {
-                    try await self.download(request, from: endpoint, limit: limit)
-                }
+            return try await withPeerTimeout(time, peer) {
+                try await self.download(request, from: endpoint, limit: limit)
             }
         } catch {
             if let error = error as? PeerError { view.noteFailure(error, of: peer, wait: wait, within: time) }

@@ -82,29 +82,21 @@ package final class PartTransfers: Sendable {
         }
         func note(_ fault: SkippedPeers.Fault, of peer: NodeName) {
             // Only a piece has a bounded size, so the time of anything else says nothing about the peer.
-            if part.kind != .piece, fault == .timedOut || fault == .stalled { return }
+            guard part.kind == .piece || fault == .failed else { return }
             skipped.withLock { $0.note(fault, of: peer, in: repository, now: view.now) }
         }
         var last: NodeName?
-        var hasRepeated: Bool = false
-        while let (asked, peer) = await view.next(in: &search, avoiding: avoided()), view.now < deadline {
+        while let (asked, peer) = await view.next(in: &search, avoiding: avoided()) {
             last = peer.name
-            let begun: Duration = view.now
             do {
-                let limit: Duration = part.timeLimit == nil ? min(asked.timeout, deadline - begun) : deadline - begun
+                let limit: Duration = part.timeLimit == nil ? asked.timeout : max(asked.timeout, deadline - view.now)
                 guard let outcome = try await attempt(asked, peer, limit) else {
-                    view.excuse(peer.name, since: begun)
                     skipped.withLock { $0.noteSuccess(of: peer.name, in: repository) }
                     return peer.name
                 }
                 search.note(outcome, of: asked, now: view.now)
             } catch let error as SystemError { throw error } catch {
                 if Task.isCancelled { return nil }
-                // The search repeats a request whose outcome it is not told.
-                if view.excuse(peer.name, since: begun), !hasRepeated, view.now < deadline {
-                    hasRepeated = true
-                    continue
-                }
                 if let error = error as? PeerError, part.kind.isRelayed {
                     view.metrics.noteFetchError("peer", error.reason)
                 } else if let error = error as? PeerError {
@@ -114,7 +106,7 @@ package final class PartTransfers: Sendable {
                     "a blob could not be fetched from a peer",
                     metadata: ["peer": "\(peer.name)", "repository": "\(repository)", "error": "\(error)"])
                 search.note(.failed, of: asked, now: view.now)
-                note((error as? PeerError)?.code == .timeout ? .timedOut : .failed(since: begun), of: peer.name)
+                note((error as? PeerError)?.code == .timeout ? .timedOut : .failed, of: peer.name)
             }
         }
         if let last, view.now >= deadline { note(.stalled, of: last) }

@@ -5,9 +5,8 @@ import ChunkModel
 /// A peer is skipped for one repository only, since it may have forwarded that origin's delays or wrong bytes. A slow link
 /// concerns all.
 struct SkippedPeers {
-    enum Fault: Equatable {
-        /// A request that began at this time has failed, for example because no connection was made within a second.
-        case failed(since: Duration)
+    enum Fault {
+        case failed
         /// It lengthens the backoff.
         case timedOut
         /// The peer used up a piece's whole time, which is too costly to try again at once.
@@ -18,7 +17,6 @@ struct SkippedPeers {
 
     private struct Record {
         var failures: Int = 0
-        var lastCounted: Duration = .zero
         /// It doubles each time. A pull can take an hour, so a peer that has restarted must get another chance.
         var nextPause: Duration = .seconds(15)
         var backoffEnd: Duration = .zero
@@ -49,14 +47,9 @@ struct SkippedPeers {
         change(peer, fault == .slowLink ? Self.all : repository, now) { record in
             // Requests that were in flight together are one incident.
             guard now >= record.backoffEnd else { return }
-            var shortest: Duration = .seconds(120)
-            if case .failed(let start) = fault {
-                guard start >= record.lastCounted else { return }
-                shortest = .zero
-            }
-            (record.failures, record.lastCounted) = (record.failures + 1, now)
+            record.failures += 1
             guard fault == .stalled || record.failures >= Self.maxFailures else { return }
-            let pause: Duration = max(record.nextPause, shortest)
+            let pause: Duration = max(record.nextPause, fault == .failed ? .zero : .seconds(120))
             (record.failures, record.backoffEnd, record.nextPause) = (0, now + pause, pause * 2)
         }
     }

@@ -19,7 +19,6 @@ final class ClusterView: Sendable {
     let contacts: Mutex<ContactLog> = Mutex(ContactLog())
     let namesakes: Mutex<Namesakes> = Mutex(Namesakes())
     let clockSteps: Mutex<ClockSteps> = Mutex(ClockSteps())
-    let stalls: Mutex<OwnStalls> = Mutex(OwnStalls())
     let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
