@@ -24,7 +24,6 @@ struct PowerCutTests {
     func whatTheMapCallsResidentIsThereWhenThePowerComesBack(_ kind: LoopFileSystem.Kind) throws {
         print("seed \(seed) (CHUNKD_TEST_SEED repeats it)")
         var random = SeededGenerator(seed: seed)
-        // Each image that is complete has the gate sync at once, and what of the others is there with it.
         let samples = try (0..<6).map { number in
             let chunks = Int.random(in: 3...24, using: &random)
             let (image, big) = try GateImage.random("\(number)", chunks: chunks, using: &random, in: scratch)
@@ -119,6 +118,12 @@ struct PowerCutTests {
             // Either is right on a disk that is gone: the page cache takes writes for a while.
             let status = try client.fill(.init(blob: handle, chunk: UInt32(chunk)), image.chunk(chunk))
             #expect(status == .resident || status == .writeFailed)
+            // A copy onto itself has the gate sync, so that cuts also meet the maps of incomplete images.
+            if left % 12 == 6 {
+                try client.send(
+                    .copy(
+                        to: .init(blob: handle, chunk: UInt32(chunk)), from: .init(blob: handle, chunk: UInt32(chunk))))
+            }
             // Some more, for a gate that goes on as if nothing were.
             if disk.cut != nil { left = min(left, 8) }
         }
@@ -126,6 +131,8 @@ struct PowerCutTests {
         let ended = try Wait.until(.seconds(20)) { try disk.cut != nil || graduated() == samples.count }
         #expect(ended, "neither cut nor complete")
         try disk.cutPower()
+        // The disk notices the cut at its next write, and nothing may be dirty.
+        try? Directory.replaceFile(state + "/lost", [1])
         // The status is that of the lost disk, so it does not matter.
         _ = try Command("sync", ["--file-system", disk.path]).run()
         return try graduated()
