@@ -1,11 +1,13 @@
 import ChunkModel
 import Foundation
+import LinuxSystem
 import Telemetry
 import TestSupport
 import Testing
 
 @testable import Agent
 @testable import AgentTelemetry
+@testable import ChartPrograms
 @testable import Cluster
 @testable import Mirror
 
@@ -15,6 +17,10 @@ import Testing
     private func page() throws -> PrometheusText {
         let metrics = AgentMetrics()
         let (cluster, mirror) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
+        let pod = try TemporaryDirectory()
+        defer { withExtendedLifetime(pod) {} }
+        for path in ["/run", "/run/chunkd-doctor"] { try Directory.create(pod.path + path, mode: 0o700) }
+        InstallerMetric.declare(in: metrics.registry, pod: PodEnvironment(variables: [:], root: pod.path))
         IndexerMetrics(metrics.registry).ready.set(1)
         metrics.fetchedBytes["registry/a:5000"].increment(by: 1 << 40)
         metrics.fetchedChunks["local"].increment()

@@ -50,6 +50,7 @@ final class ScriptedHost: SnapshotHost {
         var hasSeenLeaving = false
     }
     let state = Mutex(State())
+    private static let lastSeal = Atomic<UInt64>(1)
 
     func attempt<Value>(_ body: (inout sending State) -> sending Value) throws(SnapshotError) -> Value {
         if let failure = state.withLock({ $0.failure }) { throw failure }
@@ -69,7 +70,7 @@ final class ScriptedHost: SnapshotHost {
     func seal(of id: UInt64) async throws(SnapshotError) -> UInt64? {
         guard try attempt({ $0.made.keys.contains(id) }) else { throw SnapshotError(.notFound, "no directory") }
         return try attempt { state in
-            state.seals[id] = state.seals[id] ?? .random(in: 2...UInt64.max)
+            state.seals[id] = state.seals[id] ?? Self.lastSeal.add(1, ordering: .relaxed).newValue
             return state.seals[id]
         }
     }
