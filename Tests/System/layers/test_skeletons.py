@@ -118,23 +118,6 @@ def test_attributes_of_overlayfs(scene, host):
         require_same(listing(ours), listing(theirs))
 
 
-@pytest.mark.healthy
-def test_large_layers(scene, host):
-    """They are begun before their turn, which must fail for one that takes a directory's owner from a lower layer."""
-    def large(*others):
-        files = [(tarfile.TarInfo(f"d/{scene.random.randbytes(40).hex()}"), b"x") for _ in range(1000)]
-        return Layer.of_entries([*((entry, b"") for entry in others), *files])
-
-    owned = tarfile.TarInfo("d")
-    owned.type, owned.uid, owned.mode = tarfile.DIRTYPE, 5, 0o750
-    image = pull(scene, host, large(owned, tarfile.TarInfo("d/.wh.gone")), large())
-    for chain in image.chains[-2:]:
-        with host.containerd.files(chain) as ours, scene.baseline.files(chain) as theirs:
-            require_same(listing(ours), listing(theirs))
-    lower = skeleton_of(host, image).parent
-    rig.until(cri.TIMEOUT, "the drafts are gone", lambda: not list(lower.glob(".new-*")))
-
-
 def test_mount_of_buildkit_outlives_the_worker(scene, host):
     """BuildKit asks once for a snapshot's mount, and keeps the answer."""
     image = pull(scene, host)

@@ -18,14 +18,8 @@ struct Bootstraps {
     func single(_ layer: OrdinaryParts.Layer, chain: Digest, above lower: LowerSnapshots) throws(StoreError) -> [UInt8]
     {
         do throws(StoreError) {
-            return try single(layer, chain: chain, into: LayerTree(above: lower))
+            return try write([layer], nil, into: LayerTree(above: lower), volume: "chunkd layer 1", chain)
         } catch { throw lower.failure ?? error }
-    }
-
-    func single(_ layer: OrdinaryParts.Layer, chain: Digest, into tree: consuming LayerTree) throws(StoreError)
-        -> [UInt8]
-    {
-        try write([layer], nil, into: tree, volume: "chunkd layer 1", chain)
     }
 
     private func write(

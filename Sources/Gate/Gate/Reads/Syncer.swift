@@ -7,7 +7,6 @@ final class Syncer: Sendable {
     private struct State {
         var dirtySince: Monotonic?
         var urgent = false
-        var hasCompleteBlob: Bool = false
         var completions: [@Sendable () -> Void] = []
     }
 
@@ -33,11 +32,7 @@ final class Syncer: Sendable {
     func start() throws(SystemError) {
         try Thread.start("sync") { [self] in
             while true {
-                guard let completions: [@Sendable () -> Void] = waitForWork() else {
-                    // A small layer is often complete while its container starts, which needs the disk for itself.
-                    for open in blobs.all where open.blob.isComplete { sync(open) }
-                    continue
-                }
+                let completions: [@Sendable () -> Void] = waitForWork()
                 syncAll()
                 for completion in completions { completion() }
             }
@@ -51,7 +46,7 @@ final class Syncer: Sendable {
             return state.dirtySince == nil
         }
         // Waking the thread costs a system call, so it is woken only for the first chunk and for a complete blob.
-        if first || complete { state.update { if complete { $0.hasCompleteBlob = true } } }
+        if first || complete { state.update { if complete { $0.urgent = true } } }
     }
 
     /// Syncs the chunks that were written without the usual delay.
@@ -67,10 +62,10 @@ final class Syncer: Sendable {
         }
     }
 
-    /// Returns the completions of the sync that is due; nil if only complete blobs are due.
-    private func waitForWork() -> [@Sendable () -> Void]? {
+    /// Returns the completions of the sync that is due.
+    private func waitForWork() -> [@Sendable () -> Void] {
         var due: Monotonic?
-        var completions: [@Sendable () -> Void]?
+        var completions: [@Sendable () -> Void] = []
         while true {
             let ready: Bool? = state.wait(until: due) { state in
                 guard let since = state.dirtySince else { return nil }
@@ -79,9 +74,7 @@ final class Syncer: Sendable {
                     due = end
                     return false
                 }
-                guard state.urgent || Monotonic.now >= end else {
-                    return exchange(&state.hasCompleteBlob, with: false) ? true : nil
-                }
+                guard state.urgent || Monotonic.now >= end else { return nil }
                 (completions, state) = (state.completions, State())
                 return true
             }

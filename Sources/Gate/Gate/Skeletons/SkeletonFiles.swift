@@ -40,19 +40,17 @@ struct SkeletonFiles: Sendable {
         _ = try trash.take("\(name)", from: Directory.open(directory))
     }
 
-    /// Returns the path of a new, empty directory.
-    private func makeTemporary(_ name: String) throws -> String {
+    /// Runs `body` with the path of a new directory, and removes that afterwards.
+    private func withTemporary<Value>(_ name: String, _ body: (String) throws -> Value) throws -> Value {
         try Directory.create(directory, mode: 0o700)
         try remove(name)
         try Directory.create("\(directory)/\(name)", mode: 0o700)
-        return "\(directory)/\(name)"
+        defer { try? remove(name) }
+        return try body("\(directory)/\(name)")
     }
 
     /// Returns the reason if this node cannot use skeletons.
-    func test() throws -> String? {
-        defer { try? remove(Self.testName) }
-        return try SkeletonTest.run(in: try makeTemporary(Self.testName))
-    }
+    func test() throws -> String? { try withTemporary(Self.testName, SkeletonTest.run) }
 
     /// The number of inodes in a bootstrap, from its superblock.
     func inodeCount(of image: Digest) -> UInt64 {
@@ -61,52 +59,38 @@ struct SkeletonFiles: Sendable {
         return field.integer() ?? 0
     }
 
-    /// Replaces a skeleton.
+    /// Replaces a skeleton. Returns the number of entries that it lacks, and the reason for the first.
     func build(
         _ name: SkeletonName, from source: Source, isWanted: @escaping @Sendable () -> Bool
-    ) throws -> SkeletonWriter.Outcome {
+    ) throws -> (omitted: UInt64, reason: SystemError?) {
         let bytes: [UInt8] = try records.bootstrap(of: source.image).contents(limit: Limits.maxBootstrapSize)
         try requireDigest(SHA256.hash(bytes), source.bootstrap, of: "the bootstrap")
         let tree = try BootstrapTree(bytes, devices: source.devices)
-        let isLayer: Bool = if case .layer = name { true } else { false }
+        var found: UInt64? = tree.root
+        if case .layer = name { found = try tree.child(Array(LayerTree.directoryName.utf8), of: tree.root) }
+        guard let root: UInt64 = found else { throw SystemError(ENOENT, "find the files of the layer") }
         try remove(name)
-        let temporary: String = StoreFiles.newPrefix + "\(name)"
-        defer { try? remove(temporary) }
-        let outcome: SkeletonWriter.Outcome = try write(tree, isLayer: isLayer, as: temporary, isWanted: isWanted)
-        try place(temporary, as: name, of: source, bytes: outcome.bytes)
-        return outcome
-    }
-
-    /// Writes a tree under a temporary name, which the caller removes.
-    func write(
-        _ tree: BootstrapTree, isLayer: Bool, as temporary: String, isWanted: @escaping @Sendable () -> Bool
-    ) throws -> SkeletonWriter.Outcome {
-        guard
-            let root: UInt64 = isLayer ? try tree.child(Array(LayerTree.directoryName.utf8), of: tree.root) : tree.root
-        else { throw SystemError(ENOENT, "find the files of the layer") }
-        let path: String = try makeTemporary(temporary)
-        return try Thread.aside {
-            Result {
-                try Thread.clearUmask()
-                try Directory.create(path + "/fs", mode: 0o755)
-                try Directory.give(path + "/fs", uid: geteuid(), gid: getegid())
-                let top: File = try Directory.open(path + "/fs")
-                let writer = SkeletonWriter(tree, links: try Directory.open(path)) {
-                    guard isWanted() else { throw SystemError(ECANCELED, "build") }
-                    try DiskFloor.check(top, path, for: 0)
+        let target: String = "\(directory)/\(name)"
+        return try withTemporary(StoreFiles.newPrefix + "\(name)") { temporary in
+            try Thread.aside { [boot] in
+                Result {
+                    try Thread.clearUmask()
+                    try Directory.create(temporary + "/fs", mode: 0o755)
+                    try Directory.give(temporary + "/fs", uid: geteuid(), gid: getegid())
+                    let top: File = try Directory.open(temporary + "/fs")
+                    let writer = SkeletonWriter(tree, links: try Directory.open(temporary)) {
+                        guard isWanted() else { throw SystemError(ECANCELED, "build") }
+                        try DiskFloor.check(top, target, for: 0)
+                    }
+                    let outcome: SkeletonWriter.Outcome = try writer.write(root, into: top)
+                    try SkeletonRecord(
+                        image: source.image, bootstrap: source.bootstrap, bytes: outcome.bytes, boot: boot
+                    )
+                    .write(to: top)
+                    try Directory.rename(temporary + "/fs", to: target)
+                    return (omitted: outcome.omitted, reason: outcome.firstRefusal)
                 }
-                return try writer.write(root, into: top)
-            }
-        }.get()
-    }
-
-    /// Gives a written tree its record and its name.
-    func place(_ temporary: String, as name: SkeletonName, of source: Source, bytes: UInt64) throws {
-        try remove(name)
-        let record = SkeletonRecord(image: source.image, bootstrap: source.bootstrap, bytes: bytes, boot: boot)
-        try Thread.aside { [directory] () throws(SystemError) in
-            try record.write(to: try Directory.open("\(directory)/\(temporary)/fs"))
-            try Directory.rename("\(directory)/\(temporary)/fs", to: "\(directory)/\(name)")
+            }.get()
         }
     }
 

@@ -19,8 +19,6 @@ final class Skeletons: Sendable {
     private struct State {
         /// Of the layers and images that containerd has.
         var sources: [SkeletonName: SkeletonFiles.Source] = [:]
-        /// Those that were begun before their snapshots, until their builds end.
-        var drafts: [SkeletonName: SkeletonDraft] = [:]
         var running: Set<Job> = []
         var waiters: [Waiter] = []
         /// Nil until a test has given an answer.
@@ -88,21 +86,8 @@ final class Skeletons: Sendable {
         }
     }
 
-    var mayBeSupported: Bool { state.withLock { $0.isSupported != false } }
-
-    func newDraft() -> SkeletonDraft { SkeletonDraft(files) }
-
     /// Begins to build a skeleton, unless it exists.
-    /// - Parameter draft: one of the same bootstrap.
-    func begin(_ name: SkeletonName, with draft: SkeletonDraft? = nil) {
-        if let draft { state.withLock { $0.drafts[name] = draft } }
-        require([name], mayWait: false) { _ in }
-        guard let draft else { return }
-        afterBuild(of: name) { [state] in
-            state.withLock { $0.drafts[name] = nil }
-            draft.discard()
-        }
-    }
+    func begin(_ name: SkeletonName) { require([name], mayWait: false) { _ in } }
 
     /// Builds the skeletons that do not exist, and then calls `answer`, on any thread.
     func require(
@@ -192,16 +177,13 @@ final class Skeletons: Sendable {
         }
         let began: Monotonic = .now
         do {
-            let draft: SkeletonDraft? = state.withLock { $0.drafts[name] }
-            let run = { [files] in
-                try draft?.place(as: name, of: source) ?? files.build(name, from: source, isWanted: isWanted)
-            }
+            let run = { [files] in try files.build(name, from: source, isWanted: isWanted) }
             let gaps = try source.bootstrapSize > Self.maxSharedBytes ? largeBuild.withLock { _ in try run() } : run()
             state.withLock { $0.unsynced[name] = .now }
             var fields: KeyValuePairs<String, String> = [
                 "name": "\(name)", "milliseconds": "\(Monotonic.now.milliseconds(since: began))",
             ]
-            if let reason: SystemError = gaps.firstRefusal {
+            if let reason: SystemError = gaps.reason {
                 counters.add(.skeletonOmissions, gaps.omitted)
                 fields = ["name": "\(name)", "omitted": "\(gaps.omitted)", "reason": "\(reason)"]
             }
@@ -218,7 +200,6 @@ final class Skeletons: Sendable {
     /// Removes a skeleton that containerd no longer needs, now or when its file system has ended.
     func release(_ name: SkeletonName) {
         state.withLock { $0.sources[name] = nil }
-        state.withLock { $0.drafts[name] }?.discard()
         // A build ends within one batch. One that hangs on a frozen disk is removed at the next start.
         let ended = Monitor(false)
         afterBuild(of: name) { ended.update { $0 = true } }

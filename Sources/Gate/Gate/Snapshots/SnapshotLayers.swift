@@ -14,7 +14,6 @@ final class SnapshotLayers: Sendable {
     let skeletons: Skeletons
     private let images: ImageAdmin
     private let mounts: LayerMounts
-    private let early: EarlyLayers
     private let log: GateLog
     /// File systems without a snapshot, with their chain IDs and the time from which they may be removed.
     private let unwanted: Mutex<[Digest: (chain: Digest?, due: Monotonic)]> = Mutex([:])
@@ -30,7 +29,6 @@ final class SnapshotLayers: Sendable {
         self.log = log
         links = LayerLinks(images.store.directory)
         mounts = LayerMounts(images, skeletons: skeletons)
-        early = EarlyLayers(store: images.store, skeletons: skeletons)
         views = ImageViews(images.store, log: log)
     }
 
@@ -60,7 +58,6 @@ final class SnapshotLayers: Sendable {
     func find(_ chain: Digest, of manifest: Digest) throws(StoreError) {
         guard let archive: Digest = images.pulls.layer(chain, of: manifest) else { throw Self.missing(chain) }
         _ = try store.layers.layer(archive)
-        early.begin(from: chain, of: manifest)
     }
 
     private static func missing(_ chain: Digest) -> StoreError {
@@ -68,10 +65,8 @@ final class SnapshotLayers: Sendable {
     }
 
     func add(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
-        var draft: SkeletonDraft?
-        defer { draft?.discard() }
-        try addFileSystem(layer, &draft)
-        if !layer.isRestored { skeletons.begin(.layer(layer.id), with: draft.take()) }
+        try addFileSystem(layer)
+        if !layer.isRestored { skeletons.begin(.layer(layer.id)) }
         views.note(layer)
         _ = views.begin(prepareView)
     }
@@ -101,7 +96,7 @@ final class SnapshotLayers: Sendable {
         return outcome.wait { $0 } ?? .missing
     }
 
-    private func addFileSystem(_ layer: GateProtocol.SnapshotLayer, _ draft: inout SkeletonDraft?) throws(StoreError) {
+    private func addFileSystem(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
         let image: Digest = LayerLinks.image(for: layer)
         let linked: Digest? = links.image(of: layer.id)
         guard linked ?? image == image else {
@@ -120,26 +115,17 @@ final class SnapshotLayers: Sendable {
             try attempt("add snapshot \(layer.id)") { () throws(SystemError) in try links.link(layer.id, to: image) }
         }
         unwanted.withLock { $0[image] = nil }
-        if !isThere {
-            let begun = early.take(layer, archive: archive)
-            draft = begun?.skeleton
-            try make(image, of: archive, layer, built: begun?.bootstrap)
-        }
+        if !isThere { try make(image, of: archive, layer) }
         images.pulls.noteAdded(image, of: layer.chain)
         if !layer.isRestored { try mounts.mount(layer.id, image) }
     }
 
-    private func make(_ image: Digest, of archive: Digest, _ layer: GateProtocol.SnapshotLayer, built: [UInt8]?)
-        throws(StoreError)
-    {
+    private func make(_ image: Digest, of archive: Digest, _ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
         let stored: OrdinaryParts.Layer = try store.layers.layer(archive)
         let bootstrap: [UInt8]
         do throws(StoreError) {
-            let lower = LowerSnapshots(layer.below, in: store)
-            bootstrap =
-                if let built { built } else {
-                    try Bootstraps(store: store).single(stored, chain: layer.chain, above: lower)
-                }
+            bootstrap = try Bootstraps(store: store)
+                .single(stored, chain: layer.chain, above: LowerSnapshots(layer.below, in: store))
         } catch {
             // containerd unpacks the rest. If an indexer is at fault, the layer would be in the way of a right index.
             if !layer.isRestored { images.pulls.end([layer.manifest]) }
@@ -240,7 +226,6 @@ final class SnapshotLayers: Sendable {
                 unwanted.withLock { $0[image] = nil }
             }
             mounts.unmountIdle()
-            early.expire()
             skeletons.maintain()
         }
     }

@@ -24,11 +24,6 @@ struct LayerFiles {
         return Array(sum.finalize().hex.utf8)
     }
 
-    func recordedSum() throws(SystemError) -> [UInt8] { try contents("sum") }
-
-    /// 0 if they are missing.
-    var headersSize: UInt64 { (try? File(path: path + "/headers.zst", flags: O_RDONLY | O_NOFOLLOW).size()) ?? 0 }
-
     /// Whether a layer's files are as they were written. Earlier releases wrote no sum.
     func isWhole() throws(SystemError) -> Bool {
         guard Directory.exists(path + "/sum") else {
