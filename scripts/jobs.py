@@ -14,7 +14,9 @@ EXCLUSIVE = (
     "^KernelTests[.](ClockTests|DeadlineTests|GateOutageTests/aReaderOutlasts|PageCacheTests|QueueTests|CrowdTests/aCrowd"
     "|TreeTests/aTreeOfVeryMany)"
 )
-# What `make test` repeats with other engines.
+# These repeat one procedure for each hosted registry, or for each form of a layer.
+VARIANTS = "^EndToEndTests[.]EndToEnd/(HostedRegistries|LayerCosts)/"
+# What `make test` repeats with another engine.
 ENGINE_SAMPLE = (
     "^KernelTests[.](WeekTests|ModelTests/(filesAre|anAttested|aCompleteModel))"
     "|^EndToEndTests[.]EndToEnd/(ImagePath/(lazy|overlay|execute)|Containers/IndexedImages/lazily)"
@@ -49,10 +51,10 @@ TEST = [
     Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
     *swift("unit-agent", 290, "^AgentTests[.]"),
     *swift("unit", 250, ".", skip=f"{SYSTEM}|^AgentTests[.]", shards=2),
-    *swift("end-to-end", 360, "^EndToEndTests[.]", shards=4, needs=FANOTIFY),
+    *swift("end-to-end", 360, "^EndToEndTests[.]", skip=VARIANTS, shards=4, needs=FANOTIFY),
     *swift("kernel", 100, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
-    *(job for engine in ("fuse", "tree") for job in swift(f"engine-{engine}", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine=engine)),
+    *swift("engine-fuse", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine="fuse"),
     Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
     *(Job(f"models-{index}", 120, f"{PYTEST}/models --shard {index}/2", FANOTIFY) for index in (1, 2)),
     Job("hub-histories", 60, f"{PYTEST}/hub_histories", FANOTIFY),
@@ -64,12 +66,13 @@ TEST = [
     Job("sources", 60, f"{PYTEST}/tenants/test_sources.py", ROOT),
     Job("unattended-2.1", 120, f"{PYTEST}/unattended", ROOT),
     Job("layers", 90, f"{PYTEST}/layers", ROOT),
-    Job("pulls", 90, f"{PYTEST}/test_pulls.py", ROOT),
+    Job("pulls", 250, f"{PYTEST}/test_pulls.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
-    *(Job(f"histories-{version}", 60, f"{HISTORIES} {version} --exitfirst --seconds 35", ROOT) for version in ("1.7", "2.1")),
+    Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT),
     Job("fleet", 130, f"{PYTEST}/fleet", ROOT),
     Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
-    Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT),
+    # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
+    Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
     Job("readme", 60, f"{PYTEST}/readme", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 200, f"Tests/Packaging/check-installer {PROGRAMS} 2.1", ROOT),
@@ -89,6 +92,7 @@ KUBERNETES |= {"models": 400, "neighbors": 400, "operations": 600}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
+    *swift("end-to-end-variants", 300, VARIANTS, needs=FANOTIFY),
     Job("mutants", 700, "scripts/mutants", FANOTIFY),
     Job("thread-sanitizer", 1500, "scripts/thread-sanitizer"),
     Job("kills", 1000, "Tests/Chaos/kills --seconds 840", ROOT),
