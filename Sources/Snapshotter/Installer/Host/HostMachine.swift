@@ -80,6 +80,8 @@ final class HostMachine: Machine {
         } else {
             try await observeRuntime(isOnTrial: node.has(desired.paths.trial))
             node.runtime = runtime
+            // The settler starts together with containerd, and may have seen the marker of the previous start.
+            if !files.exists(Paths.confirmed) { node.files[Paths.confirmed] = nil }
             try observer.observeProcesses(&node)
         }
         observer.observeRoot(&node)
