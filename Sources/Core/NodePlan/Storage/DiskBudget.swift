@@ -31,7 +31,7 @@ package struct DiskBudget: Equatable, Sendable {
         guard !new.isEmpty else { return nil }
         let (bytes, inodes): (Double, Double) = (new.reduce(0) { $0 + $1.bytes }, new.reduce(0) { $0 + $1.inodes })
         guard bytes <= left.bytes else {
-            let mebibytes: Int = Int(exactly: (bytes / 1_048_576).rounded(.up)) ?? .max
+            let mebibytes = Int(exactly: (bytes / 1_048_576).rounded(.up)) ?? .max
             return "a copy of \(mebibytes) MiB would leave less than \(keptPercent)% of the disk free"
         }
         guard inodes <= left.inodes else { return "a copy would leave too few inodes free" }

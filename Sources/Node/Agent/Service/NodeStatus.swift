@@ -21,7 +21,7 @@ final class NodeStatus: Sendable {
     /// Whether chunkgate lost its group while images were mounted.
     let integrityGap: Mutex<Bool> = Mutex(false)
     let images: ImageService
-    let pod: PodEnvironment = PodEnvironment()
+    let pod = PodEnvironment()
     private let gate: GateClient
     private let pipeline: FetchPipeline
     private let metrics: AgentMetrics
