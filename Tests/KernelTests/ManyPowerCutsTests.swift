@@ -76,16 +76,8 @@ struct ManyPowerCutsTests {
         for point in points {
             let state = try work.makeDirectory("cut")
             let file = work.appending("disk")
-            // A cut can tear both superblocks of btrfs, which leaves no file system to look at. Other sectors are torn then.
-            for attemptsLeft in (0..<(kind == .btrfs ? 20 : 1)).reversed() {
-                try recording.cutPower(after: point, into: file, using: &random)
-                do { try Self.mount(file, on: state, kind) } catch {
-                    guard attemptsLeft > 0 else { throw error }
-                    print("the cut after write \(point) is repeated: \(error)")
-                    continue
-                }
-                break
-            }
+            try recording.cutPower(after: point, into: file, using: &random)
+            try Self.mount(file, on: state, kind)
             try check(items, at: recording.bytes(after: point), state, &tally)
             guard Wait.until(.seconds(20), { umount2(state, 0) == 0 }) else { throw FixtureError("\(state) is in use") }
             rmdir(state)
