@@ -99,15 +99,16 @@ struct Pod: Decodable, Sendable {
     var isUnschedulable: Bool { status?.conditions?.contains { $0.reason == "Unschedulable" } ?? false }
     var isLeaving: Bool { metadata.annotations?[Self.leavingAnnotation] == "true" }
 
-    /// The installer's exit status for a node that another attempt would not set up either.
-    static let refusalStatus: Int = 3
+    /// Starts the installer's termination message on a node that another attempt would not set up either.
+    static let refusalPrefix: String = "refused: "
 
     /// Why the installer has refused the node in its latest run: its termination message.
     var refusal: String? {
         guard let installer = status?.initContainerStatuses?.first(where: { $0.name == "install" }),
-            let end = installer.state?.terminated ?? installer.lastState?.terminated, end.exitCode == Self.refusalStatus
+            let end = installer.state?.terminated ?? installer.lastState?.terminated, end.exitCode == 1,
+            let message = end.message, message.hasPrefix(Self.refusalPrefix)
         else { return nil }
-        return end.message.map { String(printable: $0.utf8.prefix(512)) } ?? "see the log of the container install"
+        return String(printable: message.utf8.dropFirst(Self.refusalPrefix.utf8.count).prefix(512))
     }
 
     /// How far the pod has started, for people.

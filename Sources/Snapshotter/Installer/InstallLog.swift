@@ -16,14 +16,15 @@ final class InstallLog {
     }
 
     /// Ends the process over a plan that fails, as the next one would. The controller removes the node's startup taint at
-    /// this status: `Pod.refusalStatus`.
-    static func refuse(_ text: String) -> Never { fail(text, status: 3) }
+    /// this start of the termination message: `Pod.refusalPrefix`.
+    static func refuse(_ text: String) -> Never { fail(text, prefix: "refused: ") }
 
     /// Ends the process.
-    static func fail(_ text: String, status: Int32 = 1) -> Never {
+    static func fail(_ text: String, prefix: String = "") -> Never {
         InstallLog().say(text)
-        // For `kubectl describe pod`.
-        try? File(path: "/dev/termination-log", flags: O_WRONLY | O_TRUNC).writeAll(Array(text.utf8), at: 0)
-        exit(status)
+        // For `kubectl describe pod`. The kubelet would cut the start of a longer message.
+        let message: [UInt8] = Array((prefix + text).utf8.prefix(4096))
+        try? File(path: "/dev/termination-log", flags: O_WRONLY | O_TRUNC).writeAll(message, at: 0)
+        exit(1)
     }
 }

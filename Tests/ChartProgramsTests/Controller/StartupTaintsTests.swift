@@ -82,7 +82,7 @@ import Testing
     }
 
     @Test mutating func aRefusedNodeIsReleasedAtOnce() throws {
-        let refused = #"{"terminated":{"exitCode":3,"message":"SELinux is enforcing"}}"#
+        let refused = #"{"terminated":{"exitCode":1,"message":"refused: SELinux is enforcing"}}"#
         let states = [
             "first": #""state":\#(refused)"#,
             "again": #""state":{"waiting":{"reason":"CrashLoopBackOff"}},"lastState":\#(refused)"#,
