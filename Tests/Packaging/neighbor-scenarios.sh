@@ -21,6 +21,12 @@ follows_overrides() {
     installs
     drop_in override Environment=LEVEL=warn ExecStart= 'ExecStart=-/usr/local/bin/containerd -l ${LEVEL}'
     starts_with '-l warn'
+    drop_in override ExecStart= 'ExecStart=@/usr/local/bin/containerd runtime -l info'
+    starts_with '-l info'
+    drop_in override ExecStart= "ExecStart=/bin/sh -ec 'test -x /usr/local/bin/containerd; exec /usr/local/bin/containerd -l warn'"
+    starts_with '-l warn'
+    drop_in override ExecStart= "ExecStart=/bin/sh -c 'exec containerd'"
+    starts_with ''
     drop_in zzz ExecStart= 'ExecStart="/usr/local/bin/containerd" -l error'
     starts_with '-l error'
     installs

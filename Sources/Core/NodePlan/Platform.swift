@@ -42,7 +42,7 @@ package enum Launch: Equatable, Sendable {
 
     /// - Parameter unit: the text of the unit and its drop-ins, in order, without chunkd's.
     package static func wrapping(_ unit: UnitText) throws(InstallError) -> Launch {
-        guard let command = unit.last("ExecStart"),
+        guard let command = unit.last("ExecStart").map(StartCommand.withoutName),
             let first = command.first(where: { !StartCommand.prefixes.contains($0) })
         else {
             throw InstallError("containerd.service has no ExecStart=")
@@ -93,14 +93,15 @@ package struct UnitText: Equatable, Sendable {
     /// - Parameter files: in the order in which systemd reads them.
     package init(_ files: [String]) {
         for file in files {
-            var pending = ""
+            var (pending, isIgnored) = ("", false)
             for line in file.lines.map(\.trimmed) + [""] where !line.hasPrefix("#") && !line.hasPrefix(";") {
                 guard !line.hasSuffix("\\") else {
                     pending += String(line.dropLast()).trimmed + " "
                     continue
                 }
                 let parts = (pending + line).split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false)
-                if parts.count == 2 { values[String(parts[0]).trimmed] = String(parts[1]).trimmed }
+                if pending.isEmpty, line.hasPrefix("[") { isIgnored = line.hasPrefix("[X-") }
+                if parts.count == 2, !isIgnored { values[String(parts[0]).trimmed] = String(parts[1]).trimmed }
                 pending = ""
             }
         }

@@ -27,11 +27,14 @@ import Testing
         ("-/bin/c $A", "-/bin/sh -c '", "' containerd /bin/c $A"),
         ("'/a b/c'", "/bin/sh -c '", "' containerd '/a b/c'"),
         ("@/bin/c name", "@/bin/c", " name"),
+        ("@-/bin/containerd 'a name' -l warn", "-/bin/sh -c '", "' containerd /bin/containerd -l warn"),
     ])
     func anyCommandOfAnOverrideIsRun(command: String, start: String, end: String) throws {
         let update = StartCommand.Update(UnitText(["ExecStart=" + command]), Paths(directory: "/opt/chunkd")) { _ in ""
         }
         let line = try #require(UnitText([update.dropIn ?? ""]).last("ExecStart"))
         #expect(line.hasPrefix(start) && line.hasSuffix(end) && update.reloadsSystemd)
+        // What release 0.3.0 takes for the unit's own command.
+        #expect(update.dropIn?.lines.last { $0.hasPrefix("ExecStart=") }?.contains("containerd-config") == false)
     }
 }

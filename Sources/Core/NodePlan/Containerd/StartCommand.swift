@@ -4,6 +4,30 @@ package enum StartCommand {
     /// The prefixes that mean the same for the wrapper: systemd.service(5), "Command lines".
     package static let prefixes = "-+!:"
 
+    /// Drops the prefix `@` and the process name that it gives, if the program works the same under any name.
+    static func withoutName(_ command: String) -> String {
+        let prefix: Substring = command.prefix { $0 == "@" || prefixes.contains($0) }
+        guard prefix.contains("@") else { return command }
+        var rest: Substring = command.dropFirst(prefix.count)
+        func takeWord() -> String {
+            var quote: Character?
+            let word: Substring = rest.prefix { character in
+                if character == quote {
+                    quote = nil
+                } else if quote == nil, "\"'".contains(character) {
+                    quote = character
+                }
+                return quote != nil || !character.isWhitespace
+            }
+            rest = rest.dropFirst(word.count).drop(while: \.isWhitespace)
+            return String(word)
+        }
+        let (program, _) = (takeWord(), takeWord())
+        let name: String = program.lastComponent.filter { !"\"'".contains($0) }
+        guard name.hasPrefix("containerd") || ["sh", "bash", "dash"].contains(name) else { return command }
+        return "\(String(prefix).filter { $0 != "@" })\(program) \(rest)".trimmed
+    }
+
     /// The fallback is in the line itself, since all of HOST_DIR may be gone. systemd does not expand `$@` within a word.
     static func lines(wrapping command: String, _ paths: Paths) -> String {
         let (entry, prefix) = (paths.program("containerd-config"), command.prefix { prefixes.contains($0) })
@@ -16,8 +40,11 @@ package enum StartCommand {
             + command.dropFirst(prefix.count)
     }
 
-    /// The text of `NodePlatform.commandDropIn`.
-    static func dropIn(_ lines: String) -> String { "[Service]\n\(lines)\n" }
+    /// The text of `NodePlatform.commandDropIn`. After a rollback, release 0.3.0 wraps the last `ExecStart=` of this file,
+    /// and containerd would not start if that were the wrapper. systemd ignores the section that prevents it.
+    static func dropIn(_ lines: String, for command: String) -> String {
+        "[Service]\n\(lines)\n[X-Original]\nExecStart=\(command)\n"
+    }
 
     /// What must happen before a start, so that it runs the unit's present command.
     package struct Update: Equatable, Sendable {
@@ -29,13 +56,14 @@ package enum StartCommand {
         package init(_ unit: UnitText, _ paths: Paths, read: (String) -> String?) {
             let platform = NodePlatform.standard
             reloadsSystemd = read(Paths.due("systemd")) != nil
-            guard let staged = read(platform.dropIn), let command = unit.last("ExecStart") else { return }
+            guard let staged = read(platform.dropIn), let command = unit.last("ExecStart").map(StartCommand.withoutName)
+            else { return }
             let wanted =
                 (try? Launch.wrapping(unit)) == nil
                 ? "ExecStart=\nExecStart=\(command)" : StartCommand.lines(wrapping: command, paths)
             let isCurrent = staged.hasSuffix(wanted + "\n") && !unit.overridesChunkd
             guard !isCurrent || read(platform.commandDropIn) != nil else { return }
-            (dropIn, reloadsSystemd) = (StartCommand.dropIn(wanted), true)
+            (dropIn, reloadsSystemd) = (StartCommand.dropIn(wanted, for: command), true)
         }
     }
 }

@@ -75,7 +75,7 @@ enum ContainerdSwitch {
         guard draft.isLive, case .wrapped(let command) = launch else { return }
         let path = draft.runtime.platform.commandDropIn
         guard draft.runtime.overridesChunkd else { return draft.removeDropIn(path) }
-        draft.write(path, StartCommand.dropIn(StartCommand.lines(wrapping: command, draft.paths)))
+        draft.write(path, StartCommand.dropIn(StartCommand.lines(wrapping: command, draft.paths), for: command))
     }
 
     /// Has containerd start without chunkd.

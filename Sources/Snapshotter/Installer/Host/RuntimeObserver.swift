@@ -140,16 +140,27 @@ final class RuntimeObserver {
         var isAboutToStop: Bool { active == "deactivating" || active == "active" && hasJob }
     }
 
-    /// Reads the configuration of a unit's process, once that has become containerd.
+    /// Reads the configuration of a unit's process, once that has become containerd or is a shell that has started it.
     private func identify(_ runtime: inout Node.Runtime, pid main: Int) {
-        let command = files.strings(of: main, "cmdline")
-        pid = nil
-        guard command.first?.lastComponent.hasPrefix("containerd") == true else { return }
-        pid = main
+        pid = ([main] + children(of: main)).first { containerdCommand(of: $0) != nil }
+        guard let command = pid.flatMap(containerdCommand) else { return }
         let isDerived = files.text(Paths.applied + "/pid")?.words == ["\(main)"]
         runtime.applied = isDerived ? files.text(Paths.applied + "/settings") : nil
         let dump = isDerived ? files.text(Paths.applied + "/node.toml") : try? files.dump(command)
         configure(&runtime, dump: dump, command: command)
+    }
+
+    private func children(of process: Int) -> [Int] {
+        let list: [UInt8] = (try? readProcFile(files.root + "/proc/\(process)/task/\(process)/children")) ?? []
+        return String(decoding: list, as: UTF8.self).words.compactMap { Int($0) }
+    }
+
+    /// Nil for another program. The unit may have given the process any name.
+    private func containerdCommand(of process: Int) -> [String]? {
+        let command: [String] = files.strings(of: process, "cmdline")
+        guard let name = command.first else { return nil }
+        let programs: [String] = [name, files.linkTarget("/proc/\(process)/exe") ?? ""]
+        return programs.first { $0.lastComponent.hasPrefix("containerd") }.map { [$0] + command.dropFirst() }
     }
 
     /// Nil if containerd does not answer.
