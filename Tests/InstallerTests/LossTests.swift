@@ -53,6 +53,7 @@ private struct ModelData {
             for (name, image) in containerd.images where image == .imported && containerd.labels.insert(name).inserted {
                 create(name, parent: "")
             }
+        case .write(let path, let text) where path.hasSuffix("/node/generation"): generations[.programs] = text
         case .forget: containerd.images = containerd.images.filter { $0.value == .imported }
         default: break
         }
@@ -99,6 +100,7 @@ private struct ModelData {
         let node = try ModelNode(.kubeadm)
         var data = ModelData()
         node.onStep = { data.perform($0) }
+        node.change = { $0.storage.lacksGenerations = data.generations.isEmpty }
         var backups: [(data: ModelData, disk: [String: String])] = [(data, [:])]
         for version in ["old", "new"] {
             node.version = version
@@ -130,7 +132,7 @@ private struct ModelData {
             let runs: Bool = data.start(name, image)
             #expect(runs, "\(name): \(fates)")
         }
-        let behind: [NodePart] = NodePart.allCases.filter { fates[$0] != fates.values.min() }
+        let behind: [NodePart] = NodePart.allCases.filter { fates[$0] == 2 || fates[$0] != fates.values.min() }
         #expect(data.findings == behind.map { $0.rawValue + (fates[$0] == 2 ? " was lost" : " is an older copy") })
     }
 

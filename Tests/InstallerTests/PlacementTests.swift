@@ -60,6 +60,14 @@ import Testing
         #expect(fits == [false, true, false, true, false])
     }
 
+    @Test(arguments: [(170.0, 20.0, true), (170, 21, false), (100, 10, true), (100, 11, false)])
+    func directoriesOfLinksCrossNoThreshold(free: Double, needed: Double, fits: Bool) {
+        var budget = DiskBudget(
+            free: .init(bytes: free), total: .init(bytes: 1000), minFreePercent: 15, isForLinks: true)
+        let reason: String? = budget.take(["a": .init(bytes: needed)])
+        #expect((reason == nil) == fits)
+    }
+
     @Test func theNodeKeepsTheThreshold() throws {
         let stored: String = try DesiredState(.install, variables: ["MIN_FREE_PERCENT": "30"]).stored
         #expect(try DesiredState(.settle, variables: stored.assignments).minFreePercent == 30)

@@ -84,6 +84,15 @@ CASES
     installs
     works 2 "without the programs"
     reported "gate's data was lost, the program directory was lost"
+    power_off
+    restore lost:chunkd lost:containerd
+    rm -r "$root/opt/chunkd"
+    boot
+    await is_plain
+    import 2
+    installs
+    works 2 "without any part"
+    reported "root was lost.*the program directory was lost"
     rm -r "$work"/{old,new,other}
     removes
 }
@@ -117,6 +126,15 @@ follows_containerd() {
     installs
     is_linked /var/lib/data/root
     works 1 "a link"
+    removes
+
+    on sed -i '1i root = "/var/lib/data/other"' /etc/containerd/config.toml
+    on sh -ec 'systemctl reset-failed containerd; systemctl restart containerd'
+    await is_plain
+    import 1
+    installs
+    is_linked /var/lib/data/other
+    works 1 "another root"
     removes
     on sh -ec 'systemctl stop containerd; cd /var/lib; umount data; rm -r containerd data'
     restart

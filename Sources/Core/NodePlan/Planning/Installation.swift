@@ -9,6 +9,7 @@ enum Installation {
         if StatePlacement.plan(&draft) { return }
         let options = try gateOptions(&draft)
         if !draft.node.isInstalled, !draft.node.has(draft.paths.settings) { Removal.removeGenerations(&draft) }
+        Recovery.noteTotalLoss(&draft)
         writeFiles(&draft, gateOptions: options)
         Services.writeSnapshotter(&draft)
         Services.writeWatchdog(&draft)

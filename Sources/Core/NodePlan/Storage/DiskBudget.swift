@@ -12,17 +12,25 @@ package struct DiskBudget: Equatable, Sendable {
     /// The kubelet's default threshold, in percent.
     private static let minFreeInodes: Int = 5
 
+    /// Whether files become hard links, so that only directories take room.
+    package let isForLinks: Bool
     private let keptPercent: Int
     private var left: Amount
     private var taken: Set<String> = []
 
     /// - Parameter total: has no inodes if the file system makes them on demand.
-    package init(free: Amount, total: Amount, minFreePercent: Int) {
-        keptPercent = minFreePercent + Self.margin
-        let keptInodes: Double = total.inodes * Double(Self.minFreeInodes + Self.margin) / 100
+    package init(free: Amount, total: Amount, minFreePercent: Int, isForLinks: Bool = false) {
+        self.isForLinks = isForLinks
+        // The kubelet's collection of images keeps a busy disk within the margin.
+        let margin: Int = isForLinks ? 0 : Self.margin
+        keptPercent = minFreePercent + margin
+        let keptInodes: Double = total.inodes * Double(Self.minFreeInodes + margin) / 100
         left = Amount(
             bytes: free.bytes - total.bytes * Double(keptPercent) / 100,
             inodes: total.inodes == 0 ? .infinity : free.inodes - keptInodes)
+        // Beyond a threshold, links do not cause the pressure, and unpacking the images again would take far more.
+        if isForLinks, left.bytes < 0 { left.bytes = free.bytes / 10 }
+        if isForLinks, left.inodes < 0 { left.inodes = free.inodes / 10 }
     }
 
     /// Takes room for all of these layers or for none. Each name counts once. Returns why they do not fit.

@@ -8,6 +8,8 @@ package struct NodeStorage: Equatable, Sendable {
     package var hasStateInRoot: Bool = false
     /// The running gate's directory was deleted, or covered by a mount.
     package var isGateDisplaced: Bool = false
+    /// No part of the node has a generation.
+    package var lacksGenerations: Bool = false
     /// Why copies of the node's images do not fit into the state directory.
     package var shortage: String?
 

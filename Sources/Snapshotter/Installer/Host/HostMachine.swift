@@ -250,8 +250,9 @@ final class HostMachine: Machine {
             desired.stateDirectory + "/gate", runtime.root + "/io.containerd.snapshotter.v1.overlayfs"
         )
         return Adoption(client: client, files: files, from: from, to: to) { [files, desired] in
-            if files.shareMount(ours, theirs) { return nil }
-            return try files.budget(at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent)
+            try files.budget(
+                at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent,
+                isForLinks: files.shareMount(ours, theirs))
         }
     }
 

@@ -9,8 +9,8 @@ struct Adoption: Sendable {
     let files: NodeFiles
     let from: String
     let to: String
-    /// The room for copies; nil where hard links are possible.
-    let budget: @Sendable () throws -> DiskBudget?
+    /// The room for copies, or for the directories of hard links.
+    let budget: @Sendable () throws -> DiskBudget
 
     /// The name of the lease, and the start of the names of temporary snapshots.
     static let prefix = "chunkd-adopt"
@@ -47,8 +47,27 @@ struct Adoption: Sendable {
 
     /// Why not all images can be adopted without disk pressure. It needs only the snapshotter that has them.
     func shortage() async throws -> String? {
-        guard var room: DiskBudget = try budget() else { return nil }
-        return room.take(try await sizes(of: Set(try await unadopted().flatMap(\.layers))))
+        var room: DiskBudget = try budget()
+        let needed = try await needs(of: Set(try await unadopted().flatMap(\.layers)), in: room)
+        return room.take(needed)
+    }
+
+    /// At least what each layer takes. Directories are measured only if a block for every file would not fit.
+    private func needs(of layers: Set<String>, in room: DiskBudget) async throws -> [String: DiskBudget.Amount] {
+        var needs: [String: DiskBudget.Amount] = try await sizes(of: layers)
+        guard room.isForLinks else { return needs }
+        needs = needs.mapValues { .init(bytes: $0.inodes * 4096, inodes: $0.inodes) }
+        var trial: DiskBudget = room
+        guard trial.take(needs) != nil else { return needs }
+        for layer in needs.keys {
+            let key: String = Self.key
+            // A layer that has just been collected keeps its estimate.
+            guard let view = try? await client.prepare(key, parent: layer, in: from, isView: true) else { continue }
+            let size = try? LayerCopy.sizeOfDirectories(files.local(Self.directories(view, option: "lowerdir=")[0]))
+            if let size { needs[layer] = size }
+            try await client.removeSnapshot(key, from: from)
+        }
+        return needs
     }
 
     private func sizes(of layers: Set<String>) async throws -> [String: DiskBudget.Amount] {
@@ -119,11 +138,11 @@ struct Adoption: Sendable {
             }
         }
         var refused: [String: any Error] = [:]
-        if var room: DiskBudget = try budget() {
-            for chain in chains {
-                let sizes = try await sizes(of: Set(chain.layers).subtracting(present))
-                if let reason: String = room.take(sizes) { refused[chain.config] = Shortage(description: reason) }
-            }
+        var room: DiskBudget = try budget()
+        let needed = try await needs(of: Set(chains.flatMap(\.layers)).subtracting(present), in: room)
+        for chain in chains {
+            let sizes: [String: DiskBudget.Amount] = chain.layers.reduce(into: [:]) { $0[$1] = needed[$1] }
+            if let reason: String = room.take(sizes) { refused[chain.config] = Shortage(description: reason) }
         }
         let fitting: [Chain] = chains.filter { refused[$0.config] == nil }
         guard !fitting.isEmpty else { return refused }

@@ -30,6 +30,33 @@ enum LayerCopy {
         }
     }
 
+    /// What hard links to the layer at this local path take.
+    static func sizeOfDirectories(_ path: String) throws -> DiskBudget.Amount {
+        var counter = DirectoryCounter()
+        try TreeWalk.walk(try Directory.open(path), &counter)
+        if let failure = counter.failure { throw failure }
+        return counter.size
+    }
+
+    private struct DirectoryCounter: TreeVisitor {
+        /// It starts with the snapshot's own directories.
+        var size = DiskBudget.Amount(bytes: 4 * 4096, inodes: 4)
+        var failure: SystemError?
+
+        mutating func visit(_ name: EntryName, isDirectory: Bool, in directory: Int32, depth: Int) -> Bool {
+            var status = stat()
+            guard fstatat(directory, name, &status, AT_SYMLINK_NOFOLLOW) == 0, status.st_mode & S_IFMT == S_IFDIR
+            else { return false }
+            // xfs and btrfs report no blocks for a small directory.
+            size.bytes += max(Double(status.st_blocks) * 512, 4096)
+            size.inodes += 1
+            return true
+        }
+
+        mutating func leave(_ name: EntryName, in directory: Int32) {}
+        mutating func failed(_ error: SystemError) { failure = failure ?? error }
+    }
+
     private struct Linker: TreeVisitor {
         /// The copies of the directories that are being walked, innermost last.
         var targets: [File]

@@ -21,13 +21,13 @@ extension NodeFiles {
         return mount(first).map { $0 == mount(second) } ?? false
     }
 
-    func budget(at path: String, minFreePercent: Int) throws -> DiskBudget {
+    func budget(at path: String, minFreePercent: Int, isForLinks: Bool) throws -> DiskBudget {
         var disk = statvfs()
         try retrying("statvfs", path) { statvfs(nearest(path), &disk) }
         return DiskBudget(
             free: .init(bytes: Double(disk.f_bavail) * Double(disk.f_frsize), inodes: Double(disk.f_ffree)),
             total: .init(bytes: Double(disk.f_blocks) * Double(disk.f_frsize), inodes: Double(disk.f_files)),
-            minFreePercent: minFreePercent)
+            minFreePercent: minFreePercent, isForLinks: isForLinks)
     }
 
     /// The lines of the node's mount table for overlays that have directories in this one.
@@ -48,6 +48,7 @@ extension NodeObserver {
         node.storage.isVacant =
             files.linkTarget(state) == nil && files.shareMount(state + "/agent", state.parentDirectory)
             && files.names(state).allSatisfy { $0 == "agent" } && files.names(state + "/agent").isEmpty
+        node.storage.lacksGenerations = !NodePart.generationFiles(desired, node).contains(where: files.exists)
         node.storage.isApart = !files.shareMount(state, root)
         node.storage.hasStateInRoot = files.exists("\(root)/\(StatePlacement.name)/gate")
     }
