@@ -210,6 +210,23 @@ extension CredentialStore {
         await client.shutDown()
     }
 
+    @Test("a password that worked without a challenge is waited for like any other")
+    func acceptedUnasked() async throws {
+        try setNode(.passwordFile, "one")
+        let client = try client(.passwordFile)
+        try await read(client)
+        try setServer("two")
+        try setNode(.passwordFile, "two")
+        // The file is checked once a second.
+        try await Task.sleep(for: .milliseconds(1100))
+        try await read(client)
+        #expect(logins("bad") == 0)
+        try setServer("three")
+        let error = await #expect(throws: RegistryError.self) { try await read(client) }
+        #expect(error?.mayPass == true)
+        await client.shutDown()
+    }
+
     @Test("a token server is not shown a refused login again")
     func tokenServer() async throws {
         let registry = try RegistryFixture.start(auth: .token(lifetimeSeconds: 60))

@@ -158,6 +158,23 @@ import Testing
         }
     }
 
+    @Test("a password that replaced a refused one at a token server is waited for") func replaced() async throws {
+        let server = try StandInRegistry()
+        let realm = "http://\(server.host)/token"
+        var configuration = RegistryConfiguration(hosts: [server.host: HostConfiguration(usesPlainHTTP: true)])
+        configuration.hosts[server.host]?.passwordFile = PasswordFile(
+            username: "u", path: try directory.write("password", "one"))
+        try await RegistryClient.with(configuration) { (client: RegistryClient) async throws in
+            for password in ["one", "two"] {
+                try server.accept([password], otherwise: 401, realm: realm)
+                try directory.write("password", password)
+                #expect(try await client.readError("\(server.host)/app") == nil)
+            }
+            try server.accept([], otherwise: 401, realm: realm)
+            #expect(try await client.readError("\(server.host)/app")?.mayPass == true)
+        }
+    }
+
     @Test("an image is public only if the registry serves it anonymously, whatever credentials a node has")
     func visibility() async throws {
         let server: StandInRegistry = try StandInRegistry(accepting: "one")

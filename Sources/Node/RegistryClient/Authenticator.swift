@@ -182,9 +182,9 @@ final class Authenticator: Sendable {
         return refuse(login, key)
     }
 
-    /// Notes that the answer to a challenge was accepted.
-    func accepted(_ authorization: String?, _ key: TokenKey) async {
-        guard let login = try? await self.login(key), authorization == login.basic else { return }
+    /// Notes that a request was accepted. A new password may never meet a challenge, since it is sent unasked.
+    func accepted(_ authorization: String?, _ key: TokenKey) {
+        guard let authorization, let login = logins.latest(key.login), authorization == login.basic else { return }
         accept(login, key)
     }
 
@@ -213,13 +213,14 @@ final class Authenticator: Sendable {
     private func requestToken(
         _ key: TokenKey, realm: String, service: String?, fetch: Fetch
     ) async throws(RegistryError) -> BearerToken {
-        let login = try await self.login(key)
+        var login = try await self.login(key)
         var result = await self.token(key, realm, service, login, fetch)
         // The password may have changed since it was read.
-        if Self.isRefusal(result), let login {
-            let other = try await self.login(key, isRefused: true)
-            if let other, other != login { result = await self.token(key, realm, service, other, fetch) }
-            if Self.isRefusal(result) { throw refuse(other ?? login, key) }
+        if Self.isRefusal(result), let old = login {
+            let current: Login = try await self.login(key, isRefused: true) ?? old
+            if current != old { result = await self.token(key, realm, service, current, fetch) }
+            if Self.isRefusal(result) { throw refuse(current, key) }
+            login = current
         }
         let token: BearerToken = try result.get()
         if let login { accept(login, key) }

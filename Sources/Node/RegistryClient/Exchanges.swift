@@ -214,15 +214,11 @@ extension RegistryClient {
                 if !chain.keepsCredentials {
                     if call.resolvesWhole { hub.note(call.endpoint.origin, servesFiles: false) }
                     // The endpoint redirects only a request that it accepts.
-                    if hasAnswered, done.url.origin == call.endpoint.origin {
-                        await authenticator.accepted(authorization, tokenKey)
-                    }
+                    if done.url.origin == call.endpoint.origin { authenticator.accepted(authorization, tokenKey) }
                     authorization = try await self.authorization(call, chain, tokenKey)
                 }
             default:
-                if hasAnswered, chain.keepsCredentials, done.status < 400 {
-                    await authenticator.accepted(authorization, tokenKey)
-                }
+                if chain.keepsCredentials, done.status < 400 { authenticator.accepted(authorization, tokenKey) }
                 return done
             }
         }

@@ -79,6 +79,12 @@ final class Logins: Sendable {
         return latest
     }
 
+    /// The login that was last read.
+    func latest(_ key: Key) -> Login? {
+        if let given = store.given(for: key.routedFrom ?? key.registry) { return given.login }
+        return state.withLock { $0.kept[key]?.login }
+    }
+
     private func read(_ key: Key, anew: Bool) async throws(RegistryError) -> Login? {
         // A given login is not read from a file and cannot change.
         if let given = store.given(for: key.routedFrom ?? key.registry) { return given.login }
@@ -157,7 +163,8 @@ final class Logins: Sendable {
     func accept(_ login: Login, _ key: Key) {
         let accepted = Refused(registry: key.registry, credential: login.credential)
         state.withLock { state in
-            state.refusals[accepted] = nil
+            // A long response may have begun before a refusal that still stands.
+            if let refusal = state.refusals[accepted], refusal.until <= .now { state.refusals[accepted] = nil }
             if state.accepted.count >= Self.maxKept { state.accepted = [] }
             state.accepted.insert(accepted)
         }
