@@ -198,6 +198,19 @@ def test_damaged_copy(bed: Testbed) -> None:
     expect_equal(sha256(second.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
 
 
+def test_damaged_copy_without_cdn(bed: Testbed) -> None:
+    """a private file is repaired although the origin wants the client's token for every range"""
+    files = bed.model(13)
+    content = files[WEIGHTS]
+    bed.publish(files, "gated")
+    bed.hub.options.redirect = False
+    expect_equal(sha256(bed.node.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
+    copy, = bed.node.blobs(len(content))
+    invert_bytes(copy, 5 * MIB)
+    expect_equal(sha256(bed.node.request("GET", weights(bed), **bearer(TOKEN)).read()), sha256(content))
+    rig.until(TIMEOUT, "the copy is repaired", lambda: is_intact(copy, content))
+
+
 def test_wrong_bytes_are_not_resumed(bed: Testbed) -> None:
     """a client that may have kept the origin's wrong byte cannot resume after it, whether or not it was there for the end"""
     files = bed.model(25)

@@ -105,9 +105,8 @@ package final class FileDeliveries: Sendable {
             let blobKey: BlobKey = await opener.table.states[key.image]?.keys.first
         else { throw AgentError(.gateAway, "chunkgate has restarted: try again") }
         let blob = StoredFile.Blob(handle: handle, connection: connection, key: blobKey)
-        return try await StoredFile(model.content, blob, for: range, opener.parts, work: work) {
-            try await model.relay.bytes($0, of: model.grant)
-        }
+        return try await StoredFile(
+            model.content, blob, for: range, opener.parts, work: work, relay: model.relay, grant: model.grant)
     }
 
     private func fail(_ key: Key, _ error: any Error) {

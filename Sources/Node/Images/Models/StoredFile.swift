@@ -20,7 +20,7 @@ final class StoredFile: Sendable {
 
     /// Chunks that are checked and fetched together. The gate drops the machine's page cache for each damaged group.
     private static let groupSize: Int = 32
-    /// How long the pipeline gets for a chunk. It does not have the client's token.
+    /// How long the pipeline gets for a chunk.
     private static let patience: Duration = .seconds(20)
     private static let pollInterval: Duration = .milliseconds(200)
 
@@ -31,13 +31,14 @@ final class StoredFile: Sendable {
     private let wanted: Range<Int>
     private let parts: ImageDependencies
     private let work: WorkQueue
-    private let origin: @Sendable (Range<UInt64>) async throws -> [UInt8]
+    private let digest: Digest
+    private let relay: HubRelay
+    private let grant: HubGrant
     private let groups: SingleFlight<Range<Int>, Void> = SingleFlight(idleTimeout: .seconds(10))
 
-    /// - Parameter origin: reads a range with the client's own access.
     init(
         _ content: FileContent, _ blob: Blob, for range: Range<UInt64>, _ parts: ImageDependencies, work: WorkQueue,
-        origin: @escaping @Sendable (Range<UInt64>) async throws -> [UInt8]
+        relay: HubRelay, grant: HubGrant
     ) async throws {
         let encoded: File? = try await parts.gate.layerIndex(content.layerID)
         let decoded: ChunkIndex? = try await work.run {
@@ -52,7 +53,7 @@ final class StoredFile: Sendable {
         self.blob = blob
         self.parts = parts
         self.work = work
-        self.origin = origin
+        (digest, self.relay, self.grant) = (content.digest, relay, grant)
     }
 
     func chunk(_ number: Int) async throws -> [UInt8] {
@@ -60,8 +61,9 @@ final class StoredFile: Sendable {
         let first: Int = number - number % Self.groupSize
         let group: Range<Int> =
             wanted.contains(number) ? wanted.clamped(to: first..<first + Self.groupSize) : number..<number + 1
-        let flight: SingleFlight<Range<Int>, Void>.Flight = groups.begin(group) { [self] in await restore(group) }
-            .flight
+        let flight: SingleFlight<Range<Int>, Void>.Flight = groups.begin(group) { [self] in
+            await relay.lendingToken(for: digest) { await restore(group) }
+        }.flight
         let end: ContinuousClock.Instant = .now + Self.patience
         var isOver: Bool = false
         while !isOver, .now < end {
@@ -69,7 +71,7 @@ final class StoredFile: Sendable {
             if let bytes: [UInt8] = await read(number) { return bytes }
         }
         let entry: ChunkIndex.Entry = index[number]
-        let bytes: [UInt8] = try await origin(entry.range)
+        let bytes: [UInt8] = try await relay.bytes(entry.range, of: grant)
         guard await work.run({ Self.matches(bytes, entry) }) else {
             throw RegistryError(.digestMismatch, "the node lacks chunk \(number), and the origin serves corrupt data")
         }

@@ -32,6 +32,7 @@ final class HubState: Sendable {
     let samples = Turns(each: 16, all: 16)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let turns: Turns = Turns(each: 1, all: 4)
+    let lent = LentTokens()
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     /// The endpoints that have answered for a large file with its bytes, and not with a redirect.

@@ -101,6 +101,9 @@ extension RegistryClient {
             return RangeResult(host: reference.registry, exchanges: 0, isRangeIgnored: false)
         }
         var access: HubAccess = try await hubAccess(to: reference, at: location)
+        if requester == nil, configuration.actsForNode, let lent: HubToken = hub.lent.token(for: digest, access) {
+            (access.token, access.fallbacks) = (lent, [access.token] + access.fallbacks)
+        }
         access.waitsForRateLimit = waits
         var read: HubRead = try HubRead(
             path, id: location.gitID ?? digest.hex, size: location.size, at: location.commit, access)

@@ -175,6 +175,14 @@ package struct HubRelay: Sendable {
         }
     }
 
+    /// Lets the node fetch chunks of this file with the caller's token while `body` runs.
+    package func lendingToken(for file: Digest, during body: () async -> Void) async {
+        guard let access: HubAccess = try? await access(), let token = access.token else { return await body() }
+        let loan = LentTokens.Loan(
+            token: token, endpoint: access.endpoint.description, repository: reference.name, file: file)
+        await client.hub.lent.lending(loan, during: body)
+    }
+
     /// A range of a file from the origin. It is **not** verified.
     package func bytes(_ range: Range<UInt64>, of grant: HubGrant) async throws -> [UInt8] {
         let read = try HubRead(grant.file, at: grant.commit, try await grantedAccess())
