@@ -76,9 +76,12 @@ package final class DiskRecording {
         let share = Double.random(in: 0...1, using: &random)
         for write in unflushed {
             let bytes = try bytes(of: write)
-            for start in stride(from: 0, to: write.count, by: Self.sectorSize)
+            // btrfs writes both of its superblocks before one flush, and its own tools cannot mend two torn ones.
+            let isSpareSuperblock = write.target == 64 << 20 && bytes.dropFirst(64).starts(with: "_BHRfS_M".utf8)
+            let unit = isSpareSuperblock ? write.count : Self.sectorSize
+            for start in stride(from: 0, to: write.count, by: unit)
             where Double.random(in: 0..<1, using: &random) < share {
-                let sector = bytes[start..<min(start + Self.sectorSize, write.count)]
+                let sector = bytes[start..<min(start + unit, write.count)]
                 try disk.writeAll(UnsafeRawBufferPointer(rebasing: sector), at: write.target + UInt64(start))
             }
         }

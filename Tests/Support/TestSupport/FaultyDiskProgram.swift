@@ -31,6 +31,9 @@ let faultyDiskProgram = #"""
         is_kept = {offset: chance.random() < share for offset in cache}
         # The superblock of ext4 is two sectors with one checksum. When it is torn, nothing is mounted to be tested.
         if 1024 in cache and 1536 in cache: is_kept[1536] = is_kept[1024]
+        # That of btrfs is eight.
+        if cache.get(65536, b"")[64:72] == b"_BHRfS_M":
+            is_kept.update(dict.fromkeys(range(65536, 65536 + BLOCK, SECTOR), is_kept[65536]))
         for offset, sector in cache.items():
             if is_kept[offset]:
                 os.pwrite(disk, sector, offset)
