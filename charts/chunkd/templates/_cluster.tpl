@@ -7,7 +7,11 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- $nodes := lookup "v1" "Node" "" "" -}}
 {{- $isOpen := false -}}
 {{- $otherArchitectures := dict -}}
+{{- $taints := dict -}}
 {{- range $nodes.items -}}
+{{- range .spec.taints -}}
+{{- $_ := set $taints .key true -}}
+{{- end -}}
 {{- $architecture := dig "labels" "kubernetes.io/arch" "amd64" .metadata -}}
 {{- if ne $architecture "amd64" -}}
 {{- $_ := set $otherArchitectures (.metadata.name | default "") $architecture -}}
@@ -28,7 +32,7 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "hasSchedulableControlPlane" $isOpen
+{{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "hasSchedulableControlPlane" $isOpen "taints" (keys $taints | sortAlpha)
     "architectures" (values $otherArchitectures | uniq | sortAlpha) "architecturesInUse" (uniq $inUse)) -}}
 {{- end -}}
 {{- toYaml (get .Values "_cluster") -}}
@@ -37,6 +41,11 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{/* Not empty if service account tokens name their node, which the issuer needs to know. */}}
 {{- define "chunkd.supportsIssuer" -}}
 {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}true{{- end -}}
+{{- end -}}
+
+{{/* Not empty if the controller's admission policy is rendered. A template cannot ask whether its user may manage one. */}}
+{{- define "chunkd.hasPolicy" -}}
+{{- if and (include "chunkd.startupTaints" .) .Values.controller.admissionPolicy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) -}}true{{- end -}}
 {{- end -}}
 
 {{/* Not empty if the hooks are rendered. kubectl would take them for ordinary objects, and run the uninstaller. */}}

@@ -1,8 +1,7 @@
-{{- if and (include "chunkd.startupTaints" .) .Values.controller.admissionPolicy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- if include "chunkd.hasPolicy" . }}
 {{- $name := printf "%s-controller" (include "chunkd.fullname" .) }}
 {{- $global := printf "%s-%s" $name .Release.Namespace }}
-# RBAC cannot limit a patch to some fields. This must never keep a node tainted: so an error of its own admits the request,
-# and it ignores annotations, in which a mutating webhook may record every change.
+# RBAC cannot limit a patch to some fields. An error of the policy admits the request, so that it keeps no node tainted.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -28,7 +27,8 @@ spec:
         variables.after.all(taint, taint in variables.before) &&
         variables.before.all(taint, taint.key in variables.keys || taint in variables.after)
       message: chunkd's controller may only remove its startup taints
-    {{- range list "metadata.?labels" "metadata.?finalizers" "metadata.?ownerReferences" "spec.?unschedulable" "spec.?podCIDRs" "spec.?providerID" }}
+    {{- range list "metadata.?labels" "metadata.?annotations" "metadata.?finalizers" "metadata.?ownerReferences" "metadata.?generateName"
+        "spec.?unschedulable" "spec.?podCIDRs" "spec.?providerID" }}
     - expression: object.{{ . }} == oldObject.{{ . }}
       message: chunkd's controller may not change {{ replace "?" "" . }}
     {{- end }}
