@@ -119,9 +119,12 @@ def rendered(values_file, rendered_file):
         if kind in CUSTOM:
             expect(CUSTOM[kind] <= set(document["spec"]), f"{kind}: lacks {CUSTOM[kind] - set(document['spec'])}")
             continue
-        # Rendering for Kubernetes 1.29 leaves the policy out.
+        # Rendering for Kubernetes 1.29 leaves the admission policy and the Jobs' success policy out.
         for version in VERSIONS[1:] if kind.startswith("ValidatingAdmissionPolicy") else VERSIONS:
-            problems.extend(f"{kind}, Kubernetes {version}: {violation}" for violation in violations(document, version))
+            known = document
+            if kind == "Job" and version == VERSIONS[0]:
+                known = {**document, "spec": {key: value for key, value in document["spec"].items() if key != "successPolicy"}}
+            problems.extend(f"{kind}, Kubernetes {version}: {violation}" for violation in violations(known, version))
         if kind == "DaemonSet" and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
             check_pod(document["spec"]["template"]["spec"], values)
         if kind == "ConfigMap" and "config.yaml" in document.get("data", {}):

@@ -128,6 +128,21 @@ def check_architectures(server: str) -> None:
     expect_arm(render(server, CHART, *EVERYTHING), True, "in an upgrade while its pool is empty")
 
 
+def check_sick_nodes(server: str) -> None:
+    sick = [node({}, f"node.kubernetes.io/{name}") for name in ("disk-pressure", "not-ready", "unreachable")]
+    APIServer.nodes = [NODES["a tainted worker"], *sick]
+    objects = render(server, CHART, "--set-json", 'tolerations=[{"operator":"Exists"}]')
+    older = render(None, CHART, *EVERYTHING, version="1.30.0")
+    for name in ("chunkd-pulled", "chunkd-unblock"):
+        job, pod = objects["Job", name]["spec"], pods(objects)[name]
+        expect(runs_on(pod, NODES["a tainted worker"]), f"{name} ignores the tolerations")
+        expect(not any(runs_on(pod, each) for each in sick), f"{name} runs on a sick node")
+        expect(job["parallelism"] == 2 and job["successPolicy"]["rules"] == [{"succeededCount": 1}], f"{name} depends on one pod")
+        (rule,) = pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
+        expect(rule["podAffinityTerm"]["labelSelector"]["matchLabels"] == job["template"]["metadata"]["labels"], f"{name} is not spread")
+        expect(not {"completions", "successPolicy"} & older["Job", name]["spec"].keys(), f"on Kubernetes 1.30, {name} waits for two pods")
+
+
 def check_system_images() -> None:
     patterns = yaml.safe_load(render(None, CHART, *EVERYTHING)["ConfigMap", "chunkd"]["data"]["config.yaml"])["snapshotter"]["unpacked"]
 
@@ -158,6 +173,7 @@ def main() -> None:
     check_system_images()
     with api_server() as server:
         check_architectures(server)
+        check_sick_nodes(server)
 
 
 if __name__ == "__main__":

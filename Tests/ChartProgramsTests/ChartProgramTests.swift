@@ -121,6 +121,15 @@ import Testing
         #expect(cluster.writes.elementsEqual(wanted) { $0.contains($1) }, "\(cluster.writes)")
     }
 
+    @Test func aHookDeletesItsTwinThatCannotStart() async throws {
+        addAgents()
+        cluster.set("\(StandInCluster.pods)/twin", #"{"metadata":{"name":"twin"},"status":{"phase":"Pending"}}"#)
+        try await hook(["JOB": "chunkd-unblock"]).run(["unblock"])
+        #expect(cluster.writes.isEmpty)
+        try await hook(["JOB": "chunkd-unblock", "JOB_COMPLETION_INDEX": "0"]).run(["unblock"])
+        #expect(cluster.writes.elementsEqual(["pods/twin"]) { $0.contains($1) }, "\(cluster.writes)")
+    }
+
     @Test func anUninstallWaitsForTheNodesAndSaysWhatToDoAboutTheTaint() async throws {
         addAgents()
         try await hook(["ONLY_HELM_RELEASE": "true"]).run(["leave"])

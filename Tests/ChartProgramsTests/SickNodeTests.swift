@@ -51,6 +51,25 @@ import Testing
         #expect(try raised("1", sick: 1, of: 3, type: "OnDelete") == nil)
     }
 
+    @Test func agentsThatReturnFromAnUninstallAreNotSick() throws {
+        let set: DaemonSet = try Fixture.decode(
+            """
+            {"metadata":{"name":"a"},
+            "spec":{"selector":{"matchLabels":{}},"updateStrategy":{"rollingUpdate":{"maxUnavailable":"100%"}}}}
+            """)
+        #expect(set.patch(noting: 1) == nil)
+    }
+
+    @Test func onlyAnAgentsUIDAdmitsToTheMissingNodes() throws {
+        var pods = AgentPods()
+        for metadata in [#"{"name":"a","uid":"12"}"#, #"{"name":"b"}"#] {
+            pods.note(try Fixture.decode(#"{"metadata":\#(metadata),"spec":{"nodeName":"n"}}"#), now: .zero)
+        }
+        #expect(pods.contains(uid: "12") && !pods.contains(uid: "1") && !pods.contains(uid: ""))
+        pods.forget("a")
+        #expect(!pods.contains(uid: "12"))
+    }
+
     @Test func theControllerNamesNodesWhosePodIsPending() throws {
         var missing = MissingAgents()
         let pending = """

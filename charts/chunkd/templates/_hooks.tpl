@@ -12,6 +12,32 @@ annotations:
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
 
+{{/*
+The placement of an upgrade's Job, as a section of the values. Argument: root, and its pods' labels as YAML.
+A toleration without a key would admit sick nodes, so it is narrowed to the cluster's other taints if those are known.
+*/}}
+{{- define "chunkd.hookPlacement" -}}
+{{- $cluster := fromYaml (include "chunkd.cluster" .root) -}}
+{{- $tolerations := list -}}
+{{- range $toleration := .root.Values.tolerations -}}
+{{- if or .key (not $cluster.isVisible) -}}
+{{- $tolerations = append $tolerations . -}}
+{{- else -}}
+{{- range $cluster.taints -}}
+{{- if not (regexMatch "^node.kubernetes.io/(not-ready|unreachable|network-unavailable|out-of-service|.*-pressure)$" .) -}}
+{{- $tolerations = append $tolerations (merge (dict "key" .) $toleration) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+tolerations: {{ toJson $tolerations }}
+affinity:
+  podAntiAffinity:
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ fromYaml .labels | toJson }}}}
+{{- end -}}
+
 {{/* A Job that runs chart-hook, and its permissions. Argument: root, action and events. */}}
 {{- define "chunkd.hookJob" }}
 {{- $root := .root }}
@@ -20,6 +46,9 @@ annotations:
 {{- $name := include "chunkd.fullname" $root }}
 {{- $job := printf "%s-%s" $name $action }}
 {{- $global := printf "%s-%s" $job $root.Release.Namespace }}
+{{- $labels := include "chunkd.roleLabels" (dict "root" $root "role" $action) }}
+{{- $isUpgrade := ne $action "leave" }}
+{{- $placement := ternary (include "chunkd.hookPlacement" (dict "root" $root "labels" $labels) | fromYaml) dict $isUpgrade }}
 {{- $agents := list $name }}
 {{- $pulls := list (print $name "-pull") }}
 {{- if include "chunkd.separatesControlPlane" $root }}
@@ -38,12 +67,11 @@ kind: Role
 metadata: {{- $metadata | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $agents }}], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [pods], verbs: [list{{ if $isUpgrade }}, delete{{ end }}]}
   {{- if eq $action "pulled" }}
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $pulls }}], verbs: [get]}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-leave], verbs: [delete]}
   {{- else if eq $action "leave" }}
-  - {apiGroups: [""], resources: [pods], verbs: [list]}
   - {apiGroups: [""], resources: [pods], resourceNames: [{{ $name }}-test], verbs: [delete]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $name }}-pull, {{ $name }}-pull-control-plane], verbs: [delete]}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-pulled, {{ $name }}-unblock], verbs: [delete]}
@@ -75,24 +103,35 @@ metadata: {{- include "chunkd.hook" (dict "root" $root "name" $job "events" $eve
     # Its log names the nodes that were skipped, and says what is left to do.
     helm.sh/hook-output-log-policy: {{ if ne $action "unblock" }}hook-succeeded,{{ end }}hook-failed
 spec:
+  {{- if and $isUpgrade (semverCompare ">=1.31.0-0" $root.Capabilities.KubeVersion.Version) }}
+  # A node can be Ready and start nothing. So two pods do the same work, and the first to finish completes the Job.
+  completionMode: Indexed
+  completions: 2
+  parallelism: 2
+  successPolicy:
+    rules: [{succeededCount: 1}]
+  backoffLimit: 6
+  {{- else }}
   backoffLimit: 3
+  {{- end }}
   podFailurePolicy:
     rules: [{action: FailJob, onExitCodes: {operator: In, values: [2]}}]
   template:
     metadata:
-      labels: {{- include "chunkd.roleLabels" (dict "root" $root "role" $action) | nindent 8 }}
+      labels: {{- $labels | nindent 8 }}
     spec:
       serviceAccountName: {{ $job }}
       restartPolicy: Never
       enableServiceLinks: false
       terminationGracePeriodSeconds: 1
-      {{- include "chunkd.servicePod" (dict "root" $root) | nindent 6 }}
+      {{- include "chunkd.servicePod" (dict "root" $root "own" $placement) | nindent 6 }}
       containers:
         - name: hook
           command: [/usr/bin/chart-hook, {{ $action }}]
           {{- include "chunkd.imageFields" $root | nindent 10 }}
           env:
             - {name: NAMESPACE, value: {{ $root.Release.Namespace | quote }}}
+            - {name: JOB, value: {{ $job }}}
             - {name: DAEMONSET, value: {{ ternary $pulls $agents (eq $action "pulled") | join " " }}}
             {{- if eq $action "pulled" }}
             - {name: AGENTS, value: {{ join " " $agents }}}

@@ -95,6 +95,7 @@ spec:
             {{- end }}
             {{- if and $is.peers (include "chunkd.startupTaints" .) }}
             - {name: CONTROLLER_SERVICE, value: {{ $name }}-controller}
+            - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             {{- end }}
             {{- if $is.snapshots }}
             - {name: UNPACKED, value: {{ join "," $configuration.snapshotter.unpacked | quote }}}

@@ -50,5 +50,7 @@ struct AgentPods {
         return agents.first { $0.address != nil } ?? agents.first
     }
 
+    func contains(uid: Substring) -> Bool { !uid.isEmpty && byName.values.contains { $0.uid == uid } }
+
     func node(ofPod name: String) -> String? { byName[name]?.node }
 }

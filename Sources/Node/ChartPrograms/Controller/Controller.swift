@@ -48,7 +48,7 @@ package final class Controller: Sendable {
                 host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,
                 pages: [
                     ControllerProtocol.absentPath: { [self] in absent(query: $0) },
-                    MissingAgents.path: { [self] _ in missing() },
+                    MissingAgents.page: { [self] in missing(query: $0) },
                 ],
                 readiness: { [self] in
                     cluster.withLock { $0.isCurrent } ? .ready : .notReady(reason: "cannot watch nodes and pods")
@@ -77,8 +77,9 @@ package final class Controller: Sendable {
         metrics.missingAgents.set(cluster.withLock { $0.missing.overdueCount(unixSeconds: WallClock.seconds) })
     }
 
-    private func missing() -> (status: Int, text: String) {
+    private func missing(query: Substring) -> (status: Int, text: String) {
         let known: ClusterNodes = cluster.withLock { $0 }
+        guard known.pods.contains(uid: query) else { return (403, "only agents may ask\n") }
         return known.isCurrent ? (200, known.missing.text(without: known.isAbsent)) : (503, "not ready\n")
     }
 

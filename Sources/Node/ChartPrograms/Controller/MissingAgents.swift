@@ -1,11 +1,14 @@
 import ChunkModel
+import Glibc
 import PKI
 
 /// The nodes whose pod has not got past the installer. They are no members, so only the controller can report them.
 /// A value: time is an argument.
 package struct MissingAgents: Sendable {
     /// On the controller: a line for each node, with its name, a space and the reason.
-    package static let path: String = "/missing"
+    static let page: String = "/missing"
+    /// What this agent requests. Its pod's UID admits it, since the pods of other namespaces cannot read that.
+    package static let path: String = "\(page)?\(getenv("POD_UID").map { String(cString: $0) } ?? "")"
     static let maxNodes: Int = 256
     private static let maxLineBytes: Int = 320
     package static let maxResponseBytes: Int = maxNodes * (maxLineBytes + 1)
@@ -18,7 +21,7 @@ package struct MissingAgents: Sendable {
     mutating func note(_ pod: Pod) {
         forget(pod.metadata.name)
         guard pod.status?.phase == "Pending", pod.metadata.deletionTimestamp == nil, let node = pod.node else { return }
-        // Anyone may ask, and the installer's other errors can name images.
+        // The answer is not encrypted, and the installer's other errors can name images.
         let reason = pod.refusal ?? "its pod \(pod.progress)"
         pending[pod.metadata.name] = (IssuedNames.node(node).text, reason, pod.metadata.created ?? 0)
     }

@@ -38,7 +38,28 @@ struct ChartHook: Sendable {
         case ["leave"]: try await leave()
         default: throw ProgramError("usage: chart-hook pulled|unblock|leave", exitStatus: 2)
         }
+        await deleteStuckTwin()
         say("done")
+    }
+
+    /// An indexed JOB needs only one pod to succeed, but then waits for the other to stop, which a sick node never reports.
+    private func deleteStuckTwin() async {
+        guard let job = pod["JOB"], let index = pod["JOB_COMPLETION_INDEX"] else { return }
+        for _ in 0..<Self.maxAttempts {
+            var pending: [Metadata] = []
+            _ = try? await client.list(Pod.self, at: podsPath, selector: "batch.kubernetes.io/job-name=\(job)") {
+                if $0.status?.phase == "Pending" { pending.append($0.metadata) }
+            }
+            // A pod's status lags. Without this wait, two healthy pods could delete each other.
+            if pending.contains(where: { $0.labels?["batch.kubernetes.io/job-completion-index"] == index }) {
+                try? await Task.sleep(for: .seconds(1))
+                continue
+            }
+            for twin in pending {
+                await delete("\(podsPath)/\(KubernetesClient.escaped(twin.name))", options: "gracePeriodSeconds=0")
+            }
+            return
+        }
     }
 
     /// The chart's schema cannot check everything that chunkd does.
@@ -172,8 +193,8 @@ struct ChartHook: Sendable {
         }
     }
 
-    private func delete(_ path: String) async {
-        do { try await client.send(.init(.delete, path + "?propagationPolicy=Background")) } catch {
+    private func delete(_ path: String, options: String = "propagationPolicy=Background") async {
+        do { try await client.send(.init(.delete, "\(path)?\(options)")) } catch {
             if error.status != 404 { say(error.message) }
         }
     }
