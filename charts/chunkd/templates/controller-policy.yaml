@@ -27,7 +27,10 @@ spec:
         variables.after.all(taint, taint in variables.before) &&
         variables.before.all(taint, taint.key in variables.keys || taint in variables.after)
       message: chunkd's controller may only remove its startup taints
-    {{- range list "metadata.?labels" "metadata.?annotations" "metadata.?finalizers" "metadata.?ownerReferences" "metadata.?generateName"
+    # A mutating webhook may record every change in an annotation. Denying that would keep each new node tainted.
+    - expression: object.metadata.?annotations == oldObject.metadata.?annotations || size(variables.after) < size(variables.before)
+      message: chunkd's controller may not change metadata.annotations
+    {{- range list "metadata.?labels" "metadata.?finalizers" "metadata.?ownerReferences" "metadata.?generateName"
         "spec.?unschedulable" "spec.?podCIDRs" "spec.?providerID" }}
     - expression: object.{{ . }} == oldObject.{{ . }}
       message: chunkd's controller may not change {{ replace "?" "" . }}
