@@ -27,6 +27,10 @@ follows_overrides() {
     starts_with '-l warn'
     drop_in override ExecStart= "ExecStart=/bin/sh -c 'exec containerd'"
     starts_with ''
+    on sh -c 'printf "%s\n" "#!/bin/sh -e" "# Starts containerd." "exec /usr/local/bin/containerd -l \$1" >/root/start; chmod +x /root/start'
+    drop_in override ExecStart= 'ExecStart=/root/start info'
+    starts_with '-l info'
+    on rm /root/start
     drop_in zzz ExecStart= 'ExecStart="/usr/local/bin/containerd" -l error'
     starts_with '-l error'
     installs
