@@ -158,7 +158,10 @@ package struct ImageResolver {
             }
         }
         guard let digest, table.states[digest] != nil else {
-            throw AgentError(.notFound, "image \(text) is not on this node: chunkctl images lists those that are")
+            throw AgentError(
+                .notFound,
+                "image \(text) is not on this node, or containerd unpacked it before chunkd ran: "
+                    + "chunkctl images lists chunkd's images")
         }
         return digest
     }

@@ -102,7 +102,9 @@ final class StateRepair {
     private func report(_ findings: [String], _ removed: NamespaceRepair.Removed, _ lost: LostFiles) {
         let subject: String = findings.isEmpty ? "snapshots were lost" : findings.joined(separator: ", ")
         var details: [String] = [
-            "dropped the snapshots of \(removed.labels) images and \(removed.containers) containers"
+            removed == NamespaceRepair.Removed()
+                ? "containerd's remaining images and containers are intact"
+                : "dropped the snapshots of \(removed.labels) images and \(removed.containers) containers"
         ]
         if lost.count > 0 { details.append("kept files in \(lost.directory)") }
         let names: [String] = Set(removed.images.filter { !$0.hasPrefix("sha256:") }.map(ImageName.repository)).sorted()

@@ -15,14 +15,16 @@ package enum ContainerdCheck {
             guard let containerd: ContainerdConfiguration = try configuration() else { return [] }
             // Docker does not use the CRI, and has a check of its own.
             if Directory.exists(DockerPlan.recordFile), !containerd.isDefault, containerd.handlers.isEmpty { return [] }
-            var snapshotter: DoctorCheck? = judge(
+            let snapshotter: DoctorCheck? = judge(
                 containerd, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)
+            let checks: [DoctorCheck] = [snapshotter, MirrorCheck.run(containerd, settings)].compactMap { $0 }
+            guard snapshotter?.status ?? .ok != .ok, Directory.exists(Paths.unit(Units.settler)) else { return checks }
             // The installer refuses a configuration to which chunkd was added by hand.
-            if let found = snapshotter, found.status != .ok, Directory.exists(Paths.unit(Units.settler)) {
-                snapshotter = check(found.status, found.found, "the chart configures it: see the check `installer`")
+            let advice: String = "the chart configures it: see the check `installer`"
+            return checks.map {
+                $0.status == .ok ? $0 : DoctorCheck(name: $0.name, status: $0.status, found: $0.found, advice: advice)
             }
-            return [snapshotter, MirrorCheck.run(containerd, settings)].compactMap { $0 }
         } catch {
             return [check(.warn, "its configuration cannot be read", "run chunkctl doctor as root")]
         }
@@ -97,7 +99,7 @@ package enum ContainerdCheck {
         }
         guard isUsed else {
             return check(
-                .warn, "is configured with the snapshotter chunkd, but nothing uses it",
+                .warn, "is configured with the snapshotter chunkd, but new containers do not use it",
                 "add a runtime class, or make it the default: docs/install/containerd.md")
         }
         if !containerd.isDefault, let handler = containerd.handlersWithoutImages.first {
