@@ -30,18 +30,26 @@ struct ImageRemover {
     func removeLayers(but list: File?) throws(StoreError) -> UInt64 {
         let kept: Set<Digest> = try StoreFiles.digests(in: list)
         newLayers.forget { !kept.contains($0) }
-        return store.directory.unfinished.remove(but: kept) + removeUnneeded()
+        return store.directory.unfinished.remove(but: kept) + sweep(sparing: resumable().intersection(kept))
     }
 
     /// Removes the layers that an earlier chunkgate or chunkd left without an image. It searches once after each restart.
     func removeAbandonedLayers() -> UInt64 {
-        // A model's finished files wait with its unfinished ones for the download to be resumed.
+        guard newLayers.areAbandoned.exchange(false, ordering: .relaxed) else { return 0 }
+        let kept: Set<Digest> = resumable()
+        return removeUnneeded(among: .init(layers: storedLayers.filter { !kept.contains($0) }))
+    }
+
+    private var storedLayers: [Digest] {
+        ((try? store.directory.names(of: "layers")) ?? []).compactMap { Digest(hex: $0) }
+    }
+
+    /// The rule of every search for layers without an image: downloaded ones stay as long as any unfinished file does,
+    /// since they may belong to its download. Only chunkd gives them up earlier, with `removeLayers`.
+    private func resumable() -> Set<Digest> {
         store.directory.unfinished.remove(but: nil)
-        guard store.directory.unfinished.isEmpty, newLayers.areAbandoned.exchange(false, ordering: .relaxed) else {
-            return 0
-        }
-        let layers: [Digest] = ((try? store.directory.names(of: "layers")) ?? []).compactMap { Digest(hex: $0) }
-        return removeUnneeded(among: .init(layers: layers))
+        if store.directory.unfinished.isEmpty { return [] }
+        return Set(storedLayers.filter { !store.trust.isVouched($0) })
     }
 
     private var spared: Set<Digest> {
@@ -60,12 +68,14 @@ struct ImageRemover {
 
     /// Removes blobs that no image names, including those that earlier stops have left, and images that a power cut
     /// tore. Returns the bytes freed.
-    func removeUnneeded() -> UInt64 {
+    func removeUnneeded() -> UInt64 { sweep(sparing: resumable()) }
+
+    private func sweep(sparing kept: Set<Digest>) -> UInt64 {
         do throws(StoreError) {
             for (digest, reason) in try store.removeTornImages() {
                 log.log(.warning, "partly written image removed", ["image": "\(digest)", "reason": reason])
             }
-            return try release(try store.removeUnnamedBlobs(kept: spared))
+            return try release(try store.removeUnnamedBlobs(kept: spared.union(kept)))
         } catch {
             log.log(.warning, "blobs stay until the next removal", ["error": "\(error)"])
             return 0
