@@ -67,6 +67,7 @@ TEST = [
     Job("unattended-2.1", 120, f"{PYTEST}/unattended", ROOT),
     Job("layers", 90, f"{PYTEST}/layers", ROOT),
     Job("pulls", 250, f"{PYTEST}/test_pulls.py", ROOT),
+    Job("disk-budget", 20, f"{PYTEST}/test_disk.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT),
     Job("fleet", 130, f"{PYTEST}/fleet", ROOT),

@@ -144,7 +144,8 @@ final class PullRig: Sendable {
                 clusterMetrics: ClusterMetrics(metrics.registry), logger: logger, disk: work, spans: SpanRecorder()),
             advertise: try #require(PeerAddress("127.0.0.1:\(port)")))
         self.cluster = cluster
-        exchange = LayerExchange(cluster: cluster, directory: directory, work: work, logger: logger)
+        exchange = LayerExchange(
+            cluster: cluster, budget: SpaceBudget(directory: directory), work: work, logger: logger)
         puller = LayerPuller(
             registry: registry, gate: client,
             layers: KnownLayers(
@@ -201,7 +202,8 @@ final class PullRig: Sendable {
         }
         let pieces = try #require(LayerPieces(layers, limit: 1 << 30))
         return SharedPull(
-            WholeImage(image.manifest, pieces, key: nil), pieces, in: file, from: source(image.repository),
+            WholeImage(image.manifest, pieces, key: nil), pieces, in: file,
+            try SpaceBudget(directory: directory).reserve(0), from: source(image.repository),
             cluster.wholes)
     }
 

@@ -86,16 +86,6 @@ struct EvictionPolicyTests {
         }
         #expect(starts == [154 << 30, 170 << 30, 200 << 30])
     }
-
-    @Test func aLayerOfTwoDownloadsCountsOnceAndShrinksAsItArrives() {
-        let downloads: RunningDownloads = RunningDownloads()
-        let (first, second) = (downloads.begin([digest(1): 100]), downloads.begin([digest(1): 100, digest(2): 8]))
-        #expect(downloads.unwritten == 108)
-        downloads.note(first, done: 3, of: 4)
-        #expect(downloads.unwritten == 33)
-        for download in [first, second] { downloads.end(download) }
-        #expect(downloads.unwritten == 0)
-    }
 }
 
 @Suite(.timeLimit(.minutes(1))) @ImageActor struct ImageLocksTests {

@@ -37,7 +37,7 @@ struct HostedBlob: Sendable {
             retry: RetryPolicy(baseDelay: .milliseconds(5), maxRetryAfter: .milliseconds(20)))
         configure(registry, &configuration)
         client = RegistryClient(
-            configuration: configuration, spoolDirectory: directory.path + (hasRoom ? "" : "/missing"))
+            configuration: configuration, budget: SpaceBudget(directory: directory.path + (hasRoom ? "" : "/missing")))
     }
 
     @discardableResult

@@ -68,7 +68,7 @@ final class StandInHub: Sendable {
         configuration.hub.records = HubRecords(directory: state + "/hub")
         configuration.requestCredentials = PullCredentialStore(.disk, directory: state)
         configuration.visibility = ImageVisibility(directory: state)
-        return RegistryClient(configuration: configuration, spoolDirectory: state)
+        return RegistryClient(configuration: configuration, budget: SpaceBudget(directory: state))
     }
 }
 

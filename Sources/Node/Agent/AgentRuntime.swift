@@ -97,8 +97,9 @@ package final class AgentRuntime: Sendable {
         disk = try WorkQueue("disk", threads: Self.diskThreads)
         let layerWork = try WorkQueue("layers", threads: Self.decodeThreads)
         decoders = try DecodePool(threads: Self.decodeThreads)
+        let budget = SpaceBudget(directory: directory)
         registry = RegistryClient(
-            configuration: configuration.registry, spoolDirectory: directory, observer: metrics.observe)
+            configuration: configuration.registry, budget: budget, observer: metrics.observe)
         let pipeline = self.pipeline
         let spans = SpanRecorder()
         gate = try GateClient(path: settings.gateSocket, arena: arena, pipeline: pipeline, logger: logger)
@@ -136,7 +137,7 @@ package final class AgentRuntime: Sendable {
                     logger: logger)
             }
             return LayerExchange(
-                cluster: cluster, directory: directory, work: layerWork, logger: logger, keepsAll: indexer != nil,
+                cluster: cluster, budget: budget, work: layerWork, logger: logger, keepsAll: indexer != nil,
                 kept: kept)
         }
         let puller: LayerPuller = LayerPuller(
@@ -157,7 +158,8 @@ package final class AgentRuntime: Sendable {
         mirror =
             settings.mirror.enabled
             ? try MirrorEndpoint(
-                settings.mirror, directory: directory + "/mirror", registry: configuration.registry, cluster: cluster,
+                settings.mirror, directory: directory + "/mirror", budget: budget, registry: configuration.registry,
+                cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
                 outages: publicManifests.map {
                     MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
@@ -166,7 +168,7 @@ package final class AgentRuntime: Sendable {
         images = ImageService(
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,
-            shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
+            budget: budget, shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         mirror?.onPull { [registry, pulls = images.pulls] pull in
             if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
             await pulls.noteMirrored(pull.image, document: pull.document, unconfirmed: pull.unconfirmed)

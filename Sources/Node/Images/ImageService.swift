@@ -96,7 +96,7 @@ package struct ImageService: Sendable {
         _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
         puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?,
         readDeadline: Duration,
-        shrinkMirror: @escaping SpaceManager.Shrink
+        budget: SpaceBudget, shrinkMirror: @escaping SpaceManager.Shrink
     ) {
         (self.parts, self.exchange) = (parts, exchange)
         let loader: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
@@ -118,7 +118,7 @@ package struct ImageService: Sendable {
         evictor = Evictor(
             parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
             replayer: replayer, layers: layers, kept: KeptImages(parts, table, locks, preheat))
-        space = SpaceManager(parts, evictor, hydrator, exchange, settings, shrinkMirror)
+        space = SpaceManager(parts, evictor, hydrator, exchange, settings, budget, shrinkMirror)
         let earlier = EarlierBuilds(parts: parts, table: table, work: puller.work)
         parts.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(
@@ -150,6 +150,7 @@ package struct ImageService: Sendable {
         replayer.isEnabled = settings.trace.replay
         replayer.learner.setEnabled(settings.trace.isLearning)
         space.quota = settings.quota
+        space.downloads.setMinFree(percent: settings.quota.minFreePercent)
         containers.settings = settings.snapshotter
     }
 

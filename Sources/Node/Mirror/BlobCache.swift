@@ -2,6 +2,7 @@ import ChunkModel
 import Glibc
 import Integrity
 import LinuxSystem
+import RegistryClient
 import Synchronization
 
 /// Whole blobs on disk by digest: docs/internals/formats/mirror.md, "On disk". Thread-safe. All calls except the counts block on
@@ -34,8 +35,6 @@ package final class BlobCache: Sendable {
         var temporaries: UInt64 = 0
     }
 
-    /// Bytes left free on the file system, for the other files of chunkd.
-    package static let leastFree: UInt64 = 512 << 20
     /// Limit of small blobs. Every image leaves its config, and the quota alone would keep millions of them.
     package static let maxSmallBlobs: Int = 1024
     private static let smallSize: UInt64 = 64 << 10
@@ -47,16 +46,18 @@ package final class BlobCache: Sendable {
 
     private let directory: String
     package let quota: UInt64
+    private let budget: SpaceBudget
     private let state = Mutex(State())
     private let evicted: @Sendable (Digest) -> Void
 
     /// Makes the directories, deletes half-written files, and takes in the blobs that are there. `evicted` is called
     /// for each blob that is removed, on the thread that removes it.
     package init(
-        directory: String, quota: UInt64, evicted: @escaping @Sendable (Digest) -> Void
+        directory: String, quota: UInt64, budget: SpaceBudget? = nil, evicted: @escaping @Sendable (Digest) -> Void
     ) throws(SystemError) {
         self.directory = directory
         self.quota = quota
+        self.budget = budget ?? SpaceBudget(directory: directory)
         self.evicted = evicted
         try Directory.create(directory, mode: 0o700)
         for name in ["blobs", "new", "places"] { try Directory.create("\(directory)/\(name)", mode: 0o700) }
@@ -231,10 +232,20 @@ package final class BlobCache: Sendable {
             return state.temporaries
         }
         do {
-            guard try FileSystemSpace(at: directory).free >= size + Self.leastFree else { throw NoRoom.disk }
+            // A lazy pull needs its config, also while only peers have it. Written bytes stay reserved, since the
+            // client stores them too.
+            let reservation: SpaceBudget.Reservation
+            do throws(SystemError) { reservation = try budget.reserve(size, isRequired: size <= Self.smallSize) } catch
+            {
+                if error.errno == ENOSPC { throw NoRoom.disk }
+                throw error
+            }
             let path = "\(directory)/new/\(digest.hex).\(number)"
             let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW)
-            return Draft(file: file, size: size, path: path) { [weak self] in self?.unreserve(size) }
+            return Draft(file: file, size: size, path: path) { [weak self] in
+                reservation.release()
+                self?.unreserve(size)
+            }
         } catch {
             unreserve(size)
             throw error

@@ -31,7 +31,8 @@ package final class MirrorEndpoint: Sendable {
     /// Opens the cache. This blocks on file I/O.
     /// - Parameter limit: waits until the rate limits allow so many bytes from a registry.
     package init(
-        _ settings: AgentSettings.Mirror, directory: String, registry configuration: RegistryConfiguration,
+        _ settings: AgentSettings.Mirror, directory: String, budget: SpaceBudget? = nil,
+        registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
         mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil,
         limit: @escaping @Sendable (Int) async throws -> Void
@@ -40,7 +41,8 @@ package final class MirrorEndpoint: Sendable {
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
         registry = RegistryClient(configuration: Self.impatient(configuration), observer: metrics.observe)
         let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
-        let cache = try BlobCache(directory: directory, quota: settings.quotaBytes) { [weak cluster] digest in
+        let cache = try BlobCache(directory: directory, quota: settings.quotaBytes, budget: budget) {
+            [weak cluster] digest in
             mirrorMetrics.evicted.increment()
             cluster?.wholes.note(whole: digest, isHere: false)
         }

@@ -42,7 +42,10 @@ extension RegistryClient {
 
     /// Drops the temporary copies of blobs that are not in use, because their disk space is needed. False when there
     /// are none.
-    package func dropTemporaryCopies() -> Bool { spools?.dropIdle() ?? false }
+    /// - Parameter onlyOptional: keeps those that the next read would have to download again in full.
+    package func dropTemporaryCopies(onlyOptional: Bool = false) -> Bool {
+        spools?.dropIdle(onlyOptional: onlyOptional) ?? false
+    }
 
     // MARK: Ignored ranges
 

@@ -26,18 +26,21 @@ final class BlobSpool: Sendable {
     /// Whether it was requested past mirrors and caches.
     let bypassedCaches: Bool
     private let file: File
+    private let reservation: SpaceBudget.Reservation?
     private let state: Mutex<State> = Mutex(State())
     private let changed: Signal = Signal()
 
-    init(_ file: File, from start: UInt64 = 0, size: UInt64, bypassedCaches: Bool) {
+    init(
+        _ file: File, from start: UInt64 = 0, size: UInt64, bypassedCaches: Bool,
+        reservation: SpaceBudget.Reservation? = nil
+    ) {
+        self.reservation = reservation
         self.file = file
         self.size = size
         self.bypassedCaches = bypassedCaches
         state.withLock { $0.written = start }
     }
 
-    /// Bytes that the file has yet to grow by.
-    var unwritten: UInt64 { state.withLock { $0.failure == nil ? size - $0.written : 0 } }
     var failure: RegistryError? { state.withLock { $0.failure } }
 
     /// The time of the last use; nil while it is being read or downloaded.
@@ -64,6 +67,7 @@ final class BlobSpool: Sendable {
             end(RegistryError(.localFile, "the temporary copy of a blob cannot be written: \(error)"))
             return false
         }
+        reservation?.release(UInt64(piece.count))
         state.withLock { state in
             state.written += UInt64(piece.count)
             state.lastUse = .now
@@ -74,6 +78,7 @@ final class BlobSpool: Sendable {
 
     /// Ends the download. `error` counts only if bytes are missing.
     func end(_ error: RegistryError?) {
+        reservation?.release()
         state.withLock { state in
             guard state.written < size, state.failure == nil else { return }
             let reason: String = error.map { ": " + $0.message } ?? ""

@@ -11,10 +11,10 @@ final class BlobSpools: Sendable {
     private static let maxSpools: Int = 256
     private static let sweepInterval: Duration = .seconds(10)
 
-    let directory: String
+    let budget: SpaceBudget
     private let spools: Mutex<[Key: BlobSpool]> = Mutex([:])
 
-    init(directory: String) { self.directory = directory }
+    init(_ budget: SpaceBudget) { self.budget = budget }
 
     /// The copy from which a range can be read. A read that bypasses caches follows wrong bytes, so it discards a copy
     /// that they may have come from.
@@ -33,13 +33,8 @@ final class BlobSpools: Sendable {
         {
             return (spool, false)
         }
-        while !hasRoom(for: size) {
-            guard dropOldest() else { return nil }
-        }
-        let path: String = "\(directory)/.chunkd-blob-\(UInt64.random(in: 0...UInt64.max))"
-        guard let file = try? File(path: path, flags: O_RDWR | O_CREAT | O_EXCL) else { return nil }
-        unlink(path)
-        let spool: BlobSpool = BlobSpool(file, size: size, bypassedCaches: bypassedCaches)
+        guard let reservation = reserve(size), let file = try? File.scratch(in: budget.directory) else { return nil }
+        let spool = BlobSpool(file, size: size, bypassedCaches: bypassedCaches, reservation: reservation)
         spools.withLock { $0.updateValue(spool, forKey: key) }?.retire()
         Task { [weak self, weak spool] in
             while spool != nil, self != nil {
@@ -51,23 +46,33 @@ final class BlobSpools: Sendable {
     }
 
     /// Drops the copies that are not in use. False when there are none.
-    func dropIdle() -> Bool { remove { $0.idleSince != nil } }
+    func dropIdle(onlyOptional: Bool) -> Bool {
+        remove { $0.idleSince != nil && !(onlyOptional && Self.isRequired($0.size)) }
+    }
 
-    private func dropOldest() -> Bool {
+    /// Whether the end of such a blob cannot be read without a copy.
+    private static func isRequired(_ size: UInt64) -> Bool { size > RangeReader.maxSkipped }
+
+    private func dropOldest(onlyOptional: Bool) -> Bool {
         let all: [BlobSpool] = spools.withLock { Array($0.values) }
         let idle: [(ContinuousClock.Instant, BlobSpool)] = all.compactMap { spool in
-            spool.idleSince.map { ($0, spool) }
+            onlyOptional && Self.isRequired(spool.size) ? nil : spool.idleSince.map { ($0, spool) }
         }
         guard let oldest = idle.min(by: { $0.0 < $1.0 })?.1 else { return false }
         return remove { $0 === oldest }
     }
 
-    /// A copy must leave room for the blob's chunks, and a twentieth of the file system for others.
-    private func hasRoom(for size: UInt64) -> Bool {
-        guard let space = try? FileSystemSpace(at: directory), size < space.free / 2 else { return false }
-        let all: [BlobSpool] = spools.withLock { Array($0.values) }
-        let promised: UInt64 = all.reduce(0) { $0 + $1.unwritten }
-        return all.count < Self.maxSpools && space.free > 2 * (size + promised) + space.total / 20
+    /// A copy must leave room for the blob's chunks. Idle copies give way to it.
+    private func reserve(_ size: UInt64) -> SpaceBudget.Reservation? {
+        let isRequired: Bool = Self.isRequired(size)
+        repeat {
+            if spools.withLock({ $0.count }) < Self.maxSpools,
+                let reservation = try? budget.reserve(size, chunks: size, isRequired: isRequired)
+            {
+                return reservation
+            }
+        } while dropOldest(onlyOptional: !isRequired)
+        return nil
     }
 
     @discardableResult

@@ -47,12 +47,12 @@ package struct RegistryClient: Sendable {
     private(set) var requester: Requester?
 
     /// Starts the client's transfer thread. The observer is called on any thread and must not block.
-    /// `spoolDirectory` takes temporary copies of blobs whose registry ignores Range.
+    /// The disk of `budget` takes temporary copies of blobs whose registry ignores Range.
     package init(
-        configuration: RegistryConfiguration, spoolDirectory: String? = nil,
+        configuration: RegistryConfiguration, budget: SpaceBudget? = nil,
         observer: @escaping @Sendable (RegistryEvent) -> Void = { _ in }
     ) {
-        spools = spoolDirectory.map { BlobSpools(directory: $0) }
+        spools = budget.map { BlobSpools($0) }
         setup = Monitor(Setup(configuration))
         self.observer = observer
         transfers = TransferClient(limits: configuration.limits)
@@ -61,14 +61,14 @@ package struct RegistryClient: Sendable {
     /// Makes a client with other credentials that uses the transfer thread and the connections of `other`. The two
     /// clients share no other state: neither ever uses a token, scheme or redirect of the other.
     package init(
-        _ other: RegistryClient, showing credentials: RegistryConfiguration.Credentials, spoolDirectory: String? = nil
+        _ other: RegistryClient, showing credentials: RegistryConfiguration.Credentials, budget: SpaceBudget? = nil
     ) {
         var configuration = other.configuration
         configuration.credentials = credentials
         setup = Monitor(Setup(configuration))
         observer = other.observer
         transfers = other.transfers
-        spools = spoolDirectory.map { BlobSpools(directory: $0) }
+        spools = budget.map { BlobSpools($0) }
     }
 
     /// The same client on behalf of a caller that brought credentials, or must not use the node's.
@@ -90,6 +90,9 @@ package struct RegistryClient: Sendable {
 
     /// Makes a control that resumes or cancels a `blobRange`.
     package func makeControl() -> TransferControl { transfers.makeControl() }
+
+    /// Nil if the client keeps nothing on disk.
+    package var budget: SpaceBudget? { spools?.budget }
 
     /// The stores of the agent; nil in other programs.
     package var pullCredentials: PullCredentialStore? { configuration.pullCredentials }

@@ -7,6 +7,7 @@ import Glibc
 import LinuxSystem
 import Logging
 import OCISpec
+import RegistryClient
 import Settings
 import Telemetry
 
@@ -16,6 +17,11 @@ import Telemetry
 package final class SpaceManager {
     /// Frees about these bytes of a cache, from entries that have been unused for that long. Returns the bytes freed.
     package typealias Shrink = @Sendable (UInt64, Duration) async -> UInt64
+
+    /// An optional download was refused. Unlike a full disk, that is no reason to remove what other downloads have left.
+    struct NoRoom: Error, CustomStringConvertible {
+        let description: String = "the download would take the disk below quota.minFree"
+    }
 
     /// Time for which pieces and the mirror's blobs stay after their last use, like images.
     private static let leastAge = Duration.seconds(EvictionPolicy.leastAge)
@@ -33,7 +39,7 @@ package final class SpaceManager {
     private let exchange: LayerExchange?
     private let shrinkMirror: Shrink
     private let directory: String
-    nonisolated let downloads = RunningDownloads()
+    nonisolated let downloads: SpaceBudget
     let duplicates: DuplicateChunks
     /// A change applies with the next maintenance.
     package var quota: AgentSettings.Quota
@@ -55,10 +61,12 @@ package final class SpaceManager {
 
     nonisolated init(
         _ parts: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ exchange: LayerExchange?,
-        _ settings: AgentSettings, _ shrinkMirror: @escaping Shrink
+        _ settings: AgentSettings, _ budget: SpaceBudget, _ shrinkMirror: @escaping Shrink
     ) {
         (self.parts, self.evictor, self.hydrator, self.exchange) = (parts, evictor, hydrator, exchange)
         self.shrinkMirror = shrinkMirror
+        downloads = budget
+        budget.setMinFree(percent: settings.quota.minFreePercent)
         directory = settings.stateDirectory
         duplicates = DuplicateChunks(parts, directory: directory + "/agent")
         quota = settings.quota
@@ -91,6 +99,7 @@ package final class SpaceManager {
         if isWriteRefused, let pause, ContinuousClock.now < pause.until { return }
         isWriteRefused = false
         guard let outlook: Outlook = await outlook(), outlook.excess > 0 else { return setSpaceShort(nil) }
+        if outlook.isScarce, parts.registry.dropTemporaryCopies(onlyOptional: true) { return }
         // An alarm is raised only right after an attempt.
         guard !isEvicting, !isPaused(outlook) || outlook.isShort && !isSpaceShort else { return }
         isEvicting = true
@@ -103,12 +112,7 @@ package final class SpaceManager {
 
     /// Evicts unused caches for the running downloads and `bytes` more, before they are written. It refuses nothing.
     package func prepare(for bytes: UInt64 = 0) async {
-        guard await outlook(adding: bytes)?.excess ?? 0 > 0 else { return }
-        let deadline: ContinuousClock.Instant = .now + Self.turnPatience
-        while isEvicting {
-            guard ContinuousClock.now < deadline, (try? await Task.sleep(for: .milliseconds(20))) != nil else { return }
-        }
-        isEvicting = true
+        guard await outlook(adding: bytes)?.excess ?? 0 > 0, await beginEvicting() else { return }
         defer { isEvicting = false }
         guard let outlook: Outlook = await outlook(adding: bytes), outlook.excess > 0 else { return }
         // The kubelet would evict pods, which costs more than fetching a recently used image again.
@@ -122,16 +126,64 @@ package final class SpaceManager {
         if freed < lacking { _ = try? await evictor.collect(.bytes(lacking - freed), dryRun: false) }
     }
 
+    /// Waits for another eviction, and sets `isEvicting`. False if that takes too long.
+    private func beginEvicting() async -> Bool {
+        let deadline: ContinuousClock.Instant = .now + Self.turnPatience
+        while isEvicting {
+            guard ContinuousClock.now < deadline, (try? await Task.sleep(for: .milliseconds(20))) != nil else {
+                return false
+            }
+        }
+        isEvicting = true
+        return true
+    }
+
+    /// Returns the entry of a model's files in `downloads`, which the caller ends.
+    /// - Throws: `NoRoom` if optional files do not fit. No image is evicted for those that would not fit anyway.
+    func beginDownload(ofFiles sizes: [Digest: UInt64], isOptional: Bool) async throws -> UInt64 {
+        guard isOptional else { return downloads.begin(sizes) }
+        let download: UInt64 = downloads.begin([:])
+        if await admit(sizes, to: download) { return download }
+        downloads.end(download)
+        try Task.checkCancellation()
+        throw NoRoom()
+    }
+
+    private func admit(_ sizes: [Digest: UInt64], to download: UInt64) async -> Bool {
+        func lacking() async -> UInt64 {
+            // In one step, so that no download ends between the measurement and the decision.
+            let short: UInt64? = try? await parts.disk.run { [downloads] () throws(SystemError) in
+                downloads.admit(sizes, to: download, on: try FileSystemSpace(at: downloads.directory))
+            }
+            return short ?? 0
+        }
+        if await lacking() == 0 { return true }
+        guard await beginEvicting() else { return false }
+        defer { isEvicting = false }
+        exchange?.dropUnused(for: Self.leastAge)
+        var short: UInt64 = await lacking()
+        if short == 0 { return true }
+        short -= min(short, await shrinkMirror(short, Self.leastAge))
+        if short > 0 {
+            // `keepFree` reports a failure once it matters.
+            let unused: [GarbageItem] = (try? await evictor.collect(.free(short), dryRun: true)) ?? []
+            guard unused.reduce(0, { $0 + $1.freedBytes }) >= short else { return false }
+            _ = try? await evictor.collect(.free(short), dryRun: false)
+        }
+        return await lacking() == 0
+    }
+
     /// Makes room for tar layers, and returns their entry in `downloads`, which the caller ends.
     /// - Parameter isShared: their compressed pieces are kept for peers.
     func beginDownload(of layers: [OrdinaryImage.Layer], isShared: Bool) async -> UInt64 {
         let sizes: [Digest: UInt64] = layers.reduce(into: [:]) { sizes, layer in
             // The unpacked size is not known yet. Most layers give two to three times their compressed size.
-            let factor: UInt64 = (layer.compression == .none ? 1 : 3) + (isShared ? 1 : 0)
-            sizes[layer.archive] = factor * min(layer.descriptor.size, RunningDownloads.maxSize)
+            let factor: UInt64 = layer.compression == .none ? 1 : 3
+            sizes[layer.archive] = factor * min(layer.descriptor.size, SpaceLedger.maxSize)
         }
         let download: UInt64 = downloads.begin(sizes)
-        await prepare()
+        // `LayerExchange` reserves the pieces afterwards, if they fit.
+        await prepare(for: isShared ? layers.reduce(0) { $0 + min($1.descriptor.size, SpaceLedger.maxSize) } : 0)
         return download
     }
 
@@ -155,11 +207,13 @@ package final class SpaceManager {
 
     /// Nil if `quota.minFree` is 0, or the disk cannot be measured.
     private func outlook(adding bytes: UInt64 = 0) async -> Outlook? {
+        let hydration: UInt64 = await parts.pipeline.unwritten()
+        downloads.noteHydration(unwritten: hydration)
         guard quota.minFreePercent > 0, let space: FileSystemSpace = await space(),
             let marks = SpaceMarks(total: space.total, minFreePercent: quota.minFreePercent, cachedBytes: cachedBytes)
         else { return nil }
         // No cache is given up for what the whole disk could not hold.
-        let planned: UInt64 = [bytes, downloads.unwritten, await parts.pipeline.unwritten()]
+        let planned: UInt64 = [bytes, downloads.unwritten(on: space), hydration]
             .filter { $0 < space.total }.reduce(0, +)
         return Outlook(marks: marks, free: space.free, expected: space.free - min(space.free, planned))
     }
@@ -174,6 +228,7 @@ package final class SpaceManager {
     private func evict(_ first: Outlook, adding bytes: UInt64 = 0) async throws {
         pause = (.now + Self.pauseAfterNothing, first.isScarce)
         exchange?.dropUnused(for: first.isScarce ? .zero : Self.leastAge)
+        if first.isScarce { _ = parts.registry.dropTemporaryCopies(onlyOptional: true) }
         if first.isShort || lastPull + Self.leastAge < .now { _ = await evictor.removeSpareLayers() }
         // Once begun, eviction goes on to the upper mark.
         var left: UInt64 = await outlook(adding: bytes).map { $0.marks.stop - min($0.marks.stop, $0.expected) } ?? 0

@@ -1,12 +1,12 @@
 import ChunkModel
 import LinuxSystem
+import RegistryClient
 
 /// Decides which images are completed on a disk that is nearly full.
 package enum SpaceRation {
-    /// The bytes that hydration may take. It leaves twice what chunkgate leaves to other programs, so that readers of
-    /// the images that do not fit can still get chunks.
+    /// The bytes that hydration may take.
     package static func room(in space: FileSystemSpace) -> UInt64 {
-        space.free - min(space.free, min(max(space.total / 25, 128 << 20), 2 << 30, space.total / 8))
+        space.free - min(space.free, SpaceLedger.leastFree(of: space.total))
     }
 
     /// The images that do not fit, with the bytes that they lack. Those that lack least are taken first, and a blob of

@@ -3,14 +3,16 @@ import ChunkModel
 import Concurrency
 import ControlAPI
 import Fetching
+import Glibc
 import Integrity
 import LinuxSystem
+import Logging
 import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Brings the Hub's large files to the node for clients of the Hub service. Each is stored as a model of one file.
-/// Thread-safe.
+/// Brings the Hub's large files to the node for clients of the Hub service. Each is stored as a model of one file, or
+/// passed through if it does not fit. Thread-safe.
 package final class FileDeliveries: Sendable {
     /// A granted file, as the model under which the node stores it.
     package struct Model: Sendable {
@@ -39,6 +41,8 @@ package final class FileDeliveries: Sendable {
     private let files: FilePuller
     private let work: WorkQueue
     private let receipts = ReceiptBook()
+    /// Chunks in memory of the files that are passed through.
+    private let passing = SharedAllowance(128)
     /// A download outlives a client's timeout, so that its next attempt finds more.
     private let pulls: SingleFlight<Key, GateProtocol.ImageInfo> = SingleFlight(idleTimeout: .seconds(60))
     private let failures: Mutex<[Key: (error: any Error, end: ContinuousClock.Instant)]> = Mutex([:])
@@ -83,7 +87,10 @@ package final class FileDeliveries: Sendable {
                     reader.settle(.success(try await bring(model, range)))
                     while true { try await Task.sleep(for: .seconds(3600)) }
                 }
-            } catch { reader.settle(.failure(error)) }
+            } catch {
+                guard Self.isLackOfSpace(error) else { return reader.settle(.failure(error)) }
+                reader.pass(PassedFile(range, of: model.grant, model.relay, memory: passing))
+            }
         }
         return FileDelivery(reader, range: range, task) { try await model.relay.bytes($0, of: model.grant) }
     }
@@ -98,6 +105,11 @@ package final class FileDeliveries: Sendable {
                 }
             } catch {
                 if !Task.isCancelled { fail(key, error) }
+                if Self.isLackOfSpace(error) {
+                    opener.parts.logger.info(
+                        "a file is passed through without being stored",
+                        metadata: ["file": "\(model.reference)", "reason": "\(error)"])
+                }
                 throw error
             }
         }
@@ -107,6 +119,10 @@ package final class FileDeliveries: Sendable {
         let blob = StoredFile.Blob(handle: handle, connection: connection, key: blobKey)
         return try await StoredFile(
             model.content, blob, for: range, opener.parts, work: work, relay: model.relay, grant: model.grant)
+    }
+
+    private static func isLackOfSpace(_ error: any Error) -> Bool {
+        error is SpaceManager.NoRoom || [ENOSPC, EDQUOT].contains((error as? AgentError)?.errno)
     }
 
     private func fail(_ key: Key, _ error: any Error) {

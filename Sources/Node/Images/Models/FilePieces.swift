@@ -1,7 +1,6 @@
 import ChunkModel
 import Cluster
 import Concurrency
-import Glibc
 import LinuxSystem
 import OCISpec
 import RegistryClient
@@ -83,9 +82,8 @@ final class FilePieces: FileSupplier, PieceStore {
     /// Writes a piece to the scratch file, which is sparse and has no name. It blocks.
     private func spill(_ number: Int, from buffer: File) throws -> PieceTable.Place {
         let range: Range<UInt64> = file.range(of: number)
-        guard SpaceRation.room(in: try FileSystemSpace(at: directory)) > LayerPieces.size else {
-            throw SystemError(ENOSPC, "write", directory)
-        }
+        let reservation: SpaceBudget.Reservation? = try source.fetcher.budget?.reserve(UInt64(range.count))
+        defer { reservation?.release() }
         let scratch: File = try state.withLock { $0.scratch } ?? File.scratch(in: directory)
         state.withLock { if $0.isActive { $0.scratch = scratch } }
         try scratch.writeAll(try buffer.bytes(at: 0, count: range.count), at: range.lowerBound)

@@ -14,6 +14,8 @@ package struct WrongBytesSent: Error, CustomStringConvertible {
 final class FileReader: Sendable {
     private struct State {
         var stored: Result<StoredFile, any Error>?
+        /// Set instead of `stored` if the node has no room for the file.
+        var passed: PassedFile?
         var unchecked: [Receipt] = []
         /// The first chunks, as far as all of them came from a draft, and the state of SHA-256 after them.
         var chain: (count: Int, state: Digest?) = (0, nil)
@@ -54,8 +56,15 @@ final class FileReader: Sendable {
         settled.wake()
     }
 
+    /// Reports that the file will not be stored. The client gets the rest from the origin, as it would without chunkd.
+    func pass(_ file: PassedFile) {
+        state.withLock { $0.passed = file }
+        settled.wake()
+    }
+
     func chunk(_ number: Int) async throws -> [UInt8] {
         while true {
+            if let passed: PassedFile = state.withLock({ $0.passed }) { return try await passed.chunk(number) }
             if let stored: StoredFile = try state.withLock({ $0.stored })?.get() {
                 try await confirm()
                 return try await stored.chunk(number)
@@ -65,11 +74,11 @@ final class FileReader: Sendable {
         }
     }
 
-    /// Returns when all unverified bytes that the client has got are known to be right.
+    /// Returns when all unverified bytes that the client has got are known to be right, or the file is passed through.
     func confirm() async throws {
         while true {
             let receipts: [Receipt] = state.withLock { $0.unchecked } + book.receipts(of: holder, before: kept)
-            if receipts.isEmpty { return }
+            if receipts.isEmpty || state.withLock({ $0.passed != nil }) { return }
             try await awaitDownload(atMost: nil)
             guard let stored: StoredFile = try state.withLock({ $0.stored })?.get() else { continue }
             for receipt in receipts {
@@ -93,7 +102,7 @@ final class FileReader: Sendable {
     }
 
     private func awaitDownload(atMost limit: Duration?) async throws {
-        await settled.wait(atMost: limit) { state.withLock { $0.stored != nil } }
+        await settled.wait(atMost: limit) { state.withLock { $0.stored != nil || $0.passed != nil } }
         try Task.checkCancellation()
     }
 

@@ -73,13 +73,17 @@ struct ModelPuller {
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
         let archiveBytes: UInt64 = manifest.missingArchives.reduce(0) { $0 + $1.descriptor.size }
-        try await images.space.makeRoom(for: files.unwritten(needed) + archiveBytes, of: origin.name)
+        if !manifest.isStreamed {
+            try await images.space.makeRoom(for: files.unwritten(needed) + archiveBytes, of: origin.name)
+        }
         manifest = try await images.download(manifest) { done, _ in
             progress(min(done, archiveBytes), archiveBytes + fileBytes)
         }
         if !needed.isEmpty {
-            let downloads: RunningDownloads = images.space.downloads
-            let download: UInt64 = downloads.begin(needed.reduce(into: [:]) { $0[$1.layer] = files.unwritten([$1]) })
+            let downloads: SpaceBudget = images.space.downloads
+            let download: UInt64 = try await images.space.beginDownload(
+                ofFiles: needed.reduce(into: [:]) { $0[$1.layer] = files.unwritten([$1]) },
+                isOptional: manifest.isStreamed)
             defer { downloads.end(download) }
             let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
             let source: PieceSource = images.puller.source(

@@ -7,6 +7,7 @@ import ControlAPI
 import Fetching
 import Logging
 import OCISpec
+import RegistryClient
 import Synchronization
 import Telemetry
 

@@ -34,29 +34,23 @@ package final class LayerExchange: PieceSupplier {
     /// Time for which pieces are kept after their last use.
     private static let keptFor = Duration.seconds(600)
 
-    private struct Pulls {
-        var all: [WireID: SharedPull] = [:]
-        /// Bytes of files that are being made.
-        var reserved: UInt64 = 0
-    }
-
     private let cluster: ClusterNode
     private let work: WorkQueue
-    private let directory: String
+    private let budget: SpaceBudget
     private let logger: Logger
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool
-    private let pulls = Mutex(Pulls())
+    private let pulls: Mutex<[WireID: SharedPull]> = Mutex([:])
     /// Nil unless the agent can read containerd's blobs.
     let kept: KeptLayers?
 
     package init(
-        cluster: ClusterNode, directory: String, work: WorkQueue, logger: Logger, keepsAll: Bool = false,
+        cluster: ClusterNode, budget: SpaceBudget, work: WorkQueue, logger: Logger, keepsAll: Bool = false,
         kept: KeptLayers? = nil
     ) {
         self.kept = kept
         (self.cluster, self.work) = (cluster, work)
-        self.directory = directory
+        self.budget = budget
         self.logger = logger
         self.keepsAll = keepsAll
         cluster.wholes.pieceSupplier.withLock { $0 = self }
@@ -73,7 +67,14 @@ package final class LayerExchange: PieceSupplier {
         let reason: UnsharedReason? = cluster.isAlone ? .noPeers : isLarge || keepsAll ? nil : .smallPull
         guard reason == nil || keepsAll else { return (units.map { _ in nil }, reason) }
         var found: [SharedPull?] = []
-        for unit in units { found.append(await begin(unit, source)) }
+        for unit in units {
+            do { found.append(try await begin(unit, source)) } catch {
+                found.append(nil)
+                // The pull's report names a lack of space.
+                if (error as? SystemError)?.errno == ENOSPC { continue }
+                logger.warning("a layer is pulled without peers", metadata: ["error": "\(error)"])
+            }
+        }
         if reason == nil { await cluster.wholes.join(found.compactMap { $0?.image }) }
         return (found, reason)
     }
@@ -82,24 +83,36 @@ package final class LayerExchange: PieceSupplier {
         unit.layers.filter { unit.missing.contains($0.digest) }.map { min($0.size, maxUnitBytes + 1) }
     }
 
-    private func begin(_ unit: Unit, _ source: PieceSource) async -> SharedPull? {
-        if let known = use(.layers(unit.name, key: unit.key), for: unit.missing) { return known }
-        let size: UInt64 = Self.sizes(unit).reduce(0, +)
-        reserve(size)
-        defer { pulls.withLock { $0.reserved -= size } }
-        guard let file = await makeFile(), let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else {
-            return nil
+    private func begin(_ unit: Unit, _ source: PieceSource) async throws -> SharedPull? {
+        var found: SharedPull? = use(.layers(unit.name, key: unit.key), for: unit.missing)
+        if found == nil { found = try await make(unit, source) }
+        guard let pull: SharedPull = found else { return nil }
+        // An earlier pull may have wanted other layers.
+        do { try await work.run { try pull.reserve() } } catch {
+            pull.end()
+            throw error
         }
+        return pull
+    }
+
+    private func make(_ unit: Unit, _ source: PieceSource) async throws -> SharedPull? {
+        let size: UInt64 = Self.sizes(unit).reduce(0, +)
+        if pulls.withLock({ $0.values.reduce(size) { $0 + $1.size } }) > Self.maxBytes { dropUnused() }
+        let (reservation, file): (SpaceBudget.Reservation, File) = try await work.run { [budget] in
+            (try budget.reserve(size), try File.scratch(in: budget.directory))
+        }
+        guard let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else { return nil }
         var image = WholeImage(unit.name, pieces, key: unit.key)
         image.isOfLayer = unit.isOfLayer
         defer { dropExpired() }
         return use(
-            image.id, for: unit.missing, orElse: SharedPull(image, pieces, in: file, from: source, cluster.wholes))
+            image.id, for: unit.missing,
+            orElse: SharedPull(image, pieces, in: file, reservation, from: source, cluster.wholes))
     }
 
     /// The verified pieces of a layer from this repository, which are then kept for longer; nil when they are gone.
     func keep(_ layer: Digest, from repository: Reference) -> SharedPull? {
-        let pull: SharedPull? = pulls.withLock { Array($0.all.values) }
+        let pull: SharedPull? = pulls.withLock { Array($0.values) }
             .first { $0.has(layer) && $0.source.origin.name == repository.name }
         pull?.touch()
         return pull
@@ -108,13 +121,13 @@ package final class LayerExchange: PieceSupplier {
     /// Begins to use the image with this id, so that it is not forgotten meanwhile.
     private func use(_ id: WireID, for missing: [Digest], orElse new: SharedPull? = nil) -> SharedPull? {
         pulls.withLock { pulls in
-            if let known = pulls.all[id], !known.isLost {
+            if let known = pulls[id], !known.isLost {
                 known.begin(missing)
                 return known
             }
             guard let new else { return nil }
             new.begin(missing)
-            pulls.all[id] = new
+            pulls[id] = new
             return new
         }
     }
@@ -125,8 +138,8 @@ package final class LayerExchange: PieceSupplier {
 
     private func drop(_ isOver: (_ unusedSince: ContinuousClock.Instant) -> Bool) -> Bool {
         let dropped = pulls.withLock { pulls in
-            let dropped = pulls.all.filter { $0.value.unusedSince.map(isOver) ?? false }
-            for id in dropped.keys { pulls.all[id] = nil }
+            let dropped = pulls.filter { $0.value.unusedSince.map(isOver) ?? false }
+            for id in dropped.keys { pulls[id] = nil }
             return dropped
         }
         for id in dropped.keys where kept?.has(id) != true { cluster.wholes.leave(whole: id) }
@@ -135,44 +148,20 @@ package final class LayerExchange: PieceSupplier {
 
     /// Forgets the images that were last used long ago, or before too many others.
     func dropExpired() {
-        let uses: [ContinuousClock.Instant] = pulls.withLock { $0.all.values.compactMap(\.unusedSince) }.sorted()
+        let uses: [ContinuousClock.Instant] = pulls.withLock { $0.values.compactMap(\.unusedSince) }.sorted()
         let lastSurplus: ContinuousClock.Instant? = uses.dropLast(Self.maxKept).last
         _ = drop { since in since + Self.keptFor <= .now || lastSurplus.map { since <= $0 } == true }
-    }
-
-    private func reserve(_ size: UInt64) {
-        let total: UInt64 = pulls.withLock { pulls in
-            pulls.reserved += size
-            return pulls.all.values.reduce(pulls.reserved) { $0 + $1.size }
-        }
-        if total > Self.maxBytes { dropUnused() }
-    }
-
-    /// Nil when the disk has no room for what is
-    /// reserved and what other pulls have yet to write.
-    private func makeFile() async -> File? {
-        let needed = pulls.withLock { pulls in pulls.all.values.reduce(pulls.reserved) { $0 + $1.unwritten } }
-        do {
-            return try await work.run { [directory] () throws(SystemError) in
-                let space = try FileSystemSpace(at: directory)
-                guard space.free > needed + space.total / 10 else { return nil }
-                return try File.scratch(in: directory)
-            }
-        } catch {
-            logger.warning("a layer is pulled without peers", metadata: ["error": "\(error)"])
-            return nil
-        }
     }
 
     // MARK: - For peers
 
     package func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
         if let kept, kept.has(image) { return await kept.piece(number, of: image) }
-        return await pulls.withLock { $0.all[image] }?.piece(number, mayFetch: mayFetch, wait: wait) ?? .absent
+        return await pulls.withLock { $0[image] }?.piece(number, mayFetch: mayFetch, wait: wait) ?? .absent
     }
 
     package func withdraw(_ number: Int, of image: WireID) {
         kept?.withdraw(image)
-        pulls.withLock { $0.all[image] }?.withdraw(number)
+        pulls.withLock { $0[image] }?.withdraw(number)
     }
 }

@@ -3,6 +3,7 @@ import Cluster
 import Concurrency
 import LinuxSystem
 import OCISpec
+import RegistryClient
 import Synchronization
 
 /// Keeps a compressed layer, or all of one image, in a file, for peers and the indexer: docs/internals/formats/lazy.md, "Full
@@ -27,12 +28,17 @@ final class SharedPull: PieceStore {
     private let pieces: LayerPieces
     /// All pieces, one after the other.
     private let file: File
+    private let reservation: SpaceBudget.Reservation
     private let wholes: WholeSharing
     /// Pieces that are being fetched only for peers: 48 MiB of memory.
     private let relays = SharedAllowance(12)
     private let state: Mutex<State> = Mutex(State())
 
-    init(_ image: WholeImage, _ pieces: LayerPieces, in file: File, from source: PieceSource, _ wholes: WholeSharing) {
+    init(
+        _ image: WholeImage, _ pieces: LayerPieces, in file: File, _ reservation: SpaceBudget.Reservation,
+        from source: PieceSource, _ wholes: WholeSharing
+    ) {
+        self.reservation = reservation
         (self.image, self.pieces, self.file, self.source, self.wholes) = (image, pieces, file, source, wholes)
         tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
     }
@@ -67,11 +73,16 @@ final class SharedPull: PieceStore {
         }
     }
 
+    /// Reserves the space for the wanted layers. It blocks.
+    func reserve() throws(SystemError) { try reservation.grow(to: unwritten) }
+
     func end() {
         state.withLock { state in
             state.users -= 1
             state.lastUse = .now
-            if state.users == 0 { state.wanted = [] }
+            guard state.users == 0 else { return }
+            state.wanted = []
+            reservation.release()
         }
     }
 
@@ -99,10 +110,12 @@ final class SharedPull: PieceStore {
             try await source.work.run { [file] in
                 try file.writeAll(try buffer.bytes(at: 0, count: piece.range.count), at: piece.offset)
             }
+            reservation.release(UInt64(piece.range.count))
             return PieceTable.Place(file: file, offset: piece.offset)
         } catch {
             // The pull goes on without the file, and needs its space. At worst, that is free once the pull has ended.
             let wasLost: Bool = state.withLock { exchange(&$0.isLost, with: true) }
+            reservation.release()
             if !wasLost { wholes.leave(whole: image.id) }
             try? await source.work.run { [file] in try file.truncate(to: 0) }
             return nil

@@ -49,12 +49,15 @@ extension RegistryClient {
     /// A mirror that serves files itself may ask the Hub about every request, and so use up its rate limit.
     func span(with piece: Range<UInt64>, of read: HubRead) -> BlobSpool? {
         let origin: HTTPURL.Origin = read.call.endpoint.origin
-        guard let directory: String = spools?.directory else { return nil }
+        guard let budget else { return nil }
         // The first pieces count too, although it is not known yet who serves them.
         let isWanted: Bool = hub.servesFiles(origin) && !withHealth(origin, nil, { $0.ignoresRange })
         return hub.spans(of: read.key.target).span(with: piece, size: read.size) { range in
-            guard isWanted, let file = try? File.scratch(in: directory) else { return nil }
-            let spool = BlobSpool(file, from: range.lowerBound, size: range.upperBound, bypassedCaches: false)
+            guard isWanted, let reservation = try? budget.reserve(UInt64(range.count)),
+                let file = try? File.scratch(in: budget.directory)
+            else { return nil }
+            let spool = BlobSpool(
+                file, from: range.lowerBound, size: range.upperBound, bypassedCaches: false, reservation: reservation)
             let progress = RangeProgress(RangeReader(wanted: range, totalSize: read.size)) {
                 spool.append($0) ? .continue : .stop
             }

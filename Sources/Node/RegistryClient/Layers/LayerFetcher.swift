@@ -40,6 +40,8 @@ package struct LayerFetcher: Sendable {
         (self.registry, self.meter, self.pieceTimeout) = (registry, meter, pieceTimeout)
     }
 
+    package var budget: SpaceBudget? { registry.budget }
+
     package func acting(for requester: Requester?) -> LayerFetcher {
         var copy = LayerFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
         copy.silence = silence

@@ -50,7 +50,7 @@ extension RegistryClient {
         return requester.client.withLock { client in
             if client == nil {
                 client = RegistryClient(
-                    self, showing: .given(credential, registry: reference.registry), spoolDirectory: spools?.directory)
+                    self, showing: .given(credential, registry: reference.registry), budget: budget)
             }
             return client
         }

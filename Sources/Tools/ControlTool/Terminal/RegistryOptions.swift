@@ -59,7 +59,7 @@ package struct RegistryOptions: ParsableArguments {
 
     static func client(_ configuration: RegistryConfiguration) -> RegistryClient {
         let temporary: String? = Environment.all["TMPDIR"].flatMap { $0.isEmpty ? nil : $0 }
-        return RegistryClient(configuration: configuration, spoolDirectory: temporary ?? "/var/tmp")
+        return RegistryClient(configuration: configuration, budget: SpaceBudget(directory: temporary ?? "/var/tmp"))
     }
 
     /// The files in which `docker login`, `podman login` and `skopeo login` store logins (containers-auth.json(5)), in

@@ -1,0 +1,71 @@
+import ChunkModel
+import Integrity
+import LinuxSystem
+import Testing
+
+@testable import RegistryClient
+
+@Suite struct SpaceLedgerTests {
+    private let first: Digest = SHA256.hash([1])
+    private let second: Digest = SHA256.hash([2])
+
+    /// On a disk of 1,000 bytes, half of them free.
+    private func shortfall(_ ledger: SpaceLedger, _ claim: SpaceLedger.Claim, chunks: UInt64 = 0) -> UInt64 {
+        ledger.shortfall(for: claim, chunks: chunks, free: 500, total: 1000)
+    }
+
+    @Test func optionalDataLeavesMinFreeAfterAllThatIsPromised() {
+        var ledger = SpaceLedger(minFreePercent: 20)
+        #expect(shortfall(ledger, .init(copy: 300)) == 0)
+        #expect(shortfall(ledger, .init(copy: 301)) == 1)
+        ledger.claims = [1: .init(layers: [first: 100], left: 0.5), 2: .init(copy: 7)]
+        ledger.hydration = 20
+        #expect(shortfall(ledger, .init(layers: [second: 300])) == 77)
+    }
+
+    @Test func joiningADownloadNeedsNoRoom() {
+        let ledger = SpaceLedger(minFreePercent: 90, claims: [1: .init(layers: [first: 400])])
+        #expect(shortfall(ledger, .init(layers: [first: 400])) == 0)
+    }
+
+    @Test func theChunksOfACopyCountOnce() {
+        for hydration: UInt64 in [0, 160] {
+            let ledger = SpaceLedger(minFreePercent: 20, hydration: hydration)
+            #expect(shortfall(ledger, .init(copy: 160), chunks: 160) == 20)
+        }
+    }
+
+    @Test func aRequiredCopyYieldsOnlyToOtherCopiesAndToReaders() {
+        let ledger = SpaceLedger(
+            minFreePercent: 90, hydration: 400, claims: [1: .init(layers: [first: 400]), 2: .init(copy: 75)])
+        #expect(shortfall(ledger.forRequired, .init(copy: 301)) == 1)
+    }
+
+    @Test func anImpossibleSizeIsRefusedAndBlocksNothing() {
+        let ledger = SpaceLedger(hydration: .max, claims: [1: .init(layers: [first: .max])])
+        #expect(shortfall(ledger, .init(copy: 1)) == 0)
+        #expect(shortfall(ledger, .init(layers: [second: .max], copy: .max), chunks: .max) > 0)
+    }
+
+    @Test func aLayerOfTwoDownloadsCountsOnceAndShrinksAsItArrives() throws {
+        let (budget, space) = (SpaceBudget(directory: "."), try FileSystemSpace(at: "."))
+        let downloads: [UInt64] = [budget.begin([first: 100]), budget.begin([first: 100, second: 8])]
+        #expect(budget.unwritten(on: space) == 108)
+        budget.note(downloads[0], done: 3, of: 4)
+        #expect(budget.unwritten(on: space) == 33)
+        for download in downloads { budget.end(download) }
+        #expect(budget.unwritten(on: space) == 0)
+    }
+
+    @Test func aReservationShrinksAndEndsWithItsOwner() throws {
+        let (budget, space) = (SpaceBudget(directory: "."), try FileSystemSpace(at: "."))
+        var reservation: SpaceBudget.Reservation? = try budget.reserve(100)
+        reservation?.release(30)
+        #expect(throws: SystemError.self) { try budget.reserve(space.total) }
+        #expect(budget.unwritten(on: space) == 70)
+        try reservation?.grow(to: 80)
+        withExtendedLifetime(reservation) { #expect(budget.unwritten(on: space) == 80) }
+        reservation = nil
+        #expect(budget.unwritten(on: space) == 0)
+    }
+}
