@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import ControlAPI
 import Integrity
 import LinuxSystem
@@ -153,22 +154,19 @@ struct PreheatScheduleTests {
     @Test func aBackgroundLayerWaitsForReadersUnlessAPullNeedsIt() async throws {
         let layer = SHA256.hash([UInt8]())
         let polls = Monitor(0)
-        let priority = PullPriority(maxDelay: .seconds(3600)) {
+        let engine = DownloadEngine(maxDelay: .seconds(3600)) {
             polls.withLock { count in
                 count += 1
                 return count != 3
             }
         }
         let admit: @Sendable () async throws -> Void = {
-            let check = PullPriority.Check { _ in }
-            try await PullPriority.$background.withValue(check) {
-                try await priority.admit(1, of: layer, isPrefetch: false)
-            }
+            _ = try await engine.admitPiece(of: layer, at: .preheat)
         }
         try await admit()
         #expect(polls.withLock { $0 } == 3)
-        try await priority.pulling([layer], isPrefetch: false, admit)
-        try await priority.admit(1, of: layer, isPrefetch: false)
+        try await engine.pulling([layer], at: .demand, admit)
+        _ = try await engine.admitPiece(of: layer, at: .demand)
         #expect(polls.withLock { $0 } == 3)
     }
 }

@@ -62,6 +62,12 @@ private struct StoredLayer {
 }
 
 extension TransferFaultTests {
+    @Test func anUnknownErrorIsNotCorruptData() {
+        struct Unknown: Error {}
+        #expect(!LayerPuller.isOfBytes(Unknown()))
+        #expect(LayerPuller.isOfBytes(LayerPuller.TooLong()))
+    }
+
     /// The last argument is false metadata with the right chunks, which only the diff ID reveals.
     @Test(arguments: Fault.allCases.map(Optional.some) + [nil])
     func aRebuiltLayerKeepsToThePolicy(_ fault: Fault?) async throws {
@@ -92,8 +98,8 @@ extension TransferFaultTests {
                 origin: image.repository,
                 fetcher: LayerFetcher(node.registry, meter: fault == .waitingReader ? nil : barrier.meter),
                 peers: node.cluster,
-                priority: PullPriority(maxDelay: .seconds(3600)) { fault == .waitingReader && barrier.isClosed() },
-                isPrefetch: true, stalls: node.puller.stalls, work: node.puller.work)
+                engine: DownloadEngine(maxDelay: .seconds(3600)) { fault == .waitingReader && barrier.isClosed() },
+                priority: .prefetch, stalls: node.puller.stalls, work: node.puller.work)
             async let pulled: Void = node.puller.pull([layer], of: [source], with: routes) { _ in }
             if isDelayed {
                 #expect(

@@ -99,8 +99,8 @@ import Testing
             }
             let source = PieceSource(
                 origin: image.repository, fetcher: LayerFetcher(rig.registry, meter: limit.meter).acting(for: tenant),
-                peers: rig.cluster, priority: PullPriority(maxDelay: .seconds(3600)) { reader.isClosed() },
-                isPrefetch: true, stalls: rig.puller.stalls, work: rig.puller.work)
+                peers: rig.cluster, engine: DownloadEngine(maxDelay: .seconds(3600)) { reader.isClosed() },
+                priority: .prefetch, stalls: rig.puller.stalls, work: rig.puller.work)
             let job = FilePuller.Job(Self.file(image), FileAccess(secret: nil, repository: image.repository.name))
             do {
                 if kind == .layer {

@@ -403,6 +403,19 @@ struct VoucherTests {
         #expect(answer == (isHonest ? 0 : UInt32(EACCES)), "an indexer that was wrong is believed again")
     }
 
+    @Test func anIndexEndsTheDraftOfItsLayer() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let layer = try Layer("a")
+        let archive = SHA256.hash(layer.archive)
+        #expect(errno(try client.ask(.beginLayer(archive))) == 0)
+        #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == 0)
+        let answer = try client.ask(.appendLayer(archive, count: 512), [try GateImage.sealed(layer.archive)])
+        #expect(errno(answer) == ENOENT)
+        #expect(errno(try client.ask(.beginLayer(archive))) == EEXIST)
+    }
+
     @Test func layersThatAreGivenUpLeaveRoomForOthers() throws {
         let gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }

@@ -264,3 +264,42 @@ def test_lost_layer(side):
         yield "a removal", attempt(side.containerd.remove, old)
         yield "another start", attempt(side.start, present)
     yield "the start", outcome(start)
+
+
+def test_index_during_download(sides):
+    """An image with an index shares a layer that is being downloaded, which the registry sends once."""
+    _, side = sides
+    data = side.layer("data", LARGE)
+    first, second = side.image(side.base(), data), index(side.image(side.base(), data))
+    side.registry.sent.clear()
+    with side.registry.trickling(data) as has_begun:
+        pulls = [side.begin_pull(first)]
+        side.await_wait(has_begun, first, 1)
+        pulls.append(side.begin_pull(second))
+        rig.until(TIMEOUT, "the second pull has read its index", lambda: any(
+            "pull planned" in line and second.manifest in line for line in side.host.log("chunkd").splitlines()))
+    for pull, image in zip(pulls, (first, second), strict=True):
+        pull.result(TIMEOUT)
+        side.start(image)
+    copies = side.registry.sent[data.digest] / len(data.blob)
+    assert copies < 1.1, f"the layer was sent {copies:.2f} times"
+    side.containerd.remove_all()
+
+
+def test_pull_beside_prefetches(sides):
+    """Prefetches want more slots than the node has. chunkd still serves a pod's image before any of them ends."""
+    _, side = sides
+    images = [side.image(*(side.layer(name, LARGE // 4) for name in "abc")) for _ in range(6)]
+    small = side.image(side.base())
+    with contextlib.ExitStack() as slow:
+        begun = [slow.enter_context(side.registry.trickling(layer)) for image in images for layer in image.layers]
+        prefetches = [POOL.submit(side.host.text, "prefetch", image.reference) for image in images]
+        rig.until(TIMEOUT, "the prefetches run", lambda: sum(has_begun() for has_begun in begun) >= 8
+                  and all(image.config in side.registry.requested for image in images))
+        side.begin_pull(small).result(TIMEOUT)
+        assert not any(prefetch.done() for prefetch in prefetches), "a prefetch ended before the pull"
+        assert small.manifest in side.host.images(), "the pull got no slot, and was left to containerd"
+    for prefetch in prefetches:
+        prefetch.result(TIMEOUT)
+    side.start(small)
+    side.containerd.remove_all()

@@ -102,7 +102,8 @@ package struct ImageService: Sendable {
         let loader: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
         let copies: LayerCopies? = parts.cluster.map { LayerCopies(keys: LayerKeys(parts, $0, policy: sharing)) }
         let indexes = LazyIndexLoader(
-            node: parts, sources: sources, loader: loader, layers: layers, copies: copies, readDeadline: readDeadline)
+            node: parts, sources: sources, loader: loader, layers: layers, copies: copies, readDeadline: readDeadline,
+            engine: puller.engine)
         let peers = ImagePeers(parts: parts, policy: sharing, copies: copies)
         recorder = ImageRecorder(parts)
         pulls = PullSources(

@@ -63,6 +63,12 @@ package final class LayerDecoder: @unchecked Sendable {
         zstd = compression == .zstd ? try Self.zstdReader() : nil
     }
 
+    /// Whether a decompressor has rejected its input.
+    package static func isDamage(_ error: any Error) -> Bool {
+        if let error = error as? ZstandardError { return error.code != .busy }
+        return error is DeflateError
+    }
+
     private static func zstdReader() throws -> StreamDecompressor {
         try StreamDecompressor(limit: limit, maxWindowLog: StreamDecompressor.maxLayerWindowLog)
     }

@@ -253,7 +253,8 @@ final class LayerAdmin: Sendable {
             if images.store.trust.distrusts(signer) { throw refusal }
             guard
                 try images.store.layers.addVouched(
-                    voucher, by: signer, headers: files[0], index: files.dropFirst(2).first)
+                    voucher, by: signer, headers: files[0], index: files.dropFirst(2).first,
+                    dropDraft: { removeDraft(layer) })
             else {
                 proofs.blame(signer, for: layer)
                 throw refusal

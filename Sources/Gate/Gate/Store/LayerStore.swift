@@ -57,8 +57,9 @@ struct LayerStore {
 
     /// Adds a layer without its data. `voucher` was checked, and `indexer` has signed it. Returns false, and
     /// adds nothing, when the layer has no data and its headers are not its archive.
+    /// - Parameter dropDraft: called before the layer's staged directory is replaced.
     func addVouched(
-        _ voucher: LayerVoucher, by indexer: String, headers: File, index: File?
+        _ voucher: LayerVoucher, by indexer: String, headers: File, index: File?, dropDraft: () -> Void = {}
     ) throws(StoreError) -> Bool {
         try Self.checkKind(of: voucher, index)
         if let digest = voucher.index {
@@ -67,6 +68,7 @@ struct LayerStore {
             }
             _ = try blobs.addBlob(.init(blob: voucher.archive, index: digest), index: index)
         }
+        dropDraft()
         let files: LayerFiles = directory.layer(voucher.archive)
         let temporary: String = files.staged.path
         try attempt("add layer \(voucher.archive)") { () throws(SystemError) in

@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Concurrency
 import ControlAPI
 import Fetching
@@ -236,13 +237,13 @@ actor Preheater {
     private nonisolated func fetch(_ manifest: ImageManifest, as name: String, _ progress: Monitor<ProgressReport?>)
         async throws
     {
+        var preheated: ImageManifest = manifest
+        preheated.priority = .preheat
         // The unpacked size of a layer without an index is unknown, so space is checked during its download too.
-        let check: PullPriority.Check = .init { [images] in try await images.space.makeRoom(forOptional: $0) }
-        _ = try await PullPriority.$background.withValue(check) {
-            try await prefetcher.fetch(
-                manifest, name: name, requestedAs: name, admit: { try await self.reserve($0, for: name) },
-                progress: { report in progress.withLock { $0 = report } })
-        }
+        preheated.checkRoom = { [images] in try await images.space.makeRoom(forOptional: $0) }
+        _ = try await prefetcher.fetch(
+            preheated, name: name, requestedAs: name, admit: { try await self.reserve($0, for: name) },
+            progress: { report in progress.withLock { $0 = report } })
     }
 
     /// Throws unless the disk has room for these bytes and for the other downloads in progress.

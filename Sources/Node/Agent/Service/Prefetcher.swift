@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import ControlAPI
@@ -31,7 +32,7 @@ struct Prefetcher {
                 let (found, name) = try await images.resolver.resolve(
                     reference, for: .administrator(request.hub, for: reference))
                 var resolved: ImageManifest = found
-                resolved.isPrefetch = true
+                resolved.priority = .prefetch
                 latest.withLock { $0 = ProgressReport("open") }
                 return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
                     latest.withLock { $0 = report }
@@ -75,7 +76,9 @@ struct Prefetcher {
         try await admit(resident == chunks ? 0 : total - min(total, before))
         let outcome = await images.locks.holding(manifest.digest) { [pipeline, images] in
             await images.evictor.kept.tell()
-            if resident < chunks { await images.space.prepare(for: total - min(total, before)) }
+            if resident < chunks {
+                await images.space.prepare(for: total - min(total, before), isPreheat: resolved.isPreheat)
+            }
             // A cancellation also ends the prefetch.
             if let wait { try? await Task.sleep(for: wait) }
             return await pipeline.prefetch(manifest.keys, progress: report)

@@ -146,9 +146,9 @@ package final class PartTransfers: Sendable {
         if let failure = writer.failure { throw failure }
         let found: Digest = writer.digest() ?? part.digest
         if writer.count == part.size, found == part.digest { return nil }
-        view.quarantine(peer.name, because: "sent corrupt image metadata")
+        view.quarantine(peer.name, because: "sent corrupt or incomplete data")
         view.logger.warning(
-            "a peer sent corrupt image metadata",
+            "a peer sent corrupt or incomplete data",
             metadata: [
                 "peer": "\(peer.name)", "found": "\(found)", "expected": "\(part.digest)",
                 "bytes": "\(writer.count) of \(part.size)",

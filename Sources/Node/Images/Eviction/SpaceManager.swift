@@ -102,7 +102,7 @@ package final class SpaceManager {
     }
 
     /// Evicts unused caches for the running downloads and `bytes` more, before they are written. It refuses nothing.
-    package func prepare(for bytes: UInt64 = 0) async {
+    package func prepare(for bytes: UInt64 = 0, isPreheat: Bool = false) async {
         guard await outlook(adding: bytes)?.excess ?? 0 > 0 else { return }
         let deadline: ContinuousClock.Instant = .now + Self.turnPatience
         while isEvicting {
@@ -112,7 +112,7 @@ package final class SpaceManager {
         defer { isEvicting = false }
         guard let outlook: Outlook = await outlook(adding: bytes), outlook.excess > 0 else { return }
         // The kubelet would evict pods, which costs more than fetching a recently used image again.
-        let isUrgent: Bool = outlook.isScarce && !outlook.isShort && PullPriority.background == nil
+        let isUrgent: Bool = outlook.isScarce && !outlook.isShort && !isPreheat
         guard isUrgent || !isPaused(outlook) else { return }
         // `keepFree` reports a failure once it matters.
         try? await evict(outlook, adding: bytes)
@@ -124,22 +124,22 @@ package final class SpaceManager {
 
     /// Makes room for tar layers, and returns their entry in `downloads`, which the caller ends.
     /// - Parameter isShared: their compressed pieces are kept for peers.
-    func beginDownload(of layers: [OrdinaryImage.Layer], isShared: Bool) async -> UInt64 {
+    func beginDownload(of layers: [OrdinaryImage.Layer], isShared: Bool, isPreheat: Bool) async -> UInt64 {
         let sizes: [Digest: UInt64] = layers.reduce(into: [:]) { sizes, layer in
             // The unpacked size is not known yet. Most layers give two to three times their compressed size.
             let factor: UInt64 = (layer.compression == .none ? 1 : 3) + (isShared ? 1 : 0)
             sizes[layer.archive] = factor * min(layer.descriptor.size, RunningDownloads.maxSize)
         }
         let download: UInt64 = downloads.begin(sizes)
-        await prepare()
+        await prepare(isPreheat: isPreheat)
         return download
     }
 
     /// Makes room for the hydration of an image, which begins after a delay, and frees its duplicate chunks.
-    func noteOpened(_ image: Digest, _ blobs: [BlobParts]) {
+    func noteOpened(_ image: Digest, _ blobs: [BlobParts], isPreheat: Bool) {
         duplicates.share(blobs)
         guard hydrator.jobs[image] != nil else { return }
-        Task { await prepare() }
+        Task { await prepare(isPreheat: isPreheat) }
     }
 
     /// The free space now, and once the running downloads have ended.

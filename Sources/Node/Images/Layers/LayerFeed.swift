@@ -32,7 +32,8 @@ struct LayerFeed {
         } catch {
             // A piece that is under way would go into the next try.
             for send in feed.sending { _ = await send.result }
-            await gate.giveUpLayer(archive)
+            // A separate task, so that the draft is freed with its slot even if this one is cancelled.
+            await Task { await gate.giveUpLayer(archive) }.value
             throw error
         }
         try await gate.endLayer(archive)

@@ -32,7 +32,7 @@ extension LayerPuller {
                 try Task.checkCancellation()
                 if error is NoHolder { tried.insert(copy.document.chunks?.digest) }
                 if (error as? AgentError)?.refusal?.isFull == true { throw error }
-                if Self.isOfBytes(error), !(error is NoHolder || error is PeerLacksPart) {
+                if Self.isOfBytes(error) {
                     copy.cluster.metadata.noteWrongMetadata(of: copy.key.name, from: copy.peer)
                 }
                 logger?.info(
@@ -101,14 +101,14 @@ extension LayerPuller {
         @Sendable func size(_ number: Int) -> UInt64 { runs[number].reduce(0) { $0 + UInt64(blob.index[$1].size) } }
         return OrderedDownload(
             count: runs.count, guaranteed: Self.runsAtOnce,
-            admit: { try await source.priority.admit(size($0), of: copy.layer.archive, isPrefetch: source.isPrefetch) },
-            fetch: { [isBackground = source.isBackground] number in
+            admit: { try await source.admit(size($0), of: copy.layer.archive) },
+            fetch: { number in
                 if let own: [UInt8] = await work.run({ blob.copy(of: runs[number]) }) { return own }
                 let found: [UInt8]? = try await source.fetcher.fromPeers(size: size(number)) { timeout in
                     try await copy.cluster.transfers
                         .fetch(
                             runs[number], of: blob, in: source.origin.name, within: timeout, isLastResort: isLastResort,
-                            isBackground: isBackground, on: work)
+                            isBackground: source.isBackground(copy.layer.archive), on: work)
                 }
                 guard let found else { throw NoHolder() }
                 return found

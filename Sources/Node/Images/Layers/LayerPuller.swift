@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import ControlAPI
@@ -11,6 +12,7 @@ import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
+import Zstandard
 
 /// What a pull can use besides the registry.
 struct LayerRoutes: Sendable {
@@ -32,13 +34,12 @@ struct LayerRoutes: Sendable {
 package struct LayerPuller: Sendable {
     /// Requests beyond the smallest window of each layer, all layers together: 96 MiB of memory.
     private static let maxExtraRanges: Int = 24
-    /// Layers that are fetched at once: of one image, of one registry, and of all. A layer keeps two CPUs busy, one here
-    /// and one in the gate. With few CPUs, an image has as many as containerd fetches. containerd's limit is per image, so
-    /// that of a registry only keeps some of the gate's 16 drafts for others.
+    /// Layers of one image that are fetched at once. A layer keeps two CPUs busy, one here and one in the gate. With few
+    /// CPUs, an image has as many as containerd fetches.
     private static let layersAtOnce: Int = min(8, max(3, Processors.usable / 2))
-    private static let (layersPerRegistry, allLayersAtOnce) = (12, 16)
-    /// Layers of one background pull at once. Two such pulls leave ten of all turns to others.
-    private static let backgroundLayersAtOnce: Int = 3
+    private static let preheatedLayersAtOnce: Int = 3
+    /// How often a download begins again after the gate has dropped its draft.
+    private static let maxRestarts: Int = 2
     /// How long a layer waits for its last repository to recover. It is short, since containerd may have other mirrors.
     private static let patience: Duration = .seconds(15)
     /// How long a pull for containers waits for a repository that sends nothing, or for another pull that does not help.
@@ -49,6 +50,7 @@ package struct LayerPuller: Sendable {
     static func limitForPeers(_ size: UInt64) -> UInt64 { 10 * min(size, 1 << 50) + 32 << 20 }
     struct TooLong: Error {}
     private struct WrongStart: Error {}
+    private struct Gone: Error {}
     private struct Blocked: Error, CustomStringConvertible { let description: String }
 
     private let fetcher: LayerFetcher
@@ -58,11 +60,7 @@ package struct LayerPuller: Sendable {
     let layers: KnownLayers
     let metrics: AgentMetrics
     let logger: Logger?
-    private let flights: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
-    /// By diff ID: the blob that each flight is fetching now, and its repository.
-    private let running: Monitor<[Digest: (blob: Digest, repository: String)]> = Monitor([:])
-    let turns = Turns(each: Self.layersPerRegistry, all: Self.allLayersAtOnce)
-    let priority: PullPriority
+    let engine: DownloadEngine
     let stalls: StalledDownloads
     private let extraRanges: SharedAllowance = SharedAllowance(Self.maxExtraRanges)
 
@@ -76,7 +74,7 @@ package struct LayerPuller: Sendable {
         var fetcher = LayerFetcher(registry, meter: meter)
         fetcher.silence = SilenceWatch(limit: Self.silenceLimit)
         self.fetcher = fetcher
-        priority = PullPriority { await pipeline?.hasWaitingReaders() ?? false }
+        engine = DownloadEngine { await pipeline?.hasWaitingReaders() ?? false }
         stalls = StalledDownloads(logger: logger)
         self.gate = gate
         self.layers = layers
@@ -90,8 +88,32 @@ package struct LayerPuller: Sendable {
         var fetcher: LayerFetcher = fetcher.acting(for: manifest?.requester)
         fetcher.silence?.endsRequests = manifest?.inheritedLayers != nil
         return PieceSource(
-            origin: origin, fetcher: fetcher, peers: peers, priority: priority,
-            isPrefetch: manifest?.isPrefetch == true, stalls: stalls, work: work)
+            origin: origin, fetcher: fetcher, peers: peers, engine: engine, priority: manifest?.priority ?? .demand,
+            stalls: stalls, work: work, checkRoom: manifest?.checkRoom)
+    }
+
+    /// Has the gate spare a stored layer or file in evictions. False if it is gone, and nil if another task uses it.
+    /// - Parameter begin: begins its draft, and returns false if the gate has it.
+    func keep(_ layer: Digest, begin: @escaping @Sendable () async throws -> Bool) async throws -> Bool? {
+        // Beginning it outside a flight would discard the draft of a running download.
+        let (flight, isNew) = engine.flights.begin(layer) { [gate] in
+            guard try await begin() else { return }
+            await gate.giveUpLayer(layer)
+            throw Gone()
+        }
+        guard isNew else { return nil }
+        do { try await flight.wait() } catch is Gone { return false }
+        return true
+    }
+
+    /// Has the gate spare a stored tar layer in evictions. False if it is gone.
+    func keep(_ layer: Digest) async throws -> Bool {
+        if let isKept = try await keep(layer, begin: { [gate] in try await gate.beginLayer(layer) }) { return isKept }
+        do throws(AgentError) { _ = try await gate.layerIndex(layer) } catch {
+            guard error.errno == ENOENT else { throw error }
+            return false
+        }
+        return true
     }
 
     /// Brings layers that the gate does not have. `progress` gets the number of compressed bytes that have come, each
@@ -100,8 +122,9 @@ package struct LayerPuller: Sendable {
         _ layers: [OrdinaryImage.Layer], of origins: [PieceSource], with routes: LayerRoutes,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
-        let width: Int = PullPriority.background == nil ? Self.layersAtOnce : Self.backgroundLayersAtOnce
-        try await priority.pulling(layers.map(\.archive), isPrefetch: origins.contains(where: \.isPrefetch)) {
+        let priority: DownloadPriority = origins.first?.priority ?? .demand
+        let width: Int = priority == .preheat ? Self.preheatedLayersAtOnce : Self.layersAtOnce
+        try await engine.pulling(layers.map(\.archive), at: priority) {
             _ = try await layers.concurrentMap(width: width) {
                 try await pull($0, of: origins, routes, progress)
                 routes.onArrived($0)
@@ -116,21 +139,16 @@ package struct LayerPuller: Sendable {
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
-        // The gate takes one copy of an archive at a time.
-        let (flight, isNew) = flights.begin("\(layer.archive)") {
+        guard let source: PieceSource = origins.first else { throw CancellationError() }
+        let (flight, isNew) = engine.flights.begin(layer.archive) {
             // The call that began this may be cancelled before it ends.
             shared?.begin([layer.descriptor.digest])
             defer { shared?.end() }
-            // A background pull has its own queue, so that no pod waits for the end of its layers.
-            let source: Reference? = origins.first?.origin
-            let queue: String? = PullPriority.background == nil ? source?.registry : source?.description
-            try await turns.run(queue ?? "") {
-                running.withLock { $0[layer.archive] = (layer.descriptor.digest, source?.name ?? "") }
-                defer { running.withLock { $0[layer.archive] = nil } }
+            try await engine.writing(source.download(layer.archive, blob: layer.descriptor.digest, isFile: false)) {
                 try await fetch(layer, of: origins, routes, progress)
             }
         }
-        let silence: SilenceWatch? = origins.first?.fetcher.silence
+        let silence: SilenceWatch? = source.fetcher.silence
         if isNew { return try await wait(for: flight, of: layer, isOwn: true, silence) }
         do { try await wait(for: flight, of: layer, isOwn: false, silence) } catch  where !(error is Blocked) {
             // Another image's repository did not give it. This image's may.
@@ -141,20 +159,20 @@ package struct LayerPuller: Sendable {
     }
 
     /// containerd would have a download of its own by now, unless another pull is getting the very same blob. So a pull
-    /// for containers does not wait long for a turn, for another blob that claims this diff ID, or for a silent repository.
+    /// for containers does not wait long for a slot, for another blob that claims this diff ID, or for a silent repository.
     private func wait(
-        for flight: SingleFlight<String, Void>.Flight, of layer: OrdinaryImage.Layer, isOwn: Bool,
+        for flight: SingleFlight<Digest, Void>.Flight, of layer: OrdinaryImage.Layer, isOwn: Bool,
         _ silence: SilenceWatch?
     ) async throws {
         guard let silence, silence.endsRequests else { return try await flight.wait() }
-        // A turn gets more time, since a busy node is no fault.
-        var turnsLeft: Int = 2
+        // A slot gets more time, since a busy node is no fault.
+        var waitsLeft: Int = 2
         while try await flight.wait(atMost: silence.limit) == nil {
-            if let other = running.withLock({ $0[layer.archive] }) {
+            if let other = engine.queue.writer(of: layer.archive) {
                 if isOwn || other.blob == layer.descriptor.digest && !silence.isSilent(other.repository) { continue }
             } else {
-                turnsLeft -= 1
-                if turnsLeft > 0 { continue }
+                waitsLeft -= 1
+                if waitsLeft > 0 { continue }
                 if isOwn { flight.cancel() }
             }
             throw Blocked(description: "layer \(layer.archive) is waiting for other downloads")
@@ -174,9 +192,10 @@ package struct LayerPuller: Sendable {
             return true
         }
         // Compressed pieces spread faster and are fewer bytes, except than deltas. The indexer needs them too.
-        let prefersDeltas: Bool = routes.deltas != nil && origins.first?.isBackground == true
+        let prefersDeltas: Bool = routes.deltas != nil && origins.first?.isBackground(layer.archive) == true
         if prefersDeltas || shared?.isCompleteOnPeer != true, try await isRebuilt(isLastResort: false) { return }
         var first: (any Error)?
+        var restarts: Int = 0
         for (number, var source) in origins.enumerated() where !Task.isCancelled {
             source.patience = number == origins.count - 1 ? Self.patience : .zero
             let download = PieceDownload(
@@ -194,11 +213,16 @@ package struct LayerPuller: Sendable {
                         first = first ?? error
                         break
                     }
+                    // The gate was replaced, or has taken the layer by its index. The pieces are not at fault.
+                    if (error as? AgentError)?.errno == ENOENT, restarts < Self.maxRestarts {
+                        restarts += 1
+                        continue
+                    }
                     // Wrong bytes of a peer may also be what has filled the disk.
                     let isFull = (error as? AgentError)?.refusal?.isFull == true
-                    guard Self.isOfBytes(error) || isFull && download.table.isFromPeers else { throw error }
-                    if await download.doubt() { continue }
-                    if error is AgentError { throw error }
+                    let isSuspect: Bool = Self.isOfBytes(error) || isFull && download.table.isFromPeers
+                    if isSuspect, await download.doubt() { continue }
+                    guard isSuspect || error is ZstandardError, !(error is AgentError) else { throw error }
                     throw AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
                 }
             }
@@ -210,9 +234,9 @@ package struct LayerPuller: Sendable {
     /// Whether wrong bytes may have led to this error.
     static func isOfBytes(_ error: any Error) -> Bool {
         switch error {
-        case is RegistryError, is CancellationError, is SystemError: false
-        case let error as AgentError: error.code == .gateRefused && ![ENOSPC, EDQUOT, EAGAIN].contains(error.errno)
-        default: true
+        case is TooLong, is WrongStart, is LayerError, is ChunkIndex.Invalid: true
+        case let error as AgentError: error.code == .gateRefused && [EINVAL, EIO, EFBIG, EBADMSG].contains(error.errno)
+        default: LayerDecoder.isDamage(error)
         }
     }
 

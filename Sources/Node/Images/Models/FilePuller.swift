@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import ControlAPI
@@ -35,8 +36,8 @@ final class FilePuller: Sendable {
         var fromOrigin: Range<UInt64>
     }
 
-    /// Files at once. Four of the gate's 16 drafts are left to the layers of containers.
-    private static let filesAtOnce: (background: Int, repository: Int, all: Int) = (3, 8, 12)
+    /// Files of one pull at once.
+    private static let filesAtOnce: (preheat: Int, other: Int) = (3, 8)
     /// Pieces that are being fetched only for peers: 64 MiB of memory.
     private static let maxRelays: Int = 16
     /// Pieces of one file under way. 32 bring about 1.3 GB/s at 50 ms and 90 MB/s per connection, as much as one
@@ -51,9 +52,6 @@ final class FilePuller: Sendable {
     /// Pieces beyond the smallest window, all files together.
     private let extraPieces: SharedAllowance
     private let directory: String
-    /// By layer ID, since the gate has one draft of each. A download outlives its request, so a retry continues it.
-    private let flights: SingleFlight<Digest, Void> = SingleFlight(idleTimeout: .seconds(60))
-    private let turns: Turns = Turns(each: FilePuller.filesAtOnce.repository, all: FilePuller.filesAtOnce.all)
     private let relays: SharedAllowance = SharedAllowance(FilePuller.maxRelays)
     private let drafts: Mutex<[Digest: Draft]> = Mutex([:])
 
@@ -64,6 +62,8 @@ final class FilePuller: Sendable {
         (self.layers, self.ledger, directory) = (layers, ledger, scratchDirectory)
         self.extraPieces = SharedAllowance(extraPieces)
     }
+
+    private var flights: SingleFlight<Digest, Void> { layers.engine.flights }
 
     /// The bytes that these files have yet to take on disk.
     func unwritten(_ jobs: [Job]) -> UInt64 {
@@ -114,9 +114,9 @@ final class FilePuller: Sendable {
             }
         }
         defer { reporter.cancel() }
-        let width: Int = PullPriority.background == nil ? Self.filesAtOnce.repository : Self.filesAtOnce.background
+        let width: Int = source.priority == .preheat ? Self.filesAtOnce.preheat : Self.filesAtOnce.other
         if jobs.contains(where: { $0.unfinished > 0 }) { source.hasBegun.withLock { $0 = true } }
-        try await source.priority.pulling(jobs.map(\.layer), isPrefetch: source.isPrefetch) {
+        try await layers.engine.pulling(jobs.map(\.layer), at: source.priority) {
             _ = try await queue.concurrentMap(width: width) { job, download in
                 try await self.pull(job, download)
                 finished.withLock { _ = $0.insert(job.layer) }
@@ -129,17 +129,9 @@ final class FilePuller: Sendable {
 
     /// Has the gate spare a stored file in evictions. False if it is gone.
     func keep(_ job: Job) async throws -> Bool {
-        // Beginning the file again would discard the draft of a running download.
-        let (flight, isNew): (SingleFlight<Digest, Void>.Flight, Bool) = flights.begin(job.layer) { [layers] in
-            guard try await layers.gate.beginFile(job.file.content) != nil else { return }
-            await layers.gate.giveUpLayer(job.layer)
-            throw Gone()
-        }
-        do { if isNew { try await flight.wait() } } catch is Gone { return false }
-        return true
+        try await layers.keep(job.layer) { [gate = layers.gate] in try await gate.beginFile(job.file.content) != nil }
+            ?? true
     }
-
-    private struct Gone: Error {}
 
     /// Sends the gate an attested file in full, so that it can judge its index. This grants no access.
     /// - Returns: the gate's error if the origin's bytes do not match the digest.
@@ -152,7 +144,8 @@ final class FilePuller: Sendable {
                 download.enter(.abandoned)
                 drafts.withLock { $0[file.layerID] = nil }
             }
-            try await layers.turns.run("\(file.layerID)") {
+            // Readers are blocked, so it may take a reserved slot.
+            try await layers.engine.writing(download.source.download(file.layerID, blob: file.digest, isFile: false)) {
                 guard let draft = try await layers.gate.beginFile(file, again: true) else { return }
                 let error: AgentError? = try await attempt(download, draft)
                 mismatch.withLock { $0 = error }
@@ -178,9 +171,8 @@ final class FilePuller: Sendable {
                     download.release()
                     drafts.withLock { $0[job.layer] = nil }
                 }
-                try await turns.run(download.source.origin.name) {
-                    try await layers.turns.run("\(job.layer)") { try await bring(job, download) }
-                }
+                let entry = download.source.download(job.layer, blob: job.file.content.digest, isFile: true)
+                try await layers.engine.writing(entry) { try await bring(job, download) }
                 try await ledger.record(job.access, to: job.layer)
             }
             if isNew { return try await flight.wait() }

@@ -84,7 +84,7 @@ struct ModelPuller {
             let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
             let source: PieceSource = images.puller.source(
                 origin, for: requested, peers: sharing == nil ? nil : parts.cluster)
-            await images.space.prepare()
+            await images.space.prepare(isPreheat: requested.isPreheat)
             try await images.space.inGate {
                 try await files.pull(needed, from: source) {
                     downloads.note(download, done: $0 - min($0, written), of: fileBytes - written)

@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import ControlAPI
@@ -40,7 +41,7 @@ struct ImagePuller {
     /// Lets another node download a new build that nobody waits for, so that this one can take deltas. The caller of a
     /// prefetch ends this node's own lead.
     private func afterLeader(_ indexed: ImageManifest) async throws -> ImageManifest {
-        guard indexed.isPrefetch || PullPriority.background != nil, let cluster = parts.cluster, !cluster.isAlone,
+        guard indexed.priority.isBackground, let cluster = parts.cluster, !cluster.isAlone,
             !cluster.hasOlderMembers
         else { return indexed }
         var manifest: ImageManifest = indexed
@@ -72,12 +73,13 @@ struct ImagePuller {
         guard !missing.isEmpty else { return manifest }
         // When room is made, the gate spares layers that were asked for.
         for layer in manifest.layers where !layer.isFile && !missing.contains(where: { $0.archive == layer.archive }) {
-            if try await parts.gate.beginLayer(layer.archive) { missing.append(layer) }
+            if try await !puller.keep(layer.archive) { missing.append(layer) }
         }
         let total = missing.reduce(0) { $0 + $1.descriptor.size }
         let done: Atomic<UInt64> = Atomic(0)
         progress(0, total)
-        let download: UInt64 = await space.beginDownload(of: missing, isShared: exchange != nil)
+        let download: UInt64 = await space.beginDownload(
+            of: missing, isShared: exchange != nil, isPreheat: manifest.isPreheat)
         defer { space.downloads.end(download) }
         let origins: [PieceSource] = manifest.origins.map {
             puller.source($0.reference, for: manifest, peers: parts.cluster)

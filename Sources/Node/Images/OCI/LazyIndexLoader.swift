@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Catalogue
 import Concurrency
@@ -22,6 +23,7 @@ struct LazyIndexLoader: Sendable {
     var copies: LayerCopies?
     /// The longest that a read may wait.
     var readDeadline: Duration = .zero
+    var engine: DownloadEngine?
 
     /// Limit of layers whose parts are requested at once, three each: a peer sends one node 16 answers at a time.
     private static let peerLayersAtOnce: Int = 5
@@ -51,9 +53,13 @@ struct LazyIndexLoader: Sendable {
         var streamable: Set<Digest> = []
         /// The layers that the gate did not have, and has taken by their index.
         var added: Set<Digest> = []
+        /// The layers whose index is not used, since the pull joins their running downloads.
+        var joined: Set<Digest> = []
 
         var missing: [OrdinaryImage.Layer] {
-            manifest.missingLayers.filter { $0.mayBeLazy || streamable.contains($0.archive) }
+            manifest.missingLayers.filter {
+                ($0.mayBeLazy || streamable.contains($0.archive)) && !joined.contains($0.archive)
+            }
         }
     }
 
@@ -141,6 +147,13 @@ struct LazyIndexLoader: Sendable {
         var missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = []
         for layer in progress.missing {
             guard let parts = layers[layer.archive] else { continue }
+            let registry: String = progress.manifest.requested.registry
+            if engine?.queue.supersedesIndex(of: layer.archive, blob: layer.descriptor.digest, registry: registry)
+                == true
+            {
+                progress.joined.insert(layer.archive)
+                continue
+            }
             let isOnPeer: Bool = await isOnPeer(layer, parts, progress)
             if isOnPeer || layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil) {
                 missing.append((layer, parts))
@@ -180,7 +193,7 @@ struct LazyIndexLoader: Sendable {
         if let isTrusted, let signer = source.index.signerID {
             sources.lookups.note(signer: signer, isTrusted: isTrusted)
         }
-        guard isTrusted == true else { return false }
+        guard isTrusted == true else { return !progress.joined.isEmpty && progress.missing.isEmpty }
         for layer in others where progress.shared[layer.archive] == nil {
             guard let parts = layers[layer.archive] else { continue }
             guard let voucher = try? await read(layer.archive, .voucher, parts.voucher) else { break }

@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import ChunkResolution
 import Cluster
 import ControlAPI
 import Fetching
@@ -9,6 +10,8 @@ import RegistryClient
 
 /// A manifest that was checked, and the repositories that have its parts.
 package struct ImageManifest: Sendable {
+    package typealias RoomCheck = @Sendable (_ bytes: UInt64) async throws -> Void
+
     package enum Content: Sendable {
         /// An image that chunkctl built.
         case chunkd(ChunkdImage)
@@ -60,13 +63,17 @@ package struct ImageManifest: Sendable {
     var isAdmitted: Bool = false
     /// Whether a model's files are needed whole and in order, so that an index is of no use.
     var isStreamed: Bool = false
-    /// Whether its full downloads yield to blocked readers.
-    package var isPrefetch: Bool = false
+    /// The priority of its full downloads, unless other pulls raise it.
+    package var priority: DownloadPriority = .demand
+    /// Called before each piece that only preheating needs. It throws to end the download.
+    package var checkRoom: RoomCheck?
 
     /// The layers of an OCI image that this node is concerned with, by their archives; nil for all.
     private(set) var scope: [Digest]?
     /// In a pull for containers, the number of its lowest layers that containerd has already. Otherwise nil.
     private(set) var inheritedLayers: Int?
+
+    package var isPreheat: Bool { priority == .preheat }
 
     /// The best of the repositories.
     package var reference: Reference { origins[0].reference }

@@ -112,7 +112,7 @@ package struct ImageOpener {
         parts.pipeline.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
         recorder.addPlaces(blobs)
-        space.noteOpened(manifest.digest, blobs)
+        space.noteOpened(manifest.digest, blobs, isPreheat: manifest.isPreheat)
         return (manifest, opened.info)
     }
 
@@ -190,7 +190,7 @@ package struct ImageOpener {
             hydrator.start(manifest.digest)
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addPlaces(blobs)
-            space.noteOpened(manifest.digest, blobs)
+            space.noteOpened(manifest.digest, blobs, isPreheat: manifest.isPreheat)
             kind.guideReadAhead()
             if let lookup {
                 let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }

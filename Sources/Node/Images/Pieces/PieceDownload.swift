@@ -1,4 +1,5 @@
 import ChunkModel
+import ChunkResolution
 import Cluster
 import Concurrency
 import Integrity
@@ -13,19 +14,30 @@ struct PieceSource: Sendable {
     let fetcher: LayerFetcher
     /// Nil if the pull does without peers.
     let peers: ClusterNode?
-    let priority: PullPriority
-    /// Whether it yields to blocked readers.
-    let isPrefetch: Bool
+    let engine: DownloadEngine
+    let priority: DownloadPriority
     let stalls: StalledDownloads
     /// Threads that read, write and hash pieces.
     let work: WorkQueue
+    var checkRoom: ImageManifest.RoomCheck?
     /// How long one piece is retried. The default is that of reads in an outage.
     var patience: Duration = .seconds(600)
     /// Whether a piece of a large blob of this pull has arrived.
     let hasBegun: Monitor<Bool> = Monitor(false)
 
-    /// Whether no pod or mount waits for the pull.
-    var isBackground: Bool { isPrefetch || PullPriority.background != nil }
+    /// Whether no pod or mount waits for the layer at this moment.
+    func isBackground(_ layer: Digest) -> Bool { engine.queue.priority(of: layer, atLeast: priority).isBackground }
+
+    /// Waits until a piece may be requested.
+    func admit(_ bytes: UInt64, of layer: Digest) async throws {
+        if try await engine.admitPiece(of: layer, at: priority) == .preheat { try await checkRoom?(bytes) }
+    }
+
+    func download(_ layer: Digest, blob: Digest, isFile: Bool) -> DownloadQueue.Download {
+        DownloadQueue.Download(
+            layer: layer, blob: blob, registry: origin.registry, repository: origin.name, isFile: isFile,
+            priority: priority)
+    }
 }
 
 /// Holds the pieces of downloads on disk, for peers. `SharedPull` does that for layers, and `FilePieces` for models.
@@ -67,10 +79,7 @@ struct PieceDownload: Sendable {
     ) -> OrderedDownload<Value> {
         OrderedDownload(
             count: table.count, first: first, guaranteed: guaranteed, extra: extra,
-            admit: {
-                try await source.priority.admit(
-                    UInt64(table.range(of: $0).count), of: layer, isPrefetch: source.isPrefetch)
-            },
+            admit: { try await source.admit(UInt64(table.range(of: $0).count), of: layer) },
             fetch: { try await resuming($0, load) })
     }
 
