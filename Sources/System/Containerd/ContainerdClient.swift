@@ -104,6 +104,10 @@ package struct ContainerdClient: Sendable {
         try await stream("containers.v1.Containers/ListStream", as: WireContainerMessage.self).map(\.container)
     }
 
+    package func removeContainer(_ id: String) async throws {
+        try await remove("containers.v1.Containers/Delete", WireDeletion.with { $0.name = id })
+    }
+
     package func tasks() async throws -> [WireTasks.Task] {
         try await call("tasks.v1.Tasks/List", as: WireTasks.self).tasks
     }

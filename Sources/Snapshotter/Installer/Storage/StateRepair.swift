@@ -92,10 +92,30 @@ final class StateRepair {
             try await Snapshots(client: client).awaitAnswer()
             try await Snapshots(client: client).collect()
         }
+        try await removeOrphans(client, root: runtime.root)
         do {
             for text in generations.nextTexts { for path in paths.values { try files.write(path, text) } }
         } catch { log.sayOnce("the node's state was not marked as consistent: \(error)") }
         settled = isCleared ? (runtime.instance, entries) : nil
+    }
+
+    /// If the CRI removes a container while its snapshotter is not registered, it reports success and deletes only its own
+    /// directory. The record would keep its snapshot, and chunkd installed, for good.
+    private func removeOrphans(_ client: ContainerdClient, root: String) async throws {
+        let containers: [WireContainer] = try await client.containers()
+        // After the list, since the CRI makes the directory before the record.
+        let directory: String = root + "/io.containerd.grpc.v1.cri/containers"
+        guard files.exists(directory) else { return }
+        let known = Set(try Directory.names(files.local(directory)))
+        let orphans: [WireContainer] = containers.filter {
+            $0.snapshotter == "chunkd" && $0.labels["io.cri-containerd.kind"] == "container" && !known.contains($0.id)
+        }
+        guard !orphans.isEmpty else { return }
+        let running = Set(try await client.tasks().map(\.id))
+        for orphan in orphans where !running.contains(orphan.id) {
+            try await client.removeContainer(orphan.id)
+            log.say("removed the record of container \(orphan.id), which the kubelet has deleted")
+        }
     }
 
     /// The agent makes an event of each line: a subject, a tab, and the details.
