@@ -37,7 +37,9 @@ package struct ImageQueries {
         if !blobs.isEmpty { return ("blob", blobs.map { Target(key: $0, chunk: nil, registry: registry(of: $0)) }) }
         let places = try await parts.catalogue.places(of: [digest]).first ?? []
         guard !places.isEmpty else {
-            throw AgentError(.notFound, "\(digest) is not an image, blob or chunk of an image on this node")
+            throw AgentError(
+                .notFound,
+                "\(digest) is not an image, blob or chunk on this node, or containerd unpacked it before chunkd ran")
         }
         return ("chunk", places.map { Target(key: $0.blob, chunk: $0.chunk, registry: registry(of: $0.blob)) })
     }
