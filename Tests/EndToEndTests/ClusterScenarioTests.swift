@@ -221,7 +221,8 @@ extension EndToEnd {
             let data = try Command.run(
                 "find", cluster.path(1, "state/gate/blobs"), "-name", "data", "-size", "+8M")
             let file = try File(path: String(data.prefix { $0 != "\n" }), flags: O_RDWR)
-            try [UInt8](repeating: 0xA5, count: 4096).withUnsafeBytes { try file.writeAll($0, at: blob.rawBytes / 2) }
+            // Chunks end at whole blocks, so this damages exactly one.
+            try file.writeAll([UInt8](repeating: 0xA5, count: 4096), at: blob.rawBytes / 8192 * 4096)
             try cluster.expectKnown(of: 1, to: 2)
 
             // For a reader the registry may be asked as well, and be quicker; for a prefetch it is not.
@@ -229,7 +230,8 @@ extension EndToEnd {
             try cluster.mount(2, image)
             try cluster.read(2).expectSuccess(.seconds(20))
             let stat = try cluster.stat(2)
-            #expect(stat.integrity.mismatches == 1 && stat.reads.denied == 0)
+            #expect(stat.integrity.mismatches == 1)
+            #expect(stat.reads.denied == 0)
             #expect(stat.bytes(from: "peer") > 0)
             let liar = try #require(try cluster.peer(1, of: 2))
             #expect(liar.quarantine == "wrong_bytes" && liar.state == "alive")
