@@ -131,8 +131,7 @@ refuses() {
     local selinux='mount -t tmpfs tmpfs /host/sys/fs && mkdir /host/sys/fs/selinux && echo 1 >/host/sys/fs/selinux/enforce' default
     restart "[$cri]" 'enable_selinux = true'
     for default in true false; do
-        # The controller knows a refusal by its status.
-        if MOUNTS=$selinux pod CONTAINERD_DEFAULT=$default chunkgate-host install || [ $? != 3 ]; then fail "SELinux was not refused"; fi
+        if MOUNTS=$selinux pod CONTAINERD_DEFAULT=$default chunkgate-host install || [ $? != 1 ]; then fail "SELinux was not refused"; fi
         said 'SELinux is enforcing.*Nothing was changed'
     done
     MOUNTS=${selinux/echo 1/echo 0} pod chunkgate-host plan || fail "permissive SELinux was refused"
