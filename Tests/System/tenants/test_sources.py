@@ -314,6 +314,20 @@ def test_new_token_in_restart(side):
 
 
 @as_on_overlayfs
+def test_unsynced_records(side):
+    """Right after a pull, the node loses what the agent has not synced, as in a power cut."""
+    image = side.push("cut", side.layers(), is_indexed=True)
+    with side.first(image):
+        if node := side.node:
+            with node.agent_stopped():
+                (node.state / "agent/catalogue.sqlite").unlink()
+                for path in node.state.glob("agent/catalogue.sqlite-*"):
+                    path.unlink()
+                (node.state / f"agent/content/{image.manifest.removeprefix('sha256:')}.manifest").write_bytes(b"")
+    return side.read(image)
+
+
+@as_on_overlayfs
 def test_missing_layer(side):
     """The pull's error has the registry's reason, and not one of the mirror."""
     image = side.push("damaged", side.layers())

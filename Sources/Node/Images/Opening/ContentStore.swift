@@ -48,8 +48,8 @@ package struct ContentStore: Sendable {
         try File(path: path(kind, digest), flags: O_RDONLY | O_NOFOLLOW)
     }
 
-    /// Writes a file under another name and renames it. It is not synced: a torn file fails its check and is fetched
-    /// again.
+    /// Writes a file under another name and renames it. Only an image's note is synced: any other torn file fails its
+    /// check, and is fetched again from the repository that the note names.
     package func write(_ kind: Kind, _ digest: Digest, _ bytes: [UInt8]) throws(SystemError) {
         let path = path(kind, digest)
         // Each writer has a file name of its own, since two images may write the same index at once.
@@ -57,7 +57,10 @@ package struct ContentStore: Sendable {
         do throws(SystemError) {
             let file = try File(path: temporary, flags: O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW)
             try file.writeAll(bytes, at: 0)
+            if kind == .image { try file.sync() }
+            let isFirstNote: Bool = kind == .image && !Directory.exists(path)
             try Directory.rename(temporary, to: path)
+            if isFirstNote { try Directory.open(directory).sync() }
         } catch {
             unlink(temporary)
             throw error

@@ -118,15 +118,19 @@ package final class ImageRecorder {
     func relearn(_ info: GateProtocol.ImageInfo, _ kept: CatalogueImage?, _ loader: ManifestLoader) async {
         let content = parts.content
         do {
-            guard let note = await parts.disk.run({ content.note(info.manifest) }),
-                let (bytes, config) = await parts.disk.run({ content.documents(of: info.manifest) })
-            else { return }
+            guard let note = await parts.disk.run({ content.note(info.manifest) }) else { return }
             // The first repository is the one that its registry had confirmed, if any was confirmed.
             let noted = [CatalogueOrigin(note.repository, provenAt: WallClock.seconds)] + Self.repositories(of: note)
             let origins: [CatalogueOrigin] = if let kept, !kept.origins.isEmpty { kept.origins } else { noted }
             // A tag in the note may have moved to another image since.
             var references: [String] = []
             for name in note.references where await knownManifest(of: name) == nil { references.append(name) }
+            // This is enough to fetch the documents again, which a power cut may have torn.
+            try await parts.catalogue.record(
+                CatalogueImage(
+                    manifest: info.manifest, origins: origins, references: references,
+                    lastUsed: kept?.lastUsed ?? WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: []))
+            guard let (bytes, config) = await parts.disk.run({ content.documents(of: info.manifest) }) else { return }
             // No registry is asked here, since the readers of all images wait meanwhile.
             let stored = try ImageManifest(
                 digest: info.manifest, bytes: bytes, origins: Self.origins(origins), config: config)
