@@ -97,6 +97,8 @@ def test_finished_files_are_kept(hub):
         first = rig.Process(node.command("chunkctl", "prefetch", "hf://test/model", "--config", node.config), f"{node.directory}/first.log")
         rig.until(TIMEOUT, "only the last MiB is missing", lambda: stored_layers(node) == 3
                   and [path.stat().st_size for path in Path(node.state).glob("gate/unfinished/*")] == [4 * MIB])
+        # A file is finished only when the agent has recorded its right to it.
+        rig.until(TIMEOUT, "the rights are recorded", lambda: len(list(Path(node.state).glob("agent/content/*.access"))) == 3)
         first.kill()
         node.agent.kill()
         node.gate.stop()
@@ -110,4 +112,4 @@ def test_finished_files_are_kept(hub):
         hub.options.outage_from = None
         hub.log.clear()
         node.control("prefetch", "hf://test/model")
-        assert sum(entry["bytes"] for entry in hub.log) < 2 * MIB
+        assert sum(entry["bytes"] for entry in hub.log) < 2 * MIB, hub.log
