@@ -59,7 +59,7 @@ gate:
 
 containerd:
   # -- Make chunkd the snapshotter for all pods, so that unmodified pods start lazily and download from peers. This
-  # allows the chart to reconfigure and restart containerd (1.7 or later); running containers are not affected. Implies
+  # allows the chart to reconfigure and restart containerd (1.7 or later); containers keep running. Implies
   # `restart`, `registryAccess` and `indexer.enabled`. See docs/install/kubernetes.md.
   defaultSnapshotter: false
   # -- Add a runtime handler that uses chunkd to containerd (1.7 or later) on each node, and create a RuntimeClass for
