@@ -27,9 +27,9 @@ struct ClusterStatus: Sendable {
                 (try? FileSystemSpace(at: stateDirectory + "/agent"))?.free ?? 0
             }
             // Read first, so that an entry is never ready while its image appears incomplete.
-            let preheat: [PreheatStatus] = images.preheat.report.images
+            let preheat: PreheatReport = images.preheat.report
             return LocalStatus(
-                stat: await status.stat(), preheat: preheat, freeBytes: free,
+                stat: await status.stat(preheat: preheat), preheat: preheat.images, freeBytes: free,
                 plainPullBytes: images.parts.metrics.plainPullBytes.value,
                 installerReason: status.pod.installation?.reason ?? "")
         }
@@ -37,8 +37,9 @@ struct ClusterStatus: Sendable {
             if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
                 return local
             }
+            let preheat: PreheatReport = images.preheat.report
             return LocalStatus(
-                stat: status.fallback(), preheat: images.preheat.report.images, freeBytes: 0,
+                stat: status.fallback(preheat: preheat), preheat: preheat.images, freeBytes: 0,
                 plainPullBytes: images.parts.metrics.plainPullBytes.value,
                 installerReason: status.pod.installation?.reason ?? "")
         }

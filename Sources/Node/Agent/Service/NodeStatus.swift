@@ -54,7 +54,7 @@ final class NodeStatus: Sendable {
     }
 
     /// What to report when `stat` does not return in time. It waits for nothing.
-    func fallback() -> StatReply { summarized(counted(), adding: [Self.unresponsive]) }
+    func fallback(preheat: PreheatReport) -> StatReply { summarized(counted(), preheat, adding: [Self.unresponsive]) }
 
     var downloads: TrafficStat { traffic(counted()) }
 
@@ -73,7 +73,10 @@ final class NodeStatus: Sendable {
         return reply
     }
 
-    func stat() async -> StatReply {
+    func stat() async -> StatReply { await stat(preheat: images.preheat.report) }
+
+    /// - Parameter preheat: the source of preheating's problems, so that they agree with the entries shown beside them.
+    func stat(preheat: PreheatReport) async -> StatReply {
         var reply: StatReply = counted()
         (reply.indexBlobs, reply.indexBytes) = cluster?.indexSize ?? (0, 0)
         reply.agentMemoryBytes = metrics.residentBytes
@@ -88,20 +91,23 @@ final class NodeStatus: Sendable {
         reply.reads.missP50Seconds = metrics.missSeconds.quantile(0.5)
         reply.reads.missP99Seconds = metrics.missSeconds.quantile(0.99)
         // Without a gate, the reply still has the values above.
-        guard reply.gateConnected else { return summarized(reply) }
-        guard let counters = try? await gate.counters() else { return summarized(reply, adding: [Self.unresponsive]) }
+        guard reply.gateConnected else { return summarized(reply, preheat) }
+        guard let counters = try? await gate.counters() else {
+            return summarized(reply, preheat, adding: [Self.unresponsive])
+        }
         metrics.mirror(counters)
         fill(&reply, counters)
         reply.images = (try? await summaries()) ?? []
         reply.graduatedBlobs = UInt64(reply.images.flatMap(\.blobs).count(where: \.graduated))
-        return summarized(reply, adding: KernelDoctor.problems(counters))
+        return summarized(reply, preheat, adding: KernelDoctor.problems(counters))
     }
 
-    private func summarized(_ stat: StatReply, adding more: [HealthProblem] = []) -> StatReply {
+    private func summarized(_ stat: StatReply, _ preheat: PreheatReport, adding more: [HealthProblem] = []) -> StatReply
+    {
         var reply: StatReply = stat
         reply.traffic = traffic(stat)
         reply.downloads = images.downloads.all
-        reply.problems = stat.derivedProblems + more + problems()
+        reply.problems = stat.derivedProblems + more + problems(preheat)
         return reply
     }
 
@@ -113,7 +119,7 @@ final class NodeStatus: Sendable {
     }
 
     /// The problems that the counters of `stat` do not show.
-    private func problems() -> [HealthProblem] {
+    private func problems(_ preheat: PreheatReport) -> [HealthProblem] {
         var found: [HealthProblem] = []
         func add(_ code: String, _ message: String) { found.append(HealthProblem(code: code, message: message)) }
         if let problem = pod.installation?.problem { found.append(problem) }
@@ -133,7 +139,6 @@ final class NodeStatus: Sendable {
             add("image_mislabelled", "an image has taken the name of another's layers: see chunkctl doctor")
         }
         for problem in cluster?.problems() ?? [] { add(problem.reason, "\(problem.found): see chunkctl doctor") }
-        let preheat: PreheatReport = images.preheat.report
         if let error = preheat.error { add("preheat_list_invalid", error) }
         if let entry = preheat.images.first(where: { $0.state == .failed }) {
             add("preheat_failed", "cannot preheat \(entry.reference): see chunkctl images")
