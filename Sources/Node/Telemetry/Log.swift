@@ -32,7 +32,12 @@ package final class Log: Sendable {
     }
 
     /// Makes every new `Logger` write here. Call it once per process.
-    package func bootstrap() { LoggingSystem.bootstrap { label in self.handler(label) } }
+    package func bootstrap() {
+        LoggingSystem.bootstrap { label in self.handler(label) }
+        ToleratedErrors.report { [logger = logger("errors")] message, error in
+            logger.warning("\(message)", metadata: ["error": "\(error)"])
+        }
+    }
 
     /// A logger that writes here, without `bootstrap`.
     package func logger(_ label: String) -> Logger { Logger(label: label) { _ in self.handler(label) } }

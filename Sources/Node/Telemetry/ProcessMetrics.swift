@@ -1,6 +1,6 @@
 import LinuxSystem
 
-/// The metrics that Prometheus expects of every process, read from /proc/self (proc(5)).
+/// The metrics of every process. Memory is read from /proc/self (proc(5)).
 package enum ProcessMetrics {
     /// Resident memory in bytes; 0 when /proc cannot be read.
     package static func residentBytes() -> UInt64 {
@@ -9,9 +9,14 @@ package enum ProcessMetrics {
         return fields.count > 1 ? (UInt64(fields[1]) ?? 0) * 4096 : 0
     }
 
-    /// Declares `process_resident_memory_bytes`, which is updated at each scrape.
+    /// Declares the process's own metrics, which are updated at each scrape.
     package static func declare(in registry: MetricsRegistry) {
         let memory = registry.gauge("process_resident_memory_bytes", "Resident memory size in bytes.")
-        registry.onCollect { memory.set(residentBytes()) }
+        let errors: Counter = registry.counter(
+            "chunkd_tolerated_errors_total", "Failed steps after which the process continued. Its log names them.")
+        registry.onCollect {
+            memory.set(residentBytes())
+            errors.mirror(total: ToleratedErrors.count)
+        }
     }
 }
