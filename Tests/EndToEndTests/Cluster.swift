@@ -166,6 +166,16 @@ final class Cluster {
         #expect(knows, "node \(asker) does not hear what node \(node) has", sourceLocation: location)
     }
 
+    /// Waits until a node has counted so many bytes from peers. A request is counted after its last chunk can be read.
+    func expectFromPeers(atLeast bytes: UInt64, on node: Int, location: SourceLocation = #_sourceLocation) throws {
+        var counted: UInt64 = 0
+        let isCounted = try Wait.until(.seconds(30)) {
+            counted = try stat(node).bytes(from: "peer")
+            return counted >= bytes
+        }
+        #expect(isCounted, "node \(node) has \(counted) of \(bytes) bytes from peers", sourceLocation: location)
+    }
+
     // MARK: The registry
 
     /// Limits the registry to 1 MB/s, so that an image stays incomplete while a container starts from it.

@@ -130,7 +130,7 @@ extension EndToEnd {
             try cluster.removeBlobs()
             try cluster.expectKnown(of: 1, to: 2)
             try cluster.mountAndRead(2, image).expectSuccess(.seconds(30))
-            #expect(try cluster.stat(2).bytes(from: "peer") > 7_000_000)
+            try cluster.expectFromPeers(atLeast: 7_000_000, on: 2)
             // A busy machine may have a node suspected; it says that it lives.
             let goesOn = try Wait.until(.seconds(30)) { try cluster.peer(1, of: 2)?.state == "alive" }
             #expect(goesOn, "node 1 is dead to node 2")
@@ -171,7 +171,7 @@ extension EndToEnd {
                 }
                 #expect(isInUse, "certificates of step \(step) are not taken over")
                 try cluster.read(2, megabytes: (5 * step)..<(5 * step + 5)).expectSuccess(.seconds(20))
-                #expect(try cluster.stat(2).bytes(from: "peer") > UInt64(4_500_000 * (step + 1)))
+                try cluster.expectFromPeers(atLeast: UInt64(4_500_000 * (step + 1)), on: 2)
             }
             let pidsNow = try (1...3).map { try cluster.agentPid($0) }
             #expect(pidsNow == pids, "a node was restarted")

@@ -31,8 +31,8 @@ extension EndToEnd {
             try cluster.mount(4, image)
             let late = try cluster.read(4)
             #expect(late.wait(atMost: .seconds(90)) == 0, "\(late.log)")
+            try cluster.expectFromPeers(atLeast: 48_000_000, on: 4)
             let stat = try cluster.stat(4)
-            #expect(stat.bytes(from: "peer") > 48_000_000)
             #expect(stat.bytes(from: "registry") == 0)
             #expect(stat.reads.denied == 0)
 

@@ -24,9 +24,7 @@ extension EndToEnd {
                 if node == 2 { try cluster.exec(node, "prefetch", image) }
                 try cluster.mount(node, image)
                 try cluster.exec(node, "--", "cmp", tree + "/data", cluster.path(node, "mnt/data"))
-                // A request is counted a moment after its last chunk has been read.
-                #expect(
-                    try Wait.until(.seconds(30)) { Double(try cluster.stat(node).bytes(from: "peer")) >= Self.size })
+                try cluster.expectFromPeers(atLeast: UInt64(Self.size), on: node)
                 let wire = try cluster.metric(node, "chunkd_peer_received_wire_bytes_total")
                 #expect(wire > 0 && wire < Self.size * (node == 2 ? 0.3 : 0.7), "node \(node)")
                 #expect(try cluster.stat(node).integrity.mismatches == 0)

@@ -21,6 +21,7 @@ extension EndToEnd {
                 try node.build(tree, to: reference)
                 let mount = try node.mount(reference)
                 #expect(Files.areEqual(tree + "/a", mount + "/a"))
+                try node.waitUntilCounted()
                 let before = try node.registryChunks()
                 #expect(try Wait.until(.seconds(30)) { try node.durableChunks() == before })
 

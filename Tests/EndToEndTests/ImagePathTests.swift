@@ -66,6 +66,7 @@ extension EndToEnd {
             try node.build(tree, to: reference)
             let mount = try node.mount(reference)
             #expect(Files.areEqual(tree + "/small", mount + "/small"))
+            try node.waitUntilCounted()
             let chunks = try node.registryChunks()
             #expect((1...2).contains(chunks), "\(chunks) chunks for one file of 64 KiB")
             try node.expectHealthy()
@@ -82,6 +83,7 @@ extension EndToEnd {
             try node.build(two, to: second)
 
             try images.compare(one, try node.mount(first))
+            try node.waitUntilCounted()
             let before = try node.stat()
             try images.compare(two, try node.mount(second))
             let after = try node.stat()
@@ -106,6 +108,7 @@ extension EndToEnd {
             try node.build(tree, to: reference)
             let mount = try node.mount(reference)
             try images.compare(tree, mount)
+            try node.waitUntilCounted()
             try node.unmount(mount)
 
             let before = try node.stat()

@@ -77,7 +77,8 @@ extension EndToEnd {
             _ = try await runtimes[1].pull(image.ordinary)
             let stat = try #require(try cluster.stat(2).mirror)
             #expect(stat.bytesFromPeers > 4_000_000 && stat.cacheBytes > 4_000_000 && stat.failures == 0)
-            #expect(try cluster.stat(1).mirror?.bytesToPeers == stat.bytesFromPeers)
+            // The sender counts a blob after its last byte has left.
+            #expect(try Wait.until(.seconds(20)) { try cluster.stat(1).mirror?.bytesToPeers == stat.bytesFromPeers })
         }
 
         /// Takes the large layer from the registry: no manifest, config or other layer is so large.

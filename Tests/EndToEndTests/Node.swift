@@ -194,6 +194,17 @@ final class Node {
         #expect(stat.reads.blockedReaders == 0, sourceLocation: location)
     }
 
+    /// Waits until the sources' counters cover all resident chunks, which this chunkd must have fetched lazily.
+    /// A request is counted after its last chunk can be read.
+    func waitUntilCounted(location: SourceLocation = #_sourceLocation) throws {
+        let isCounted = try Wait.until(.seconds(20)) {
+            let reply = try stat()
+            let resident: UInt64 = reply.images.reduce(0) { $0 + $1.residentChunks }
+            return reply.sources.reduce(0) { $0 + $1.chunks } >= resident
+        }
+        #expect(isCounted, "some resident chunks are counted for no source", sourceLocation: location)
+    }
+
     /// Chunks fetched from registries since chunkd started.
     func registryChunks() throws -> UInt64 {
         try stat().sources.filter { $0.source.hasPrefix("registry") }.reduce(0) { $0 + $1.chunks }

@@ -82,6 +82,7 @@ extension EndToEnd {
             let tree = try images.plainTree("tree", [("a", 1_000_000)])
             try node.build(tree, to: images.reference("measured"))
             try images.compare(tree, try node.mount(images.reference("measured")))
+            try node.waitUntilCounted()
             let base = "http://127.0.0.1:\(node.metricsPort)"
             let text = try Command.run("curl", "-sf", base + "/metrics")
             let page = try PrometheusText(text)

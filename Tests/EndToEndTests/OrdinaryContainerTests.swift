@@ -42,7 +42,7 @@ extension EndToEnd.Containers {
                 let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count
                 try cluster.expectKnown(blobs: blobs, of: holder, to: node)
                 try cluster.exec(node, "prefetch", reference)
-                #expect(try cluster.stat(node).bytes(from: "peer") >= 16 << 20)
+                try cluster.expectFromPeers(atLeast: 16 << 20, on: node)
                 #expect(try cluster.stat(node).bytes(from: "registry") == 0)
             }
             try fetch(image.converted, on: 2, from: 1)
@@ -60,7 +60,7 @@ extension EndToEnd.Containers {
             let blobs = try cluster.stat(1).images.flatMap(\.blobs).count
             try cluster.expectKnown(blobs: blobs, of: 1, to: 2)
             try cluster.exec(2, "prefetch", image.converted)
-            #expect(try cluster.stat(2).bytes(from: "peer") >= 16 << 20)
+            try cluster.expectFromPeers(atLeast: 16 << 20, on: 2)
         }
 
         @Test("a pull that takes longer than one progress interval is waited for")

@@ -192,6 +192,7 @@ extension EndToEnd {
             let node = try source.node(without: [.hydration])
             let first = try node.mount(references[0])
             try source.compare(first)
+            if order != .wholeFirst { try node.waitUntilCounted() }
             let fetched = try node.registryChunks()
             let second = try node.mount(references[1])
             try source.compare(second)

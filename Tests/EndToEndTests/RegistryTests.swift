@@ -109,11 +109,13 @@ extension EndToEnd {
             }
             let mount = try node.mount(images.reference("app"))
             #expect(Files.areEqual(tree + "/file", mount + "/file"))
+            try node.waitUntilCounted()
             #expect(try bytes("store/127.0.0.1:\(port)") >= 16 << 20 && bytes("registry") == 0)
 
             // The bucket is asked once for a blob that it lacks.
             let second = try node.mount(images.reference("other"))
             #expect(Files.areEqual(other + "/data", second + "/data"))
+            try node.waitUntilCounted()
             #expect(try bytes("registry") >= 16 << 20)
             let missed = nginx.accessLog.split(separator: "\n").count { $0.contains("\" 404 ") }
             #expect((1...8).contains(missed), "\(missed) requests for what is not there")

@@ -58,7 +58,7 @@ extension EndToEnd {
             let after = try #require(try node.stat().images.first)
             #expect(
                 after.residentChunks == trace.chunks, "no reader has read, and only the trace's chunks should be here")
-            #expect(try node.registryChunks() - fetched == trace.chunks)
+            #expect(try Wait.until(.seconds(20)) { try node.registryChunks() - fetched == trace.chunks })
             #expect(try counter(node, "chunkd_trace_chunks_total") == "\(trace.chunks)")
             for name in ["second", "first"] { #expect(Files.areEqual("\(tree)/\(name)", "\(mount)/\(name)")) }
             #expect(try node.registryChunks() - fetched == trace.chunks, "a read had to wait for a chunk of the trace")
