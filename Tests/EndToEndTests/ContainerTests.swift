@@ -19,6 +19,12 @@ extension EndToEnd {
             #expect(found == .init(status: 0, text: image.sums), sourceLocation: location)
         }
 
+        /// Makes the image's only program resident. Running it fetches only the parts around its page faults.
+        static func readProgram(in container: String, _ runtime: ContainerRuntime) async throws {
+            let found = try await runtime.exec(container, "/bin/sh", "-c", "sha256sum /bin/busybox")
+            #expect(found.status == 0)
+        }
+
         /// Writes to a file of the image, as the user of its config.
         static func expectWrite(in container: String, _ runtime: ContainerRuntime) async throws {
             let found = try await runtime.exec(

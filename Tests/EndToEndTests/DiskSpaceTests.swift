@@ -74,6 +74,12 @@ extension EndToEnd {
             try images.compare(tree, mount)
             try leave(percent: 28)
             #expect(try Wait.until(.seconds(30)) { try left(node) == [used] }, "\(node.agentLog.suffix(3000))")
+            // The image's 48 MiB are free only when every process has closed its file.
+            try #require(
+                try Wait.until(.seconds(30)) {
+                    let space = try FileSystemSpace(at: disk.path)
+                    return space.free > space.total / 100 * 28 + 40 << 20
+                }, "no room was made")
             try Command.run("sh", "-ec", "cd \(disk.path); sync -f .; mv ballast first")
             try leave(percent: 28)
             try node.build(try images.plainTree("new", [("d", 1 << 20)]), to: images.reference("new"))

@@ -170,6 +170,7 @@ extension EndToEnd.Containers {
             try expectImages(1)
             try await expectFiles(image.baseSums, in: base)
             // chunkd is not needed for what is here.
+            try await EndToEnd.Containers.readProgram(in: base, runtime)
             try cluster.scenario("kill", "1")
             try await expectFiles(image.baseSums, in: try await start("again", of: image.base))
             try cluster.scenario("restart", "1")

@@ -74,7 +74,8 @@ extension EndToEnd {
             #expect(isFree, "\(node.gateLog.suffix(2000))")
             _ = try await client.prepare(.with { $0.key = "new" })
             #expect(try await client.list(.init()).map(\.name) == ["new"])
-            #expect(try Directory.names(snapshots) == ["4"])
+            // A full btrfs cannot rename, so a snapshot is deleted in place after the reply.
+            #expect(try Wait.until(.seconds(20)) { try Directory.names(snapshots) == ["4"] })
         }
 
         @Test("a damaged catalogue keeps its pins, and its mounted image stays readable")
@@ -106,6 +107,8 @@ extension EndToEnd {
                 let pid = try #require(
                     pid_t(TemporaryDirectory.text(of: cluster.path(1, "snapshotter.pid")).dropLast()))
                 kill(pid, SIGKILL)
+                // While it holds its lock, the log is not moved into the file, and would hide the damage.
+                try #require(Wait.until(.seconds(20)) { ProcessFixture.hasEnded(pid) })
                 try damage(name, in: database)
                 try cluster.scenario("restart-snapshotter", "1")
             }

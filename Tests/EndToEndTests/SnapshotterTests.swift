@@ -79,7 +79,8 @@ extension EndToEnd.Containers {
             let isUnmounted = try Wait.until(.seconds(20)) { try cluster.images(1).allSatisfy { !$0.mounted } }
             #expect(isUnmounted, "chunkd still has it mounted")
             try cluster.exec(1, "gc")
-            #expect(try cluster.stored(1) < empty + 2 << 20)
+            // chunkgate deletes removed snapshots in the background.
+            #expect(try Wait.until(.seconds(20)) { try cluster.stored(1) < empty + 2 << 20 })
             try await runtime.remove(node.pod)
         }
 
@@ -133,9 +134,11 @@ extension EndToEnd.Containers {
             let node = try await Lazy(megabytes: 4)
             let (cluster, runtime) = (node.cluster, node.runtime)
             try await runtime.pull(node.image.converted)
-            try await node.read(try await node.start("first"))
+            let first = try await node.start("first")
+            try await node.read(first)
+            try await EndToEnd.Containers.readProgram(in: first, runtime)
             try cluster.scenario("kill", "1")
-            // The image is complete: no process has to bring its bytes.
+            // Everything that it reads is resident: no process has to bring its bytes.
             try await node.read(try await node.start("second"))
             try await runtime.pull(node.image.ordinary)
             let ordinary = try await runtime.start("third", of: node.image.ordinary, in: node.pod)
