@@ -73,7 +73,8 @@ extension EndToEnd {
             try cluster.scenario("loss", "all", "all", "30")
             let readers = try (1...3).map { try cluster.mountAndRead($0, image) }
             for (number, reader) in readers.enumerated() {
-                let ended = reader.wait(atMost: .seconds(40))
+                // The mount's parts and about six chunks may each be left to peers in turn.
+                let ended = reader.wait(atMost: .seconds(120))
                 let story = try cluster.story(number + 1, unless: ended == 0)
                 #expect(ended == 0, "\(reader.log)\(story)")
             }

@@ -126,13 +126,22 @@ extension EndToEnd {
             try Command.run("sh", "-c", "yes $(seq 999) | head -c 700M >\(tree)/file")
             try node.build(tree, to: images.reference("large"))
             _ = try node.mount(images.reference("large"))
-            func wait(forMebibytes count: Int) throws -> Monotonic {
-                try #require(try Wait.until(.seconds(120)) { try node.gateBytes() >= count << 20 })
-                return .now
+            /// The bytes that were found, which a late check makes more, and the time before that check.
+            func wait(forMebibytes count: Int) throws -> (bytes: Int, time: Monotonic) {
+                var bytes: Int = 0
+                var time: Monotonic = .now
+                let isReached: Bool = try Wait.until(.seconds(120)) {
+                    time = .now
+                    bytes = try node.gateBytes()
+                    return bytes >= count << 20
+                }
+                try #require(isReached)
+                return (bytes, time)
             }
             // The first seconds are not limited, since the disk has not been measured yet.
             let (start, end) = (try wait(forMebibytes: 350), try wait(forMebibytes: 650))
-            let share: Double = Double(300 << 20) * 1000 / Double(end.milliseconds(since: start) * bandwidth)
+            let milliseconds: Int = Monotonic.now.milliseconds(since: start.time)
+            let share: Double = Double(end.bytes - start.bytes) * 1000 / Double(milliseconds * bandwidth)
             print("hydration took \(Int(share * 100)) % of the disk's bandwidth")
             #expect(share < 0.35)
             try node.expectHealthy()

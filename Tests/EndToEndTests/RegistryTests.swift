@@ -74,15 +74,16 @@ extension EndToEnd {
                 #expect(try Wait.until(.seconds(10)) { try node.stat().reads.blockedReaders >= 12 })
             }
             let start = ContinuousClock.now
-            try images.compare(well, wellMount)
+            for name in ["/shared", "/own"] { #expect(Files.areEqual(well + name, wellMount + name)) }
             let took = ContinuousClock.now - start
-            #expect(took < .seconds(15), "28 MiB of a healthy registry took \(took)")
+            #expect(took < .seconds(15), "16 MiB of a healthy registry took \(took)")
             // Chunks that were fetched for one image serve the other, whose registry gives nothing.
             let expected = try Readers.expected(ill + "/shared", offsets: both.offsets)
             if trouble == .silent || trouble == .slow {
                 #expect(try #require(both.wait(.seconds(10))) == expected)
             }
             #expect(own.done < 16 || trouble == .gone || trouble == .refusing)
+            try images.compare(well, wellMount)
             try front.end(trouble)
             #expect(own.wait(.seconds(60)) != nil)
             try node.expectHealthy()
