@@ -144,7 +144,7 @@ struct HostileClientTests {
         let files = try oddFiles()
         let end = Monotonic.now.adding(milliseconds: 6000)
         var (connections, frames, slowest) = (0, 0, 0)
-        while Monotonic.now < end || connections <= 10 {
+        while Monotonic.now < end || connections <= 10 || (frames <= 1000 && connections < 200) {
             let client = try connect(gate)
             connections += 1
             for _ in 0..<Int.random(in: 1...3000, using: &random) {

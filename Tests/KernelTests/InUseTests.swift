@@ -86,9 +86,9 @@ struct InUseTests {
         let other = try GateImage.random("other", chunks: 4, using: &random, in: scratch).image
         let (info, idle) = (try client.open(image), try client.open(other))
         let root = try overlay(on: info.path)
-        for _ in 0..<2 {
+        for count in 1...2 {
             kill(gate.process.pid, SIGTERM)
-            #expect(Wait.until(.seconds(20)) { gate.process.log.contains("not stopping") })
+            #expect(Wait.until(.seconds(20)) { gate.process.log.ranges(of: "not stopping").count >= count })
             #expect(gate.process.wait(atMost: .milliseconds(300)) == nil, "it stopped")
         }
         let mounted = try MountEntry.all().map(\.mountPoint)

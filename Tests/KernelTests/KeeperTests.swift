@@ -295,14 +295,22 @@ struct KeeperTests {
         gate.kill()
         gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
+        var killed: pid_t?
         // Other moments of the start each time; a keeper that has no groups yet ends with its worker.
         for milliseconds in stride(from: UInt32(0), to: 60, by: 6) {
             if gate.process.wait(atMost: .milliseconds(20)) != nil { gate = try RunningGate(scratch) }
             #expect(Wait.until(.seconds(20)) { (try? gate.child()) != nil || gate.process.poll() != nil })
             usleep(1000 * milliseconds)  // the moment is what is tried
-            if let worker = try? gate.child() { kill(worker, SIGKILL) }
+            if let worker = try? gate.child() {
+                kill(worker, SIGKILL)
+                killed = worker
+            }
         }
-        if gate.process.wait(atMost: .milliseconds(500)) != nil { gate = try RunningGate(scratch) }
+        let hasReacted = Wait.until(.seconds(30)) {
+            gate.process.poll() != nil || (try? gate.child()).map { $0 != killed } == true
+        }
+        #expect(hasReacted, "the keeper neither ends nor starts a worker")
+        if gate.process.poll() != nil { gate = try RunningGate(scratch) }
         #expect(try gate.connect().open(image).tainted)
     }
 
