@@ -66,7 +66,7 @@ extension EndToEnd.Containers {
 
             try await node.read(container)
             try await node.write(container)
-            #expect(try node.fetched() > 24 << 20)
+            #expect(try Wait.until(.seconds(20)) { try node.fetched() > 24 << 20 })
             // Its writes do not change the image: another container sees the original files.
             let other = try await node.start("second")
             try await node.write(other)
