@@ -4,6 +4,7 @@ Every fault is shorter than a read's deadline, so no read may fail, but where a 
 """
 
 import contextlib
+import json
 import os
 import random
 import signal
@@ -353,7 +354,9 @@ def peer_lies(scene, node):
     image = scene.pool.make(route.kind, 2)
     with liar.lock:
         tree = liar.mount(image, route)
-        liar.patiently(lambda: node.control("prefetch", image.reference))
+        reply = json.loads(liar.patiently(lambda: node.control("prefetch", image.reference, "-o", "json")))
+        # The gate verifies a lazy layer after its last chunk. It would discard the first lies, and refuse the other writes.
+        rig.until(120, f"{image.reference} is verified", lambda: node.has_verified(reply["manifestDigest"]))
         for size in image.blob_sizes:
             with open(backing_files(node.state)[size], "r+b") as file:
                 for offset in range(100, size - len(LIE), 65536):

@@ -59,6 +59,13 @@ class ObservedNode(rig.Node):
             return bool(re.search(r"^chunkd_hydrated_bytes_total [1-9]", self.metrics(), re.MULTILINE))
         return False
 
+    def has_verified(self, manifest: str) -> bool:
+        """Whether chunkgate has all of this image, and has checked its layers."""
+        with contextlib.suppress(rig.Failed):
+            return any(image["manifestDigest"] == manifest and all(blob["graduated"] for blob in image["blobs"])
+                       for image in self.call("GET", "/v1/images")["images"])
+        return False
+
     def metrics(self) -> str:
         raise NotImplementedError
 

@@ -90,6 +90,8 @@ def test_damaged_base(scene):
             if is_indexed:
                 first.await_attestations(new)
             rig.until(30, "the layer is announced", lambda new=new: first.is_complete(new))
+            # The gate verifies a lazy layer after its last chunk, and would discard damage that it finds then.
+            second.await_complete(old)
             data = max(second.state.glob("gate/blobs/*/data"), key=lambda path: path.stat().st_mtime_ns)
             with data.open("r+b") as file:
                 os.pwrite(file.fileno(), b"damage", 3 * MEBIBYTE + 100)
