@@ -79,13 +79,11 @@ def worker_replaced(scene, node):
 @fault("gate", "agent", "disk")
 def gate_asked_to_stop(_scene, node):
     """Refused while something is absent that a reader may want; otherwise the next one starts beneath the readers."""
-    os.kill(node.gate.pid, signal.SIGTERM)
-    try:
+    node.ask_gate_to_stop()
+    # A slower answer is left to `settle`, since it may depend on the end of another fault.
+    with contextlib.suppress(subprocess.TimeoutExpired):
         node.gate.child.wait(2)
-        node.gate.forget()
-        node.start_gate()
-    except subprocess.TimeoutExpired:
-        pass
+    node.follow_stop()
     yield
 
 

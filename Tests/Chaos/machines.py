@@ -125,6 +125,8 @@ class Machine(ObservedNode):
             f"{self.directory}/{name}" for name in ("state", "run", "mnt", "programs"))
         self.config, self.clock = f"{self.directory}/config.yaml", f"{self.directory}/clock"
         self.containerd = Containerd(self.directory)
+        # The number of refused stops before a request that chunkgate has not answered yet.
+        self.refusals_before = None
         # Every node is a seed, as with a DNS name. Otherwise the first has nobody to join after a restart.
         with open(self.config) as file:
             settings = re.sub("seeds: .*", f"seeds: {[f'{address}:4710' for address in cluster.address_of]}", file.read())
@@ -181,9 +183,29 @@ class Machine(ObservedNode):
                     self.crashes += status < 0
                     begin()
             return self.is_connected()
+        # The line of a refusal can be dropped from the log.
+        with contextlib.suppress(rig.Failed):
+            rig.until(60, "chunkgate stops or refuses to", self.follow_stop)
+        self.refusals_before = None
         rig.until(60, f"{self.name} serves readers", serves)
 
     # Faults
+
+    def refused_stops(self):
+        with open(self.gate.log, "rb") as file:
+            return file.read().count(b"not stopping")
+
+    def ask_gate_to_stop(self):
+        self.refusals_before = self.refused_stops()
+        self.gate.child.terminate()
+
+    def follow_stop(self):
+        """Starts a chunkgate again that has stopped on request. Returns whether the request has its answer."""
+        if self.refusals_before is not None and self.gate.child.poll() is not None:
+            self.refusals_before = None
+            self.gate.forget()
+            self.start_gate()
+        return self.refusals_before is None or self.refused_stops() > self.refusals_before
 
     def step_clock(self, seconds):
         """Has chunkd's wall clock so many seconds ahead."""
