@@ -11,7 +11,7 @@ from pathlib import Path
 import harness
 import pytest
 import rig
-from rig import nodes
+from rig import hedges, nodes
 
 MEBIBYTE = 1 << 20
 
@@ -34,6 +34,12 @@ class Cluster(nodes.Cluster):
         self.mount(node, name)
         assert self.wrong_bytes([node], name) == 0
         return (self.registry_stat([node]) - before) / os.path.getsize(f"{self.sources}/{name}/data")
+
+    def check_from_peers(self, node, name):
+        if sent := round(self.from_registry(node, name) * os.path.getsize(f"{self.sources}/{name}/data")):
+            hedged = hedges.count(json.loads(self.control(node, "spans", "-o", "json")), f"{nodes.REGISTRY}/{name}")
+            # A frame of random bytes is slightly larger than its chunk.
+            assert sent <= 1.01 * hedged * hedges.CHUNK_BYTES, f"the registry sent {sent} bytes, with {hedged} hedged requests"
 
     def problems(self, node):
         return {problem["reason"]: problem for problem in json.loads(self.control(node, "peers", "-o", "json"))["problems"]}
@@ -89,13 +95,14 @@ def test_late_certificate(cluster):
     key.with_suffix(".late").rename(key)
     cluster.await_union()
     assert cluster.readiness(3) == "ok\n" and not cluster.problems(3)
-    assert cluster.from_registry(1, name) == 0, "what the node got without a name is shared"
-    assert cluster.from_registry(3, cluster.new_image([2])) == 0
+    # What the node got without a name is shared.
+    cluster.check_from_peers(1, name)
+    cluster.check_from_peers(3, cluster.new_image([2]))
 
 
 def test_forgotten_connections(cluster):
     first, second = cluster.new_image([1], 16), cluster.new_image([1])
-    assert cluster.from_registry(2, first) == 0
+    cluster.check_from_peers(2, first)
     # Connections count as idle after a second.
     time.sleep(1.5)
     cluster.scenario("forget", "now")
@@ -113,7 +120,7 @@ def test_large_packets(cluster):
     assert problem["node"] == "node-2" and "MTU" in cluster.doctor(3)
     cluster.scenario("mtu", "off")
     rig.until(60, "node 2 is used again", lambda: not cluster.problems(3))
-    assert cluster.from_registry(3, second) == 0
+    cluster.check_from_peers(3, second)
 
 
 def test_slow_holder(cluster):
@@ -161,9 +168,9 @@ def test_new_ca_key(cluster):
             "-addext", f"subjectAltName=critical,URI:spiffe://demo.local/chunkd/node/node-{node}",
             "-addext", "keyUsage=critical,digitalSignature", "-addext", "extendedKeyUsage=serverAuth,clientAuth"))
         rig.until(30, "the certificate is loaded", lambda node=node, before=before: expiry(node) != before)
-        assert cluster.from_registry(node % 3 + 1, cluster.new_image([node])) == 0
+        cluster.check_from_peers(node % 3 + 1, cluster.new_image([node]))
     for node in cluster.nodes:
         cluster.tls(node, "ca.crt").write_text(new)
     cluster.scenario("restart", "all")
     cluster.await_union()
-    assert cluster.from_registry(1, cluster.new_image([2])) == 0
+    cluster.check_from_peers(1, cluster.new_image([2]))

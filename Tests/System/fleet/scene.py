@@ -6,6 +6,7 @@ import itertools
 import random
 
 import rig
+from rig import hedges
 from rig.memory_registry import Layer, busybox
 
 MEBIBYTE = 1 << 20
@@ -68,8 +69,11 @@ class Scene:
         self.registry.sent.clear()
 
     def check_not_downloaded(self, *layers, nodes=1):
+        """`nodes` is the number of nodes that may read a sample."""
         for layer in layers:
-            assert self.registry.sent[layer.digest] <= nodes * SAMPLE, f"the registry sent {self.registry.sent[layer.digest]} bytes"
+            if (excess := self.registry.sent[layer.digest] - nodes * SAMPLE) > 0:
+                hedged = sum(hedges.count(node.request("/v1/spans"), layer.diff_id) for node in self.nodes)
+                assert excess <= hedged * hedges.LAYER_BYTES, f"the registry sent {excess} bytes too many, with {hedged} hedged requests"
 
     @staticmethod
     def check_refused(node, image):

@@ -73,7 +73,7 @@ def test_lost_indexer(scene):
     scene.seed(first, image)
     with without_indexer(scene):
         equal(scene.run(second, image), ["lazy", "lazy"])
-    equal(sum(scene.registry.sent[layer.digest] for layer in image.layers), 0)
+    scene.check_not_downloaded(*image.layers, nodes=0)
 
 
 def test_no_index(scene):

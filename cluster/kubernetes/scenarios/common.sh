@@ -119,6 +119,17 @@ installer_said() {
 }
 is_indexed() { kubectl -n chunkd logs deployment/chunkd-indexer -c indexer | grep '"index created"' | grep -qF "$1@"; }
 indexed() { within 120 is_indexed "$1" || fail "$1 is not indexed"; }
+# spared_the_registry NODE IMAGE BYTES-BEFORE WHAT: apart from the chunks for which that node's peer was late.
+spared_the_registry() {
+    local found hedged
+    found=$(copies "$2" "$3")
+    if awk "BEGIN { exit !($found > 0.02) }"; then
+        hedged=$(agent "$1" spans -o json | python3 Tests/Rig/hedges.py "$2")
+        echo "$4, including up to $hedged bytes of hedged requests: $found"
+        found=$(copies "$2" $(($3 + hedged)))
+    fi
+    at_most "$found" 0.02 "$4"
+}
 # is_partial NODE IMAGE: mounted, and not all of it is on the node.
 is_partial() {
     agent "$1" images -o json | jq -e --arg name "$2:1" \

@@ -59,11 +59,13 @@ pending() {
 }
 # from_a_peer POD IMAGE BYTES-BEFORE: the pod started lazily and at its first attempt, and read all its files without the registry.
 from_a_peer() {
+    local node
     EXPECTED=FailedScheduling running "$1"
     is_mounted_lazily "$1" || fail "the image of pod $1 was unpacked, on $(snapshotter_of "$1")"
-    [ "$(pull_method "$(kubectl get pod "$1" -o 'jsonpath={.spec.nodeName}' | tr -dc 0-9)" "$2")" = lazy ] || fail "pod $1 waited for a download"
+    node=$(kubectl get pod "$1" -o 'jsonpath={.spec.nodeName}' | tr -dc 0-9)
+    [ "$(pull_method "$node" "$2")" = lazy ] || fail "pod $1 waited for a download"
     has_files "$1" "$2"
-    at_most "$(copies "$2" "$3")" 0.02 "copies from the registry for pod $1"
+    spared_the_registry "$node" "$2" "$3" "copies from the registry for pod $1"
 }
 # pull_method NODE IMAGE: of its last pull; nothing if the agent was not asked.
 pull_method() { kubectl -n chunkd logs "$(agent_pod "$1")" -c agent | grep '"pull planned"' | grep -E "$2[:@]" | tail -n 1 | jq -r .method; }
