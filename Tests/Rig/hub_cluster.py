@@ -109,7 +109,12 @@ class Node:
 
     def blobs(self, size: int) -> list[Path]:
         """The stored files of this size."""
-        return [path for path in self.directory.glob("state/gate/blobs/*/data") if 0 <= path.stat().st_size - size < 4096]
+        found = []
+        for path in self.directory.glob("state/gate/blobs/*/data"):
+            with contextlib.suppress(FileNotFoundError):
+                if 0 <= path.stat().st_size - size < 4096:
+                    found.append(path)
+        return found
 
     def received_bytes(self) -> int:
         """All that has arrived at the node's network interface, including protocol overhead."""

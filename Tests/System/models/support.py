@@ -110,6 +110,13 @@ def is_intact(blob: Path, content: bytes) -> bool:
         return False
 
 
+def is_emptied(node: Node) -> bool:
+    node.clear()
+    stat = node.control("stat")
+    expect_equal((stat["gateRestarts"], stat["integrity"]["integrityGaps"]), (0, 0))
+    return not stat["images"]
+
+
 def registry_request(method: str, url: str, body: bytes = b"", media_type: str = "application/octet-stream") -> str:
     """Returns the Location header."""
     with closing(http.client.HTTPConnection(REGISTRY, timeout=TIMEOUT)) as connection:
@@ -145,9 +152,8 @@ class Testbed(Cluster):
         if self.is_reusable:
             for node in self.nodes:
                 if any(node.directory.glob("state/gate/images/*")):
-                    node.clear()
-                    stat = node.control("stat")
-                    expect_equal((stat["images"], stat["gateRestarts"], stat["integrity"]["integrityGaps"]), ([], 0, 0))
+                    # The Hub service holds a file until it notices that its client has gone.
+                    rig.until(10, f"node {node.number} is empty", lambda node=node: is_emptied(node))
             shutil.rmtree(self.scratch)
 
     def logs(self) -> list[Path]:

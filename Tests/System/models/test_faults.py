@@ -119,7 +119,7 @@ def test_corrupt_peer(bed: Testbed) -> None:
     mounted = bed.node.mount(bed.reference)
     invert_bytes(bed.node.blobs(len(files[WEIGHTS]))[0], 5 * MIB)
     expect_files(second.mount(bed.reference), files)
-    assert "a peer sent a corrupt segment" in (second.directory / "agent.log").read_text()
+    rig.until(TIMEOUT, "the damage is logged", lambda: "a peer sent a corrupt segment" in (second.directory / "agent.log").read_text())
     log = bed.node.directory / "agent.log"
     rig.until(TIMEOUT, "the peer has found the damage", lambda: "a peer's report is confirmed" in log.read_text())
     expect_files(mounted, files)
