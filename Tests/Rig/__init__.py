@@ -83,10 +83,16 @@ def workspace():
         shutil.rmtree(WORK, ignore_errors=True)
 
 
+# Below the kernel's ephemeral ports, which another socket may get before their server starts, or while it is down.
+PORTS = iter(random.sample(range(20000, 30000), 10000))
+
+
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    for port in PORTS:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
+    raise Failed("no port is free")
 
 
 def accepts(port):
