@@ -142,6 +142,11 @@ stop() {
     done
     # shellcheck disable=SC2086  # a list of numbers
     kill -9 "$pid" $children 2>/dev/null || true
+    # A process that waits for the disk keeps its locks and ports, which its successor needs.
+    for _ in $(seq 200); do
+        runs "$pid" || return 0
+        sleep 0.1
+    done
 }
 
 # runs PID: whether the process is there and has not ended; whose child it is may be slow to notice.
