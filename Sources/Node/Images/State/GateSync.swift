@@ -142,6 +142,7 @@ package final class GateSync {
         // The pipeline answers in order, so it has then attached all shared blobs.
         _ = await parts.pipeline.hasWaitingReaders()
         await cluster.endRestoring()
+        parts.logger.info("stored images are shared", metadata: ["images": "\(images.count)"])
     }
 
     /// Joining the peers of an image takes about as much processor time as fetching a chunk, so readers that have
