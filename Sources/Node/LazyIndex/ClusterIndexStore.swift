@@ -1,6 +1,7 @@
 import ChunkModel
 import ImageFormat
 import Integrity
+import LinuxSystem
 import OCISpec
 import RegistryClient
 
@@ -90,7 +91,9 @@ struct ClusterIndexStore: Sendable {
     mutating func layers(of image: Digest, signedBy signer: IndexMaker.Signer? = nil) -> [IndexProtocol.IndexedLayer] {
         links(of: image).compactMap { link -> IndexProtocol.IndexedLayer? in
             var found = record(link.record)
-            if let old = found, let signer { found = try? renewed(old, as: link.record, signer: signer) }
+            if let old = found, let signer {
+                found = tolerating("cannot renew an attestation") { try renewed(old, as: link.record, signer: signer) }
+            }
             return found.map { IndexProtocol.IndexedLayer(layer: link.layer, parts: $0.parts) }
         }
     }

@@ -59,20 +59,25 @@ struct IndexCache: Sendable {
 
     /// Nil when the file is missing, unreadable or longer than `limit`.
     mutating func contents(of name: Digest, limit: Int) -> [UInt8]? {
-        use(name) ? try? open(name).contents(limit: limit) : nil
+        use(name)
+            ? tolerating("cannot read a cached index", mayBeMissing: true) { try open(name).contents(limit: limit) }
+            : nil
     }
 
     /// Up to `count` bytes of a file that is named by its SHA-256. A damaged file is removed, so that it is made again.
     mutating func piece(of name: Digest, at offset: UInt64, count: Int) -> [UInt8]? {
         guard let entry = entries[name], offset <= entry.cost - Self.overhead else { return nil }
-        guard let file = try? open(name), entry.isVerified || (try? file.sha256()) == name,
-            let bytes = try? file.bytes(at: offset, count: min(count, Int(entry.cost - Self.overhead - offset)))
-        else {
-            remove(name)
+        do throws(SystemError) {
+            let file: File = try open(name)
+            if !entry.isVerified, try file.sha256() != name { throw SystemError(EBADMSG, "verify", path(name)) }
+            entries[name]?.isVerified = true
+            return try file.bytes(at: offset, count: min(count, Int(entry.cost - Self.overhead - offset)))
+        } catch {
+            ToleratedErrors.note("cannot read a cached index", error)
+            // Other errors, such as a lack of descriptors, say nothing about the file.
+            if [ENOENT, EIO, EBADMSG, EUCLEAN].contains(error.errno) { remove(name) }
             return nil
         }
-        entries[name]?.isVerified = true
-        return bytes
     }
 
     /// The file is not synced, since a lookup may write hundreds. What a power cut tears counts as missing or damaged.

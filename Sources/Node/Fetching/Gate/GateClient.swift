@@ -22,8 +22,8 @@ package final class GateClient: Sendable {
         case refused(AgentError)
     }
 
-    /// Pause between attempts, in milliseconds. It doubles from the first to the last value.
-    static let backoffMilliseconds = 100...2000
+    /// The delays between attempts to connect.
+    private static let backoff = Backoff(first: .milliseconds(100), limit: .seconds(2))
 
     /// Time to wait for a killed predecessor that still holds the gate.
     static let takenPatienceMilliseconds = 3000
@@ -80,7 +80,7 @@ package final class GateClient: Sendable {
     // MARK: - Connecting
 
     private func run() {
-        var wait = Self.backoffMilliseconds.lowerBound
+        var backoff = Self.backoff
         var attempt: UInt64 = 0
         var lastProblem = ""
         var takenSince: Monotonic?
@@ -88,7 +88,7 @@ package final class GateClient: Sendable {
             attempt += 1
             do throws(AgentError) {
                 let connection = try connect(attempt)
-                wait = Self.backoffMilliseconds.lowerBound
+                backoff = Self.backoff
                 lastProblem = ""
                 takenSince = nil
                 serve(connection)
@@ -103,7 +103,7 @@ package final class GateClient: Sendable {
                         publisher.yield(.refused(AgentError(.gateTaken, message)))
                         return
                     }
-                    wait = Self.backoffMilliseconds.lowerBound
+                    backoff = Self.backoff
                 }
                 // Each problem is logged once, so that an agent that waits for its gate does not fill the log.
                 if lastProblem != error.message {
@@ -111,9 +111,8 @@ package final class GateClient: Sendable {
                 }
                 lastProblem = error.message
             }
-            let until = Monotonic.now.adding(milliseconds: wait)
+            let until = Monotonic.now.adding(milliseconds: Int(backoff.next() / .milliseconds(1)))
             _ = isStopped.wait(until: until) { $0 ? true : nil }
-            wait = min(wait * 2, Self.backoffMilliseconds.upperBound)
         }
     }
 

@@ -1,8 +1,8 @@
 import ChunkModel
 import ChunkResolution
+import Concurrency
 import HTTPTransfer
 import OCISpec
-import RegistryClient
 import RegistryClient
 import Synchronization
 
@@ -13,8 +13,8 @@ import Synchronization
 package final class StoreSource: NamedChunkSource {
     /// The time for which a missing blob is not requested.
     private static let pause = Duration.seconds(60)
-    /// The time for which a store in trouble is left alone. It doubles with each further trouble, up to `pause`.
-    private static let firstPause = Duration.seconds(5)
+    /// The time for which a store in trouble is left alone.
+    private static let backoff = Backoff(first: .seconds(5), limit: pause)
     /// A store counts as in trouble when a request is cancelled after this time and has brought no bytes.
     private static let patience = Duration.seconds(2)
     /// Limit of missing blobs that are remembered. Beyond it all are forgotten.
@@ -126,8 +126,8 @@ package final class StoreSource: NamedChunkSource {
             let now = ContinuousClock.now
             // Requests that were under way together count once.
             if let until = state.troubleUntil, now < until { return }
-            state.troubleUntil = now + min(Self.firstPause * (1 << min(state.troubles, 10)), Self.pause)
             state.troubles += 1
+            state.troubleUntil = now + Self.backoff.delay(afterFailures: state.troubles)
         }
     }
 
