@@ -33,7 +33,7 @@ import Testing
         return "no error"
     }
 
-    private func push(_ layer: [UInt8], to name: String, diffID: Digest) async throws -> ImageManifest {
+    private func push(_ layer: [UInt8], to name: String, diffID: Digest) async throws -> ResolvedManifest {
         let repository = try await OrdinaryImage.push(to: workshop.registry, name, layers: [layer]).repository
         let config = Array(#"{"rootfs":{"type":"layers","diff_ids":["\#(diffID)"]}}"#.utf8)
         func descriptor(_ type: String, _ bytes: [UInt8]) -> Descriptor {
@@ -42,7 +42,7 @@ import Testing
         let bytes = try OCIJSON.encode(
             Manifest(
                 config: descriptor(MediaTypes.ociConfig, config), layers: [descriptor(MediaTypes.ociLayerTar, layer)]))
-        return try ImageManifest(
+        return try ResolvedManifest(
             digest: SHA256.hash(bytes), bytes: bytes, origins: [.init(reference: repository, provenAt: 1)],
             config: config)
     }
@@ -60,6 +60,17 @@ import Testing
             try await agent.images.opener.kinds.of(honest).checkAccess()
             let error = await failure { try await agent.images.opener.mount(pulled: forged, name: "forged") }
             #expect(error.contains("does not have the diff ID"))
+        }
+    }
+
+    @Test func theAdmissionOfOneImageDoesNotOpenAnother() async throws {
+        let first = try await push([1], to: "first", diffID: SHA256.hash([1]))
+        let second = try await push([2], to: "second", diffID: SHA256.hash([2]))
+        try await workshop.run { (agent: AgentRuntime) async throws in
+            let access = await agent.images.opener.access
+            let admission = try await access.admit(first, isForContainers: false)
+            let error = await failure { _ = try await access.authorize(second, admission) }
+            #expect(error.contains("was not checked"))
         }
     }
 

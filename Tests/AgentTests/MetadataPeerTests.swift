@@ -78,7 +78,7 @@ import Testing
         try await with(1) { nodes in
             let told: Mutex<Int> = Mutex(0)
             let loader: Loaders = try self.loader(nodes[0]) { _ in told.withLock { $0 += 1 } }
-            let manifest: ImageManifest = try await loader.manifests.fetchManifest(image)
+            let manifest: ResolvedManifest = try await loader.manifests.fetchManifest(image)
             try registry.set([.throttlesReferrers])
             _ = await loader.indexes.indexed(manifest)
             #expect(told.withLock { $0 } == 0 && nodes[0].metrics.indexLookups["refused"].value == 1)
@@ -94,14 +94,14 @@ import Testing
             #expect(try await loaders[0].traces.trace(of: try await loaders[0].manifests.fetchManifest(image)) == nil)
             try registry.set([.throttlesReferrers])
             try registry.takeRequests()
-            let manifest: ImageManifest = try await loaders[1].manifests.fetchManifest(image)
+            let manifest: ResolvedManifest = try await loaders[1].manifests.fetchManifest(image)
             #expect(try registry.takeRequests() == ["GET /v2/app/manifests/1 200"])
             _ = await loaders[1].indexes.indexed(manifest)
             #expect(try await loaders[1].traces.trace(of: manifest) == nil)
             #expect(try registry.takeRequests().count == 1)
 
             // What one repository has says nothing of another.
-            let other: ImageManifest = try await loaders[1].manifests.fetchManifest(
+            let other: ResolvedManifest = try await loaders[1].manifests.fetchManifest(
                 try Reference(try registry.addImage("other", layers: 2)))
             #expect(other.digest == manifest.digest)
             await #expect(throws: RegistryError.self) { try await loaders[1].traces.trace(of: other) }
@@ -148,7 +148,7 @@ import Testing
     @Test func onlyANodeWithTheManifestCanRequestMetadataAndOnlyWhileTheImageIsHere() async throws {
         try await with(1) { nodes in
             let (holder, loader): (ClusterNode, Loaders) = (nodes[0].cluster, try self.loader(nodes[0]))
-            let manifest: ImageManifest = try await loader.manifests.fetchManifest(image)
+            let manifest: ResolvedManifest = try await loader.manifests.fetchManifest(image)
             let (asker, other): (NodeName, NodeName) = (try TestAuthority.name("a"), try TestAuthority.name("b"))
             let shared: SharedMetadata = try #require(holder.metadata.state.withLock { $0.shared[manifest.digest] })
             func isServed(_ name: WireID, to peer: NodeName) async -> Bool {

@@ -249,8 +249,8 @@ import Testing
                 config: Descriptor(mediaType: MediaTypes.ociConfig, digest: SHA256.hash(config), size: 42), layers: []))
         let digest = SHA256.hash(bytes)
         func origin(_ text: String) throws -> ImageOrigin { ImageOrigin(reference: try Reference(text), provenAt: 0) }
-        func image(_ text: String) throws -> ImageManifest {
-            try ImageManifest(digest: digest, bytes: bytes, origins: [origin(text)], config: config)
+        func image(_ text: String) throws -> ResolvedManifest {
+            try ResolvedManifest(digest: digest, bytes: bytes, origins: [origin(text)], config: config)
         }
         let index = "r.example/app@\(SHA256.hash([1]))"
         #expect(try image(index).imageIndex == Reference(index) && image(index).reference.digest == digest)

@@ -98,6 +98,24 @@ package enum UnsharedReason: String, CaseIterable, Sendable {
     case smallPull = "small_pull"
 }
 
+/// One way to pull a layer in full.
+package struct ExplainedRoute: Codable, Equatable, Sendable {
+    /// `peers` (rebuilt from their chunks) or `download`.
+    package var method: String
+    /// The repository of a download.
+    package var repository: String?
+    package var why: String
+    /// Whether it delivered the layer.
+    package var used: Bool
+
+    package init(method: String, repository: String?, why: String, used: Bool) {
+        self.method = method
+        self.repository = repository
+        self.why = why
+        self.used = used
+    }
+}
+
 /// How a layer came to this node, or why containerd pulled an image itself.
 package struct ExplainedPull: Codable, Equatable, Sendable {
     /// The layer's diff ID; nil for an image that was left to containerd.
@@ -108,6 +126,8 @@ package struct ExplainedPull: Codable, Equatable, Sendable {
     package var whyNotLazy: String?
     /// `no_peers`, `policy`, `keyed`, `no_space` or `small_pull`; nil if peers were asked first.
     package var whyNotShared: String?
+    /// The planned routes, in order; nil unless chunkd pulled the layer in full.
+    package var routes: [ExplainedRoute]?
 
     package init(layer: Digest?, method: String, whyNotLazy: String? = nil, whyNotShared: String? = nil) {
         (self.layer, self.method, self.whyNotLazy, self.whyNotShared) = (layer, method, whyNotLazy, whyNotShared)

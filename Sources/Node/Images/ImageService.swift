@@ -43,7 +43,7 @@ package struct ImageDependencies: Sendable {
         (self.content, self.disk, self.metrics, self.logger, self.cluster) = (content, disk, metrics, logger, cluster)
     }
 
-    func registry(for manifest: ImageManifest) -> RegistryClient { registry.acting(for: manifest.requester) }
+    func registry(for manifest: ResolvedManifest) -> RegistryClient { registry.acting(for: manifest.request.requester) }
 
     /// A verified file of the content store; nil when it is missing or damaged.
     func stored(_ kind: ContentStore.Kind, _ digest: Digest, limit: Int) async -> [UInt8]? {
@@ -163,7 +163,9 @@ package struct ImageService: Sendable {
         exchange?.kept?.maintain()
         guard sync.isSynced else { return }
         await recorder.noteUses(of: table.images(using: await parts.pipeline.snapshot().used))
-        if let counters = try? await parts.gate.counters() {
+        if let counters = await toleratingAbsence(
+            "cannot read chunkgate's counters", { try await parts.gate.counters() })
+        {
             parts.metrics.mirror(counters)
             await space.keepQuota(resident: counters[.residentBytes] ?? 0)
             await space.keepFree()

@@ -85,6 +85,7 @@ def test_no_index(scene):
         equal(scene.run(second, image), ["peers"] * 3)
         equal({layer["whyNotLazy"] for layer in second.pulled(image).values()}, {"index_unavailable"})
         assert "from peers' chunks" in second.text("explain", image.reference)
+        assert "a peer has its chunks" in second.text("explain", image.reference)
         scene.fleet.restart(second)
     first.await_attestations(image)
     equal(scene.run(third, image), ["lazy"] * 3)

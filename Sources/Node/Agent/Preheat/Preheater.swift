@@ -218,7 +218,7 @@ actor Preheater {
         {
             return digest
         }
-        let manifest: ImageManifest = try await images.resolver.resolve(item.name, for: nil).manifest
+        let manifest: ResolvedManifest = try await images.resolver.resolve(item.name, for: nil).manifest
         try Task.checkCancellation()
         // chunksnap mounts any image that the gate has, which would defeat that setting.
         if case .ordinary = manifest.content, !manifest.isModel, settings.snapshotter.enabled,
@@ -234,13 +234,13 @@ actor Preheater {
         return manifest.digest
     }
 
-    private nonisolated func fetch(_ manifest: ImageManifest, as name: String, _ progress: Monitor<ProgressReport?>)
+    private nonisolated func fetch(_ manifest: ResolvedManifest, as name: String, _ progress: Monitor<ProgressReport?>)
         async throws
     {
-        var preheated: ImageManifest = manifest
-        preheated.priority = .preheat
+        var preheated: ResolvedManifest = manifest
+        preheated.request.priority = .preheat
         // The unpacked size of a layer without an index is unknown, so space is checked during its download too.
-        preheated.checkRoom = { [images] in try await images.space.makeRoom(forOptional: $0) }
+        preheated.request.checkRoom = { [images] in try await images.space.makeRoom(forOptional: $0) }
         _ = try await prefetcher.fetch(
             preheated, name: name, requestedAs: name, admit: { try await self.reserve($0, for: name) },
             progress: { report in progress.withLock { $0 = report } })

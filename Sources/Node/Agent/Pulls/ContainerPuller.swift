@@ -85,7 +85,7 @@ final class ContainerPuller: Sendable {
             try await images.sync.waitUntilSynced()
             var facts: PullPlan.Facts = await images.containers.pullFacts(reference)
             facts.mayWait = wait != nil
-            let manifest: ImageManifest = try await manifest(for: request, reference, facts)
+            let manifest: ResolvedManifest = try await manifest(for: request, reference, facts)
             if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
             await images.recordIndexes(of: manifest.digest)
@@ -111,7 +111,7 @@ final class ContainerPuller: Sendable {
     private func count(_ result: ContainerImageResult) { metrics.containerImages[result.rawValue].increment() }
 
     private func mount(
-        _ manifest: ImageManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
+        _ manifest: ResolvedManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
         _ wait: Wait?
     ) async throws -> Stage {
         let work: @Sendable () async throws -> Void = { [images] in
@@ -141,7 +141,7 @@ final class ContainerPuller: Sendable {
         // The download that began with a lower layer brings this one too.
         let running: [String: SingleFlight<String, Void>.Flight] = downloads.running
         let lower: ArraySlice<Digest> =
-            request.fromChain == nil ? [] : manifest.chains.prefix { $0 != request.fromChain }
+            request.fromChain == nil ? [] : manifest.image.chains.prefix { $0 != request.fromChain }
         let download: SingleFlight<String, Void>.Flight =
             lower.lazy.compactMap { running[key(from: $0)] }.first
             ?? downloads.begin(key(from: request.fromChain), work).flight
@@ -150,7 +150,7 @@ final class ContainerPuller: Sendable {
 
     /// Waits until the download ends, containerd can have the layer `chain`, or the caller leaves.
     private func follow(
-        _ download: SingleFlight<String, Void>.Flight, of manifest: ImageManifest, until chain: Digest?,
+        _ download: SingleFlight<String, Void>.Flight, of manifest: ResolvedManifest, until chain: Digest?,
         _ wait: @escaping Wait
     ) async throws -> Stage {
         try await withThrowingTaskGroup(of: Stage.self) { [images] group in
@@ -175,7 +175,7 @@ final class ContainerPuller: Sendable {
     /// `LeftToContainerd` as soon as the plan says so.
     private func manifest(
         for request: ContainerPullRequest, _ reference: Reference, _ known: PullPlan.Facts
-    ) async throws -> ImageManifest {
+    ) async throws -> ResolvedManifest {
         let digest: Digest = request.manifestDigest
         let note: ManifestNotes.Note? = manifests.find(digest, in: reference)
         // Docker Hub counts manifests against a client's limit, and does not count layers.

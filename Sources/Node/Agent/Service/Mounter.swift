@@ -18,14 +18,14 @@ final class Mounter: Sendable {
         let image: Digest
     }
 
-    private typealias Resolved = (manifest: ImageManifest, name: String?)
+    private typealias Resolved = (manifest: ResolvedManifest, name: String?)
 
     private let images: ImageService
     private let metrics: AgentMetrics
     private let logger: Logger
     /// The kubelet abandons a call after two minutes, and can wait as long again before it retries.
     private let volumeLookups: SingleFlight<VolumeRequest, Resolved> = SingleFlight(idleTimeout: .seconds(300))
-    private let volumePulls: SingleFlight<PullKey, ImageManifest> = SingleFlight(idleTimeout: .seconds(300))
+    private let volumePulls: SingleFlight<PullKey, ResolvedManifest> = SingleFlight(idleTimeout: .seconds(300))
 
     init(images: ImageService, metrics: AgentMetrics, logger: Logger) {
         (self.images, self.metrics, self.logger) = (images, metrics, logger)
@@ -57,7 +57,8 @@ final class Mounter: Sendable {
                 }
             } prepare: { manifest in
                 try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
-                    let pulled: ImageManifest = try await images.downloads.tracking(manifest, as: request.reference) {
+                    let pulled: ResolvedManifest = try await images.downloads.tracking(manifest, as: request.reference)
+                    {
                         try await images.opener.pull(manifest, progress: $0)
                     }
                     try await images.challenge.check(pulled)
@@ -78,7 +79,7 @@ final class Mounter: Sendable {
     /// - Parameter prepare: runs between resolving and mounting.
     private func open(
         _ reference: String, _ progress: @escaping ControlCall.Progress,
-        resolve: () async throws -> Resolved, prepare: (ImageManifest) async throws -> ImageManifest
+        resolve: () async throws -> Resolved, prepare: (ResolvedManifest) async throws -> ResolvedManifest
     ) async throws -> MountReply {
         let start: Monotonic = .now
         let heartbeat: Heartbeat = Heartbeat(for: reference, images, progress)
@@ -89,7 +90,7 @@ final class Mounter: Sendable {
             images.downloads.status(of: digest).map(ProgressReport.init) ?? ProgressReport("open")
         }
         let info: GateProtocol.ImageInfo = try await heartbeat.sending(current) {
-            let manifest: ImageManifest = try await prepare(resolved)
+            let manifest: ResolvedManifest = try await prepare(resolved)
             return try await images.downloads.tracking(manifest, as: reference) {
                 try await images.opener.open(manifest, name: name, mount: true, progress: $0)
             }
@@ -145,7 +146,7 @@ final class Mounter: Sendable {
     }
 }
 
-extension ImageManifest {
+extension ResolvedManifest {
     /// The Hub's commit, and a reference that always gives the same files. Both are nil unless this is a model.
     func modelVersion(requestedAs text: String) -> (commit: String?, pinnedReference: String?) {
         guard isModel else { return (nil, nil) }

@@ -31,8 +31,8 @@ struct Prefetcher {
             return try await heartbeat.sending(current) {
                 let (found, name) = try await images.resolver.resolve(
                     reference, for: .administrator(request.hub, for: reference))
-                var resolved: ImageManifest = found
-                resolved.priority = .prefetch
+                var resolved: ResolvedManifest = found
+                resolved.request.priority = .prefetch
                 latest.withLock { $0 = ProgressReport("open") }
                 return try await fetch(resolved, name: name, requestedAs: reference, since: start) { report in
                     latest.withLock { $0 = report }
@@ -44,7 +44,7 @@ struct Prefetcher {
 
     /// - Parameter admit: gets the least number of bytes that the next phase will write, and throws to prevent it.
     func fetch(
-        _ resolved: ImageManifest, name: String?, requestedAs reference: String, since start: Monotonic = .now,
+        _ resolved: ResolvedManifest, name: String?, requestedAs reference: String, since start: Monotonic = .now,
         admit: @Sendable (UInt64) async throws -> Void = { _ in }, progress: @escaping ControlCall.Progress
     ) async throws -> PrefetchReply {
         // The sizes come from the registry, so their sum must not overflow.
@@ -77,7 +77,7 @@ struct Prefetcher {
         let outcome = await images.locks.holding(manifest.digest) { [pipeline, images] in
             await images.evictor.kept.tell()
             if resident < chunks {
-                await images.space.prepare(for: total - min(total, before), isPreheat: resolved.isPreheat)
+                await images.space.prepare(for: total - min(total, before), isPreheat: resolved.request.isPreheat)
             }
             // A cancellation also ends the prefetch.
             if let wait { try? await Task.sleep(for: wait) }
@@ -103,7 +103,7 @@ struct Prefetcher {
     /// The error for an image that was not fetched completely, with the most likely reason. `start` is when its fetch
     /// began.
     private func incomplete(
-        _ name: String, _ manifest: ImageManifest, _ missing: String, since start: Monotonic
+        _ name: String, _ manifest: ResolvedManifest, _ missing: String, since start: Monotonic
     ) async -> any Error {
         if await images.space.isSpaceShort {
             return ControlError(

@@ -25,7 +25,7 @@ struct ReadDiagnostics {
             found = await images.manifest(aliased: request.subject)
         }
         let subject: String = found?.description ?? request.subject
-        let image: ImageManifest? = try? await images.resolver.stored(subject)
+        let image: ResolvedManifest? = try? await images.resolver.stored(subject)
         if image == nil, let pull = [subject, name].lazy.compactMap(images.parts.reports.leftToContainerd).first {
             return ExplainReply(subject: request.subject, kind: "image", blobs: [], pull: pull)
         }

@@ -71,7 +71,7 @@ final class TraceRecorder: Sendable {
     }
 
     private func record(
-        _ id: UInt64, _ manifest: ImageManifest, _ name: String?, _ request: TraceRequest,
+        _ id: UInt64, _ manifest: ResolvedManifest, _ name: String?, _ request: TraceRequest,
         _ progress: @escaping ControlCall.Progress
     ) async throws -> TraceReply {
         let start = Monotonic.now

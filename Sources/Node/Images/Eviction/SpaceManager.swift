@@ -355,7 +355,7 @@ package final class SpaceManager {
     /// Protects an image's layers from `Evictor.removeSpareLayers` while `body` runs. After a failure they stay for the
     /// next try, unless they have filled the disk.
     func keepingLayers<Value: Sendable>(
-        of manifest: ImageManifest, _ body: () async throws -> Value
+        of manifest: ResolvedManifest, _ body: () async throws -> Value
     ) async throws -> Value {
         guard !manifest.layers.isEmpty else { return try await body() }
         defer { lastPull = .now }

@@ -25,8 +25,8 @@ struct EarlierBuilds {
     let work: WorkQueue
 
     /// Whether the node has layers of the repository that this image does not share.
-    func exist(for manifest: ImageManifest) async -> Bool {
-        await !candidates(in: manifest.requested.name, besides: Set(manifest.allLayers.map(\.archive))).isEmpty
+    func exist(for manifest: ResolvedManifest) async -> Bool {
+        await !candidates(in: manifest.request.reference.name, besides: Set(manifest.allLayers.map(\.archive))).isEmpty
     }
 
     /// The plan for a layer that the gate has opened.
@@ -71,7 +71,11 @@ struct EarlierBuilds {
         for (digest, state) in table.states where state.repository?.name == repository {
             let keys: [BlobKey] = state.keys.filter { !own.contains($0.blob) }
             guard keys.contains(where: { plans.candidate($0) != nil }) else { continue }
-            images.append(((try? await parts.catalogue.image(digest))?.lastUsed ?? 0, keys))
+            images.append(
+                (
+                    (await tolerating("cannot read the catalogue") { try await parts.catalogue.image(digest) })?
+                        .lastUsed ?? 0, keys
+                ))
         }
         var seen: Set<BlobKey> = []
         return images.sorted { $0.lastUsed > $1.lastUsed }.prefix(Self.maxImages).flatMap(\.keys).compactMap { key in
@@ -81,7 +85,12 @@ struct EarlierBuilds {
 
     /// Nil for a blob that is no tar layer.
     private func headers(of archive: Digest) async -> [UInt8]? {
-        guard let file: File = try? await parts.gate.layerHeaders(archive) else { return nil }
-        return try? await work.run { try file.contents(limit: Limits.maxBootstrapSize) }
+        guard
+            let file: File = await toleratingAbsence(
+                "cannot open a layer's tar metadata", { try await parts.gate.layerHeaders(archive) })
+        else { return nil }
+        return await tolerating("cannot read a layer's tar metadata") {
+            try await work.run { try file.contents(limit: Limits.maxBootstrapSize) }
+        }
     }
 }

@@ -71,7 +71,7 @@ struct LayerCopies: Sendable {
     // MARK: - For peers
 
     /// Announces the stored layers of an image under their keys, and returns them.
-    func announce(_ manifest: ImageManifest) async -> Set<HeldLayer> {
+    func announce(_ manifest: ResolvedManifest) async -> Set<HeldLayer> {
         guard keys.applies(to: manifest) else { return [] }
         let blobs: [BlobKey] = manifest.keys
         var held: Set<HeldLayer> = []
@@ -87,14 +87,22 @@ struct LayerCopies: Sendable {
     }
 
     func hasVoucher(_ pair: LayerPair) async -> Bool {
-        await parts.disk.run { [content = parts.content] in (try? content.file(.voucher, pair.id)) != nil }
+        await parts.disk.run { [content = parts.content] in content.existing(.voucher, pair.id) != nil }
     }
 
     /// Stores an attestation for peers. If that fails, they ask other sources.
     /// - Parameter headers: the signed tar metadata, if chunkgate has compressed it differently.
     func keep(voucher: [UInt8], headers: [UInt8]? = nil, of pair: LayerPair) async {
-        if let headers, (try? await parts.store(.headers, pair.id, headers)) == nil { return }
-        guard (try? await parts.store(.voucher, pair.id, voucher)) != nil else { return }
+        if let headers,
+            await tolerating(
+                "cannot store a layer's tar metadata", { try await parts.store(.headers, pair.id, headers) }) == nil
+        {
+            return
+        }
+        guard
+            await tolerating("cannot store an attestation", { try await parts.store(.voucher, pair.id, voucher) })
+                != nil
+        else { return }
         for key in await keys.held(pair) { metadata.settle(.signedLayer, of: key.name, isHere: true) }
     }
 
@@ -108,22 +116,30 @@ struct LayerCopies: Sendable {
             guard number == MetadataDocument.signedLayer.rawValue, let document = await document(of: pair) else {
                 return nil
             }
-            return try? File.sealed(name: "layer", try OCIJSON.encode(document))
+            return tolerating("cannot serve metadata to a peer") {
+                try File.sealed(name: "layer", try OCIJSON.encode(document))
+            }
         }
     }
 
     private func file(_ kind: LazyIndex.Kind, of pair: LayerPair) async -> File? {
         let stored: File? = await parts.disk.run { [content = parts.content] in
             switch kind {
-            case .headers: try? content.file(.headers, pair.id)
-            case .voucher: try? content.file(.voucher, pair.id)
+            case .headers: content.existing(.headers, pair.id)
+            case .voucher: content.existing(.voucher, pair.id)
             case .places: content.places(of: pair)
             case .chunks: nil
             }
         }
         switch kind {
-        case .headers where stored == nil: return try? await parts.gate.layerHeaders(pair.content)
-        case .chunks: return try? await parts.gate.layerIndex(pair.content)
+        case .headers where stored == nil:
+            return await toleratingAbsence("cannot open a layer's tar metadata") {
+                try await parts.gate.layerHeaders(pair.content)
+            }
+        case .chunks:
+            return await toleratingAbsence("cannot open a chunk index") {
+                try await parts.gate.layerIndex(pair.content)
+            }
         default: return stored
         }
     }
@@ -131,14 +147,18 @@ struct LayerCopies: Sendable {
     private func document(of pair: LayerPair) async -> LayerDocument? {
         func contents(_ kind: LazyIndex.Kind) async -> [UInt8]? {
             guard let file = await file(kind, of: pair) else { return nil }
-            return await parts.disk.run { try? file.contents(limit: kind.limit) }
+            return await parts.disk.run {
+                tolerating("cannot read a metadata file") { try file.contents(limit: kind.limit) }
+            }
         }
         func describe(_ kind: LazyIndex.Kind, _ mediaType: String) async -> Descriptor? {
             guard let bytes = await contents(kind), !bytes.isEmpty else { return nil }
             return await parts.disk.run { Descriptor(mediaType, of: bytes) }
         }
         // A stored copy of the headers can outlive the layer.
-        guard (try? await parts.gate.layerHeaders(pair.content)) != nil,
+        guard
+            await toleratingAbsence(
+                "cannot open a layer's tar metadata", { try await parts.gate.layerHeaders(pair.content) }) != nil,
             let headers = await describe(.headers, LazyIndex.headersType)
         else { return nil }
         var document = LayerDocument(

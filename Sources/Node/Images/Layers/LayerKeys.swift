@@ -55,21 +55,22 @@ struct LayerKeys: Sendable {
         ledger = FileLedger(content: parts.content, disk: parts.disk)
     }
 
-    func applies(to manifest: ImageManifest) -> Bool {
-        !manifest.isModel && [manifest.requested, manifest.reference].allSatisfy { policy.sharesLayers(of: $0.name) }
+    func applies(to manifest: ResolvedManifest) -> Bool {
+        !manifest.isModel
+            && [manifest.request.reference, manifest.reference].allSatisfy { policy.sharesLayers(of: $0.name) }
     }
 
     // MARK: - Deriving
 
     /// The keys that the requested repository gives these layers. One peer samples them for all that pull the image.
-    func keys(of layers: [OrdinaryImage.Layer], in manifest: ImageManifest) async -> Keys {
+    func keys(of layers: [OrdinaryImage.Layer], in manifest: ResolvedManifest) async -> Keys {
         guard applies(to: manifest), !layers.isEmpty else { return [:] }
         let found: Keys? = try? await turns.run(manifest.digest.hex) { await derive(layers, manifest) }
         return found ?? [:]
     }
 
-    private func derive(_ layers: [OrdinaryImage.Layer], _ manifest: ImageManifest) async -> Keys {
-        let (image, repository): (Digest, Digest) = (manifest.digest, TraceDocument.id(of: manifest.requested))
+    private func derive(_ layers: [OrdinaryImage.Layer], _ manifest: ResolvedManifest) async -> Keys {
+        let (image, repository): (Digest, Digest) = (manifest.digest, TraceDocument.id(of: manifest.request.reference))
         var keys: Keys = [:]
         var lacking: [OrdinaryImage.Layer] { layers.filter { keys[$0.pair] == nil } }
         func take(_ bytes: [UInt8]?) {
@@ -80,12 +81,12 @@ struct LayerKeys: Sendable {
         }
         take(
             await parts.disk.run { [content = parts.content] in
-                try? content.file(.keys, image).contents(limit: KeysDocument.maxBytes)
+                content.contents(.keys, image, limit: KeysDocument.maxBytes)
             })
         if lacking.isEmpty { return keys }
         for layer in manifest.allLayers where keys[layer.pair] == nil {
             let own: FileAccess? = await ledger.entries(of: layer.pair.id)
-                .last { $0.secret != nil && $0.repository == manifest.requested.name }
+                .last { $0.secret != nil && $0.repository == manifest.request.reference.name }
             keys[layer.pair] = own?.secret.map(LayerKey.init(secret:))
         }
         await cluster.metadata.seekMetadata(.layerKeys, of: image, isFirst: false)
@@ -100,15 +101,19 @@ struct LayerKeys: Sendable {
         for (layer, key) in zip(sampled, new) { keys[layer.pair] = key }
         let document = KeysDocument(repository: repository, keys: keys.map { .init(layer: $0.id, secret: $1.secret) })
         // Without the file, peers take their own samples.
-        if !keys.isEmpty { try? await parts.store(.keys, image, try OCIJSON.encode(document)) }
+        if !keys.isEmpty {
+            await tolerating("cannot store layer keys") {
+                try await parts.store(.keys, image, try OCIJSON.encode(document))
+            }
+        }
         cluster.metadata.settle(.layerKeys, of: image, isHere: !keys.isEmpty)
         return keys
     }
 
     private func sample(
-        _ layer: OrdinaryImage.Layer, _ manifest: ImageManifest, until end: ContinuousClock.Instant
+        _ layer: OrdinaryImage.Layer, _ manifest: ResolvedManifest, until end: ContinuousClock.Instant
     ) async -> LayerKey? {
-        let (origin, range) = (manifest.requested, LayerKey.sampleRange(ofSize: layer.descriptor.size))
+        let (origin, range) = (manifest.request.reference, LayerKey.sampleRange(ofSize: layer.descriptor.size))
         guard .now < end, !range.isEmpty else { return nil }
         do {
             let bytes: [UInt8] = try await withTimeout(end - .now) { [registry = parts.registry(for: manifest)] in
@@ -129,10 +134,12 @@ struct LayerKeys: Sendable {
     // MARK: - Holding
 
     /// Records that a layer has come from this repository, or on the strength of its index or key.
-    func noteObtained(_ layer: OrdinaryImage.Layer, from repository: Reference, in manifest: ImageManifest) async {
-        let key: LayerKey? = repository.name == manifest.requested.name ? manifest.layerKeys[layer.pair] : nil
+    func noteObtained(_ layer: OrdinaryImage.Layer, from repository: Reference, in manifest: ResolvedManifest) async {
+        let key: LayerKey? = repository.name == manifest.request.reference.name ? manifest.layerKeys[layer.pair] : nil
         // Without the record, other nodes get the layer elsewhere.
-        try? await ledger.record(FileAccess(secret: key?.secret, repository: repository.name), to: layer.pair.id)
+        await tolerating("cannot record access to a layer") {
+            try await ledger.record(FileAccess(secret: key?.secret, repository: repository.name), to: layer.pair.id)
+        }
     }
 
     /// The keys under which a stored layer is served.
@@ -143,21 +150,21 @@ struct LayerKeys: Sendable {
 
     /// Derives the keys of the layers that came with this image while their keys were not known. Returns whether it did.
     /// - Parameter unclaimed: layers that an earlier release may have stored, and that no other registry lists.
-    func complete(_ manifest: ImageManifest, unclaimed: Set<Digest>) async -> Bool {
+    func complete(_ manifest: ResolvedManifest, unclaimed: Set<Digest>) async -> Bool {
         var lacking: [OrdinaryImage.Layer] = []
         for layer in manifest.storedLayers {
             let entries: [FileAccess] = await ledger.entries(of: layer.pair.id)
-            let own: [FileAccess] = entries.filter { $0.repository == manifest.requested.name }
+            let own: [FileAccess] = entries.filter { $0.repository == manifest.request.reference.name }
             if entries.isEmpty
                 ? unclaimed.contains(layer.archive) : !own.isEmpty && own.allSatisfy({ $0.secret == nil })
             {
                 lacking.append(layer)
             }
         }
-        var keyed: ImageManifest = manifest
+        var keyed: ResolvedManifest = manifest
         keyed.layerKeys = await keys(of: lacking, in: manifest)
         let found: [OrdinaryImage.Layer] = lacking.filter { keyed.layerKeys[$0.pair] != nil }
-        for layer in found { await noteObtained(layer, from: manifest.requested, in: keyed) }
+        for layer in found { await noteObtained(layer, from: manifest.request.reference, in: keyed) }
         return !found.isEmpty
     }
 }

@@ -5,6 +5,7 @@ import Concurrency
 import ControlAPI
 import Fetching
 import LazyIndex
+import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
@@ -89,7 +90,7 @@ extension LayerPuller {
         metrics.rebuiltLayers.increment()
         // Without places, chunks that are removed later are only reached from the layer's beginning.
         if let part = copy.document.places, let places = try? await copy.read(.places, part) {
-            try? await layers.add(places: places, of: layer.pair)
+            await tolerating("cannot store gzip checkpoints") { try await layers.add(places: places, of: layer.pair) }
         }
         return true
     }

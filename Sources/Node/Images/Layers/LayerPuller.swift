@@ -25,8 +25,7 @@ struct LayerRoutes: Sendable {
     /// Called when the gate has a layer, whichever pull has brought it.
     var onArrived: @Sendable (OrdinaryImage.Layer) -> Void = { _ in }
     /// Called when this pull has given the gate a layer.
-    var onWritten: @Sendable (OrdinaryImage.Layer, _ origin: Reference, _ isRebuilt: Bool) async -> Void = { _, _, _ in
-    }
+    var onWritten: @Sendable (OrdinaryImage.Layer, _ origin: Reference, LayerPlan) async -> Void = { _, _, _ in }
 }
 
 /// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
@@ -38,8 +37,6 @@ package struct LayerPuller: Sendable {
     /// CPUs, an image has as many as containerd fetches.
     private static let layersAtOnce: Int = min(8, max(3, Processors.usable / 2))
     private static let preheatedLayersAtOnce: Int = 3
-    /// How often a download begins again after the gate has dropped its draft.
-    private static let maxRestarts: Int = 2
     /// How long a layer waits for its last repository to recover. It is short, since containerd may have other mirrors.
     private static let patience: Duration = .seconds(15)
     /// How long a pull for containers waits for a repository that sends nothing, or for another pull that does not help.
@@ -84,12 +81,13 @@ package struct LayerPuller: Sendable {
     }
 
     /// - Parameter manifest: nil for the node's own work.
-    func source(_ origin: Reference, for manifest: ImageManifest?, peers: ClusterNode?) -> PieceSource {
-        var fetcher: LayerFetcher = fetcher.acting(for: manifest?.requester)
-        fetcher.silence?.endsRequests = manifest?.inheritedLayers != nil
+    func source(_ origin: Reference, for manifest: ResolvedManifest?, peers: ClusterNode?) -> PieceSource {
+        var fetcher: LayerFetcher = fetcher.acting(for: manifest?.request.requester)
+        fetcher.silence?.endsRequests = manifest?.request.inheritedLayers != nil
         return PieceSource(
-            origin: origin, fetcher: fetcher, peers: peers, engine: engine, priority: manifest?.priority ?? .demand,
-            stalls: stalls, work: work, checkRoom: manifest?.checkRoom)
+            origin: origin, fetcher: fetcher, peers: peers, engine: engine,
+            priority: manifest?.request.priority ?? .demand,
+            stalls: stalls, work: work, checkRoom: manifest?.request.checkRoom)
     }
 
     /// Has the gate spare a stored layer or file in evictions. False if it is gone, and nil if another task uses it.
@@ -179,56 +177,66 @@ package struct LayerPuller: Sendable {
         }
     }
 
+    /// Follows the layer's plan. `origins` is not empty.
     private func fetch(
         _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
-        func isRebuilt(isLastResort: Bool) async throws -> Bool {
-            guard let copies = routes.copies[layer.archive], let source = origins.first,
-                let isWritten = try await rebuild(from: copies, routes, source, isLastResort: isLastResort, progress)
-            else { return false }
-            if isWritten { await routes.onWritten(layer, source.origin, true) }
-            return true
-        }
-        // Compressed pieces spread faster and are fewer bytes, except than deltas. The indexer needs them too.
-        let prefersDeltas: Bool = routes.deltas != nil && origins.first?.isBackground(layer.archive) == true
-        if prefersDeltas || shared?.isCompleteOnPeer != true, try await isRebuilt(isLastResort: false) { return }
+        let copies: [PeerCopy] = routes.copies[layer.archive] ?? []
+        var plan = LayerPlan(
+            LayerPlan.Facts(
+                repositories: origins.count, peerHasChunks: !copies.isEmpty,
+                peerHasAllPieces: shared?.isCompleteOnPeer == true, hasEarlierBuild: routes.deltas != nil,
+                isBackground: origins[0].isBackground(layer.archive)))
+        // A repeated download keeps its table, which knows the sources that have sent wrong bytes.
+        var tables: [Int: PieceTable] = [:]
         var first: (any Error)?
-        var restarts: Int = 0
-        for (number, var source) in origins.enumerated() where !Task.isCancelled {
-            source.patience = number == origins.count - 1 ? Self.patience : .zero
-            let download = PieceDownload(
-                table: shared?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor), store: shared,
-                source: source)
-            while true {
+        while !Task.isCancelled {
+            switch plan.route {
+            case .rebuild(let isLastResort):
+                if let isNew = try await rebuild(from: copies, routes, origins[0], isLastResort: isLastResort, progress)
+                {
+                    if isNew { await routes.onWritten(layer, origins[0].origin, plan) }
+                    return
+                }
+                if plan.step(after: .noUsableCopy) == .exhausted { throw first ?? CancellationError() }
+            case .download(let number):
+                let table: PieceTable =
+                    shared?.tables[layer.descriptor.digest] ?? tables[number] ?? PieceTable(layer.descriptor)
+                tables[number] = table
+                var download = PieceDownload(table: table, store: shared, source: origins[number])
+                download.source.patience = number == origins.count - 1 ? Self.patience : .zero
                 do {
                     if try await fetch(layer, download, progress) {
-                        await routes.onWritten(layer, source.origin, false)
+                        await routes.onWritten(layer, download.source.origin, plan)
                     }
                     return
                 } catch {
-                    // Another repository helps only if this one did not give the layer.
-                    if error is RegistryError {
-                        first = first ?? error
-                        break
+                    switch plan.step(after: Self.failure(error, hasPiecesFromPeers: table.isFromPeers)) {
+                    case .nextRoute: first = first ?? error
+                    case .restart: break
+                    case .refetch: if await !download.doubt() { throw Self.described(error, of: layer) }
+                    case .fail: throw Self.described(error, of: layer)
+                    case .exhausted: throw first ?? error
                     }
-                    // The gate was replaced, or has taken the layer by its index. The pieces are not at fault.
-                    if (error as? AgentError)?.errno == ENOENT, restarts < Self.maxRestarts {
-                        restarts += 1
-                        continue
-                    }
-                    // Wrong bytes of a peer may also be what has filled the disk.
-                    let isFull = (error as? AgentError)?.refusal?.isFull == true
-                    let isSuspect: Bool = Self.isOfBytes(error) || isFull && download.table.isFromPeers
-                    if isSuspect, await download.doubt() { continue }
-                    guard isSuspect || error is ZstandardError, !(error is AgentError) else { throw error }
-                    throw AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
                 }
             }
         }
-        if (first as? RegistryError)?.isOutage == true, try await isRebuilt(isLastResort: true) { return }
         throw first ?? CancellationError()
+    }
+
+    static func failure(_ error: any Error, hasPiecesFromPeers: Bool) -> LayerPlan.Failure {
+        if let error = error as? RegistryError { return .registry(isOutage: error.isOutage) }
+        if (error as? AgentError)?.errno == ENOENT { return .draftLost }
+        if isOfBytes(error) { return .corruptData }
+        return (error as? AgentError)?.refusal?.isFull == true
+            ? .diskFull(hasPiecesFromPeers: hasPiecesFromPeers) : .other
+    }
+
+    private static func described(_ error: any Error, of layer: OrdinaryImage.Layer) -> any Error {
+        guard isOfBytes(error) || error is ZstandardError, !(error is AgentError) else { return error }
+        return AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
     }
 
     /// Whether wrong bytes may have led to this error.
@@ -255,7 +263,9 @@ package struct LayerPuller: Sendable {
         noteWritten(layer)
         download.confirm()
         // Without places, chunks that are removed later are only reached from the layer's beginning.
-        if let notes { try? await layers.keep(notes, of: layer) }
+        if let notes {
+            await toleratingAbsence("cannot store gzip checkpoints") { try await layers.keep(notes, of: layer) }
+        }
         return true
     }
 

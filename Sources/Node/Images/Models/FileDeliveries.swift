@@ -19,7 +19,7 @@ package final class FileDeliveries: Sendable {
         fileprivate let grant: HubGrant
         fileprivate let relay: HubRelay
         fileprivate let reference: Reference
-        fileprivate let manifest: ImageManifest
+        fileprivate let manifest: ResolvedManifest
         fileprivate let content: FileContent
 
         /// Whether the gate has the file, or an index with which its chunks can be fetched.
@@ -60,12 +60,12 @@ package final class FileDeliveries: Sendable {
             digest: found.descriptor.digest, bytes: found.bytes,
             origins: [ImageOrigin(reference: reference, provenAt: WallClock.seconds)],
             named: found.descriptor.digest)
-        var manifest: ImageManifest = try await ManifestLoader(
+        var manifest: ResolvedManifest = try await ManifestLoader(
             parts: opener.parts, exchange: nil, requester: relay.requester
         )
         .load(raw)
-        manifest.isStreamed = true
-        guard let file: FileList.File = manifest.files.first else {
+        manifest.request.isStreamed = true
+        guard let file: FileList.File = manifest.image.files.first else {
             throw AgentError(.image, "\(reference) has no file")
         }
         return Model(grant: grant, relay: relay, reference: reference, manifest: manifest, content: file.content)

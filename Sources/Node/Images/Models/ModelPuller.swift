@@ -5,10 +5,20 @@ import Concurrency
 import ControlAPI
 import Fetching
 import Integrity
+import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
 import Telemetry
+
+/// Proof that a request may use all files of a model. Only `ModelPuller` can create one.
+struct ModelGrant: Sendable {
+    private let reference: Reference
+
+    fileprivate init(_ manifest: ResolvedManifest) { reference = manifest.request.reference }
+
+    func covers(_ manifest: ResolvedManifest) -> Bool { reference == manifest.request.reference }
+}
 
 /// Gives the gate the files of a model, and decides which of its stored files the model may use.
 @ImageActor
@@ -25,13 +35,13 @@ struct ModelPuller {
     let lookups: Turns = Turns(each: 1, all: .max)
 
     /// The manifest with all its layers and file keys.
-    func pull(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+    func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
         if manifest.missingLayers.isEmpty {
-            if manifest.isAdmitted { return manifest }
+            if manifest.modelGrant?.covers(manifest) == true { return manifest }
             // The node's administrator may use any model on it, even while its origin is unavailable.
-            if table.states[manifest.digest] != nil, manifest.requester?.isExclusive != true {
-                var keyed: ImageManifest = await withKeys(await recorder.withOrigins(manifest))
-                keyed.isAdmitted = true
+            if table.states[manifest.digest] != nil, manifest.request.requester?.isExclusive != true {
+                var keyed: ResolvedManifest = await withKeys(await recorder.withOrigins(manifest))
+                keyed.modelGrant = ModelGrant(keyed)
                 return keyed
             }
         }
@@ -39,9 +49,9 @@ struct ModelPuller {
     }
 
     /// Adds the file keys to a model that is on the node. If they cannot be derived, the manifest's key stands in.
-    func withKeys(_ manifest: ImageManifest) async -> ImageManifest {
+    func withKeys(_ manifest: ResolvedManifest) async -> ResolvedManifest {
         guard parts.cluster != nil, let key = await images.peers.sharing(of: manifest)?.key else { return manifest }
-        var keyed: ImageManifest = manifest
+        var keyed: ResolvedManifest = manifest
         do {
             // The origin is asked only if the ledger lacks a key. A cached model must not wait for its retries.
             let all: [FilePuller.Job] = try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
@@ -58,22 +68,23 @@ struct ModelPuller {
     }
 
     /// Only the requested repository counts here. Others that have the same manifest say nothing about this request.
-    private func admit(_ requested: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
-        let origin: Reference = requested.requested
+    private func admit(_ requested: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest
+    {
+        let origin: Reference = requested.request.reference
         let sharing: SharingPolicy.SharingKey? = await images.peers.sharing(of: requested, at: origin)
         let all: [FilePuller.Job] = try await jobs(
             for: requested, at: origin, isPublic: sharing.map { $0.key == nil } ?? false)
-        var manifest: ImageManifest = requested
+        var manifest: ResolvedManifest = requested
         manifest.fileKeys = Self.keys(all)
         try await images.space.inGate {
             try await files.pull(
                 all.filter { $0.file.data != nil }, from: images.puller.source(origin, for: requested, peers: nil))
         }
-        if !manifest.isStreamed { manifest = try await indexed(manifest, all) }
+        if !manifest.request.isStreamed { manifest = try await indexed(manifest, all) }
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
         let archiveBytes: UInt64 = manifest.missingArchives.reduce(0) { $0 + $1.descriptor.size }
-        if !manifest.isStreamed {
+        if !manifest.request.isStreamed {
             try await images.space.makeRoom(for: files.unwritten(needed) + archiveBytes, of: origin.name)
         }
         manifest = try await images.download(manifest) { done, _ in
@@ -83,12 +94,12 @@ struct ModelPuller {
             let downloads: SpaceBudget = images.space.downloads
             let download: UInt64 = try await images.space.beginDownload(
                 ofFiles: needed.reduce(into: [:]) { $0[$1.layer] = files.unwritten([$1]) },
-                isOptional: manifest.isStreamed)
+                isOptional: manifest.request.isStreamed)
             defer { downloads.end(download) }
             let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
             let source: PieceSource = images.puller.source(
                 origin, for: requested, peers: sharing == nil ? nil : parts.cluster)
-            await images.space.prepare(isPreheat: requested.isPreheat)
+            await images.space.prepare(isPreheat: requested.request.isPreheat)
             try await images.space.inGate {
                 try await files.pull(needed, from: source) {
                     downloads.note(download, done: $0 - min($0, written), of: fileBytes - written)
@@ -104,16 +115,16 @@ struct ModelPuller {
         guard manifest.missingLayers.isEmpty else {
             throw AgentError(.incomplete, "files of \(origin.name) were removed in the meantime: try again")
         }
-        manifest.isAdmitted = true
+        manifest.modelGrant = ModelGrant(manifest)
         return manifest
     }
 
     /// One job for each distinct file with data. A key that the same repository has shown before is reused.
     private func jobs(
-        for manifest: ImageManifest, at origin: Reference, isPublic: Bool
+        for manifest: ResolvedManifest, at origin: Reference, isPublic: Bool
     ) async throws -> [FilePuller.Job] {
         var seen: Set<FileContent> = []
-        let distinct: [FileList.File] = manifest.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
+        let distinct: [FileList.File] = manifest.image.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
         if isPublic { return distinct.map { FilePuller.Job($0, FileAccess(secret: nil, repository: origin.name)) } }
         return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, parts] file in
             let known: [FileAccess] = await files.ledger.entries(of: file.content.layerID)
@@ -129,11 +140,11 @@ struct ModelPuller {
     }
 
     /// Adds the files that have a trusted index. Only those with access obtain an index, so it counts like a download.
-    private func indexed(_ manifest: ImageManifest, _ jobs: [FilePuller.Job]) async throws -> ImageManifest {
-        try await lookups.run(manifest.requested.name) { @Sendable [files, images] in
+    private func indexed(_ manifest: ResolvedManifest, _ jobs: [FilePuller.Job]) async throws -> ResolvedManifest {
+        try await lookups.run(manifest.request.reference.name) { @Sendable [files, images] in
             let claim: FileLedger.Claim = files.ledger.claim(jobs.reduce(into: [:]) { $0[$1.layer] = $1.access })
             defer { files.ledger.end(claim) }
-            let before: ImageManifest = await images.loader.located(manifest)
+            let before: ResolvedManifest = await images.loader.located(manifest)
             // A stored file also looks missing when the gate is too busy to answer.
             var absent: Set<Digest> = []
             for layer in before.missingLayers {
@@ -141,7 +152,7 @@ struct ModelPuller {
                     if error.refusal == .notFound { absent.insert(layer.archive) }
                 }
             }
-            let after: ImageManifest = await images.indexes.indexed(before)
+            let after: ResolvedManifest = await images.indexes.indexed(before)
             let added: Set<Digest> = absent.subtracting(after.missingLayers.map(\.archive))
             for job in jobs where added.contains(job.layer) && !claim.isContested(job.layer) {
                 try await files.ledger.record(job.access, to: job.layer)
@@ -151,14 +162,16 @@ struct ModelPuller {
     }
 
     /// The files to download: those that the gate lacks, and those that it has only under other rights.
-    private func needed(_ jobs: [FilePuller.Job], in manifest: ImageManifest) async throws -> [FilePuller.Job] {
+    private func needed(_ jobs: [FilePuller.Job], in manifest: ResolvedManifest) async throws -> [FilePuller.Job] {
         let missing: Set<Digest> = Set(manifest.missingLayers.map(\.archive))
         var needed: [FilePuller.Job] = []
         for var job in jobs {
             if !missing.contains(job.layer), try await files.keep(job) {
                 if await files.ledger.admits(job.access, to: job.layer) {
                     // This only saves deriving the key again, so a full disk is no reason to fail.
-                    try? await files.ledger.record(job.access, to: job.layer)
+                    await tolerating("cannot record access to a file") {
+                        try await files.ledger.record(job.access, to: job.layer)
+                    }
                     continue
                 }
                 job.isDuplicate = true

@@ -64,14 +64,14 @@ package final class ContainerImages {
     }
 
     /// Loads the rest of the image's description, once it is decided that chunkd takes the image.
-    package func manifest(_ document: RawManifest, by reference: Reference) async throws -> ImageManifest {
-        let manifest: ImageManifest = try await puller.loader.load(document)
+    package func manifest(_ document: RawManifest, by reference: Reference) async throws -> ResolvedManifest {
+        let manifest: ResolvedManifest = try await puller.loader.load(document)
         opener.hydrator.noteAskedForContainers(document.digest)
         return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }
 
     /// Provides an OCI image, or throws `LeftToContainerd`.
-    package func openForContainers(_ manifest: ImageManifest, name: String, _ facts: PullPlan.Facts) async throws {
+    package func openForContainers(_ manifest: ResolvedManifest, name: String, _ facts: PullPlan.Facts) async throws {
         do {
             try await opener.locks.holding(manifest.digest) { try await self.pullAndMount(manifest, name: name, facts) }
         } catch {
@@ -81,9 +81,9 @@ package final class ContainerImages {
     }
 
     /// The download runs without the image's lock, so that a slow repository does not delay a pull from another one.
-    private func pullAndMount(_ manifest: ImageManifest, name: String, _ known: PullPlan.Facts) async throws {
+    private func pullAndMount(_ manifest: ResolvedManifest, name: String, _ known: PullPlan.Facts) async throws {
         try await puller.space.keepingLayers(of: manifest) {
-            let indexed: ImageManifest = await puller.indexes.indexed(manifest)
+            let indexed: ResolvedManifest = await puller.indexes.indexed(manifest)
             var facts: PullPlan.Facts = known
             facts.missingLayers = indexed.missingLayers.count
             facts.obstacle = facts.obstacle ?? indexed.deviceLimitObstacle
@@ -91,7 +91,7 @@ package final class ContainerImages {
             guard plan.method != .containerd else { throw LeftToContainerd(plan) }
             // The pull may have ended between two requests.
             if !opener.table.isMounted(manifest.digest) { log(plan, name, manifest.digest) }
-            let pulled: ImageManifest
+            let pulled: ResolvedManifest
             do { pulled = try await download(indexed, name: name) } catch let error as AgentError
                 where error.code == .incomplete
             {
@@ -103,16 +103,16 @@ package final class ContainerImages {
     }
 
     /// Whether containerd can have a layer of an image whose download is still running.
-    package func provides(_ chain: Digest, of manifest: ImageManifest) -> Bool {
+    package func provides(_ chain: Digest, of manifest: ResolvedManifest) -> Bool {
         provided[Self.key(manifest)]?.contains(chain) == true && opener.table.isMounted(manifest.digest)
     }
 
-    private static func key(_ manifest: ImageManifest) -> String { "\(manifest.reference.name)@\(manifest.digest)" }
+    private static func key(_ manifest: ResolvedManifest) -> String { "\(manifest.reference.name)@\(manifest.digest)" }
 
     /// Downloads the missing layers, and meanwhile provides those below them: containerd makes every other image with
     /// such a layer wait until this pull has it.
-    private func download(_ manifest: ImageManifest, name: String) async throws -> ImageManifest {
-        guard let first: Int = manifest.inheritedLayers, !manifest.missingLayers.isEmpty else {
+    private func download(_ manifest: ResolvedManifest, name: String) async throws -> ResolvedManifest {
+        guard let first: Int = manifest.request.inheritedLayers, !manifest.missingLayers.isEmpty else {
             return try await puller.download(manifest) { _, _ in }
         }
         let missing: Monitor<Set<Digest>> = Monitor(Set(manifest.missingLayers.map(\.archive)))
@@ -129,7 +129,7 @@ package final class ContainerImages {
                 end = next
             }
         }
-        let result: Result<ImageManifest, any Error>
+        let result: Result<ResolvedManifest, any Error>
         do {
             result = .success(
                 try await puller.download(
@@ -142,11 +142,11 @@ package final class ContainerImages {
         return try result.get()
     }
 
-    private func provide(_ layers: Range<Int>, of manifest: ImageManifest, name: String) async throws {
-        let lower: ImageManifest = await puller.loader.located(manifest).forContainers(layers)
+    private func provide(_ layers: Range<Int>, of manifest: ResolvedManifest, name: String) async throws {
+        let lower: ResolvedManifest = await puller.loader.located(manifest).forContainers(layers)
         guard lower.missingLayers.isEmpty else { return }
         try await opener.mount(pulled: lower, name: name)
-        provided[Self.key(manifest), default: []].formUnion(manifest.chains[layers])
+        provided[Self.key(manifest), default: []].formUnion(manifest.image.chains[layers])
     }
 
     /// Removes the documents of an image that containerd unpacks.
@@ -167,14 +167,11 @@ package final class ContainerImages {
     }
 }
 
-extension ImageManifest {
-    /// The chain IDs of its layers, lowest first.
-    package var chains: [Digest] { ChainID.all(of: allLayers.map(\.archive)) }
-
+extension ResolvedManifest {
     /// The manifest with the layers that a request of chunksnap names.
-    package func with(layersOf request: ContainerPullRequest) throws(AgentError) -> ImageManifest {
+    package func with(layersOf request: ContainerPullRequest) throws(AgentError) -> ResolvedManifest {
         guard request.fromChain != nil || request.chain != nil else { return self }
-        let chains: [Digest] = chains
+        let chains: [Digest] = image.chains
         let first: Int? = request.fromChain.map(chains.firstIndex) ?? 0
         let last: Int? = request.chain.map(chains.firstIndex) ?? chains.count - 1
         guard let first, let last, first <= last else {

@@ -31,21 +31,21 @@ struct ImagePuller {
     let backgroundTurns = Turns(each: 2, all: 2)
 
     /// The manifest with all its layers. Those with a trusted lazy index are fetched when they are read, all others now.
-    func pull(_ manifest: ImageManifest, progress: @escaping PullProgress) async throws -> ImageManifest {
+    func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         return try await space.keepingLayers(of: manifest) {
-            let indexed: ImageManifest = try await afterLeader(await indexes.indexed(manifest))
+            let indexed: ResolvedManifest = try await afterLeader(await indexes.indexed(manifest))
             return indexed.missingLayers.isEmpty ? indexed : try await download(indexed, progress: progress)
         }
     }
 
     /// Lets another node download a new build that nobody waits for, so that this one can take deltas. The caller of a
     /// prefetch ends this node's own lead.
-    private func afterLeader(_ indexed: ImageManifest) async throws -> ImageManifest {
-        guard indexed.priority.isBackground, let cluster = parts.cluster, !cluster.isAlone,
+    private func afterLeader(_ indexed: ResolvedManifest) async throws -> ResolvedManifest {
+        guard indexed.request.priority.isBackground, let cluster = parts.cluster, !cluster.isAlone,
             !cluster.hasOlderMembers
         else { return indexed }
-        var manifest: ImageManifest = indexed
+        var manifest: ResolvedManifest = indexed
         var unheld: UInt64 {
             manifest.missingArchives.filter {
                 manifest.layerKeys[$0.pair] != nil && manifest.peerCopies[$0.archive] == nil
@@ -66,9 +66,9 @@ struct ImagePuller {
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
     /// - Parameter onArrived: called for each layer once the gate has it.
     func download(
-        _ manifest: ImageManifest, onArrived: @escaping @Sendable (OrdinaryImage.Layer) -> Void = { _ in },
+        _ manifest: ResolvedManifest, onArrived: @escaping @Sendable (OrdinaryImage.Layer) -> Void = { _ in },
         progress: @escaping PullProgress
-    ) async throws -> ImageManifest {
+    ) async throws -> ResolvedManifest {
         try manifest.checkDeviceLimit()
         var missing = manifest.missingArchives
         guard !missing.isEmpty else { return manifest }
@@ -80,7 +80,7 @@ struct ImagePuller {
         let done: Atomic<UInt64> = Atomic(0)
         progress(0, total)
         let download: UInt64 = await space.beginDownload(
-            of: missing, isShared: exchange != nil, isPreheat: manifest.isPreheat)
+            of: missing, isShared: exchange != nil, isPreheat: manifest.request.isPreheat)
         defer { space.downloads.end(download) }
         let origins: [PieceSource] = manifest.origins.map {
             puller.source($0.reference, for: manifest, peers: parts.cluster)
@@ -91,17 +91,20 @@ struct ImagePuller {
         routes.onArrived = onArrived
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in
-                await earlier.plan(index, in: manifest.requested.name, besides: Set(manifest.allLayers.map(\.archive)))
-                {
+                await earlier.plan(
+                    index, in: manifest.request.reference.name, besides: Set(manifest.allLayers.map(\.archive))
+                ) {
                     headers
                 }
             }
         }
-        routes.onWritten = { layer, origin, isRebuilt in
+        routes.onWritten = { layer, origin, plan in
+            let isRebuilt: Bool = plan.isRebuilding
             let reason: UnsharedReason? = unshared ?? (pieces[layer.descriptor.digest] == nil ? .noSpace : nil)
-            report(layer, of: manifest, isRebuilt: isRebuilt, unshared: isRebuilt ? nil : reason)
+            report(layer, of: manifest, plan, unshared: isRebuilt ? nil : reason)
             // A copy was found under the key of the requested repository.
-            await peers.copies?.keys.noteObtained(layer, from: isRebuilt ? manifest.requested : origin, in: manifest)
+            await peers.copies?.keys.noteObtained(
+                layer, from: isRebuilt ? manifest.request.reference : origin, in: manifest)
         }
         try await space.inGate { [missing, routes] in
             done.store(0, ordering: .relaxed)
@@ -125,12 +128,12 @@ struct ImagePuller {
         return pulled
     }
 
-    func offerToIndexer(_ manifest: ImageManifest) async {
+    func offerToIndexer(_ manifest: ResolvedManifest) async {
         if let offers, await peers.sharing(of: manifest) != nil { offers.begin(manifest) }
     }
 
     /// Shares the layers of an open image whose keys were not known, and has those indexed that have no attestation.
-    func shareLayers(of manifest: ImageManifest) async {
+    func shareLayers(of manifest: ResolvedManifest) async {
         guard let copies = peers.copies, copies.keys.applies(to: manifest) else { return }
         _ = try? await backgroundTurns.run("") { @Sendable in
             guard await table.states[manifest.digest] != nil else { return }
@@ -147,32 +150,33 @@ struct ImagePuller {
     }
 
     /// The layers of a restored image that only its registry lists. Nothing else shows where an earlier release got them.
-    private func unclaimed(in manifest: ImageManifest) -> Set<Digest> {
-        guard manifest.isRestored else { return [] }
+    private func unclaimed(in manifest: ResolvedManifest) -> Set<Digest> {
+        guard manifest.request.isRestored else { return [] }
         let contested: [BlobKey] = manifest.keys.filter { key in
             table.states.images(with: key).contains {
-                table.states[$0]?.repository?.registry != manifest.requested.registry
+                table.states[$0]?.repository?.registry != manifest.request.reference.registry
             }
         }
         return Set(manifest.storedLayers.map(\.archive)).subtracting(contested.map(\.blob))
     }
 
     private nonisolated func report(
-        _ layer: OrdinaryImage.Layer, of manifest: ImageManifest, isRebuilt: Bool, unshared: UnsharedReason?
+        _ layer: OrdinaryImage.Layer, of manifest: ResolvedManifest, _ plan: LayerPlan, unshared: UnsharedReason?
     ) {
         let reason: FullPullReason = manifest.fullReasons[layer.archive] ?? .noIndex
         parts.metrics.fullLayers[reason.rawValue].increment()
         if let unshared { parts.metrics.unsharedLayers[unshared.rawValue].increment() }
-        let pull = ExplainedPull(
-            layer: layer.archive, method: isRebuilt ? "peers" : "download", whyNotLazy: reason.rawValue,
+        var pull = ExplainedPull(
+            layer: layer.archive, method: plan.isRebuilding ? "peers" : "download", whyNotLazy: reason.rawValue,
             whyNotShared: unshared?.rawValue)
+        pull.routes = plan.explained(repositories: manifest.origins.map(\.reference.name))
         parts.reports.note(pull, of: manifest.digest)
     }
 
     /// Finds peers that pull the same layers. Returns the pulls to end, the one for each layer that has any, and why
     /// peers are not asked.
     private func share(
-        _ manifest: ImageManifest, _ missing: [OrdinaryImage.Layer]
+        _ manifest: ResolvedManifest, _ missing: [OrdinaryImage.Layer]
     ) async -> (pulls: [SharedPull], pieces: [Digest: SharedPull], UnsharedReason?) {
         guard let exchange, let cluster = parts.cluster else { return ([], [:], .noPeers) }
         guard let sharing = await peers.sharing(of: manifest) else { return ([], [:], .policy) }
@@ -190,7 +194,7 @@ struct ImagePuller {
             let all: [Descriptor] = manifest.allLayers.filter { !$0.isFile }.map(\.descriptor)
             units.append(.init(name: manifest.digest, key: sharing.key, layers: all, missing: rest))
         }
-        let origin: Reference = rest.isEmpty ? manifest.requested : manifest.reference
+        let origin: Reference = rest.isEmpty ? manifest.request.reference : manifest.reference
         let (pulls, reason) = await exchange.join(units, from: puller.source(origin, for: nil, peers: cluster))
         var pieces: [Digest: SharedPull] = [:]
         for (unit, pull) in zip(units, pulls) { for layer in unit.missing { pieces[layer] = pull } }

@@ -27,10 +27,12 @@ struct IndexFileOffer {
     private var pending: [Pending] = []
 
     /// Nil if no file is complete on this node.
-    init?(_ manifest: ImageManifest, indexer: IndexerClient, node: ImageDependencies) async {
+    init?(_ manifest: ResolvedManifest, indexer: IndexerClient, node: ImageDependencies) async {
         (self.indexer, self.node) = (indexer, node)
         reference = manifest.reference.byDigest(manifest.digest)
-        guard manifest.isModel, let images = try? await node.gate.list() else { return nil }
+        guard manifest.isModel,
+            let images = await toleratingAbsence("cannot list chunkgate's images", { try await node.gate.list() })
+        else { return nil }
         let complete: Set<Digest> = Set(
             images.flatMap(\.blobs).filter { $0.residentCount == $0.chunkCount }.map(\.digest))
         for (layer, index) in manifest.devices where layer.inline == nil {

@@ -44,8 +44,8 @@ package final class IndexOffers: Sendable {
     /// Time for which an image is offered: the indexer, or this node's certificate, may come late. For a model it counts
     /// from the first of consecutive failures, since its uploads can take hours.
     private static let lifetime: Duration = .seconds(1800)
-    /// The pause between two offers doubles within this range while nothing advances.
-    private static let pauses: ClosedRange<Duration> = Duration.milliseconds(250)...Duration.seconds(15)
+    /// The delays between offers while nothing advances.
+    private static let backoff = Backoff(first: .milliseconds(250), limit: .seconds(15), jitter: 0.5)
     /// Time for which nodes that still have a compressed layer go before all others.
     private static let downloadDelay: Duration = .seconds(5)
     static let maxAttempts: Int = 4
@@ -69,7 +69,7 @@ package final class IndexOffers: Sendable {
     }
 
     /// Begins to offer an image whose layers chunkgate has, unless that is under way.
-    func begin(_ manifest: ImageManifest) {
+    func begin(_ manifest: ResolvedManifest) {
         isStopped.withLock { isStopped in
             guard !isStopped, offers.running.count < Self.maxOffers else { return }
             offers.begin(manifest.digest) { await self.run(manifest) }
@@ -77,10 +77,10 @@ package final class IndexOffers: Sendable {
     }
 
     /// Begins to offer each layer of an open image that has a key and no attestation, until it has one or is removed.
-    func begin(layersOf manifest: ImageManifest, _ copies: LayerCopies) async {
+    func begin(layersOf manifest: ResolvedManifest, _ copies: LayerCopies) async {
         for layer in manifest.storedLayers where await !copies.hasVoucher(layer.pair) {
             guard let key = await copies.keys.held(layer.pair).first, !isStopped.withLock({ $0 }) else { continue }
-            let source: PieceSource = puller.source(manifest.requested, for: manifest, peers: nil)
+            let source: PieceSource = puller.source(manifest.request.reference, for: manifest, peers: nil)
             layerOffers.begin(key.name) { [image = manifest.digest] in
                 try? await self.offers.running[image]?.wait()
                 try await self.layerTurns.run("") { await self.run(layer, key, source, copies) }
@@ -93,14 +93,14 @@ package final class IndexOffers: Sendable {
         for offer in Array(offers.running.values) + layerOffers.running.values { offer.cancel() }
     }
 
-    private func run(_ manifest: ImageManifest) async {
+    private func run(_ manifest: ResolvedManifest) async {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
         let source: PieceSource = puller.source(reference, for: manifest, peers: nil)
         // Older members find an index only by its image.
         let mayDownload: Bool = manifest.layerKeys.isEmpty || node.cluster?.hasOlderMembers == true
         for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             // The layers that containerd has unpacked are left to a node that pulls them.
-            var progress: [Progress] = layers.filter { manifest.scope?.contains($0.archive) != false }
+            var progress: [Progress] = layers.filter { manifest.request.scope?.contains($0.archive) != false }
                 .map { Progress(layer: $0, fallback: mayDownload ? .registry : .nothing) }
             await repeatOffer(of: reference, manifest.isModel ? .model : .image) { isLate in
                 try await offer(&progress, of: image, source, isOfLayer: false, isLate: isLate)
@@ -156,7 +156,7 @@ package final class IndexOffers: Sendable {
         of reference: Reference, _ subject: Subject, _ step: (_ isLate: Bool) async throws -> Outcome
     ) async {
         var deadline: ContinuousClock.Instant? = subject == .image ? .now + Self.lifetime : nil
-        var pause: Duration = Self.pauses.lowerBound
+        var backoff: Backoff = Self.backoff
         var firstAnswer: ContinuousClock.Instant?
         var hasFailed: Bool = false
         while deadline.map({ .now < $0 }) ?? true, !Task.isCancelled {
@@ -169,7 +169,7 @@ package final class IndexOffers: Sendable {
                 }
                 if outcome == .finished { return }
                 if outcome == .advanced {
-                    pause = Self.pauses.lowerBound
+                    backoff = Self.backoff
                     continue
                 }
             } catch let error as AgentError where subject == .layer && error.errno == ENOENT {
@@ -187,8 +187,7 @@ package final class IndexOffers: Sendable {
                 if subject == .model { deadline = deadline ?? .now + Self.lifetime }
             }
             // The jitter spreads out nodes that pulled at the same moment. Cancellation ends the loop.
-            try? await Task.sleep(for: pause * Double.random(in: 0.5...1))
-            pause = min(pause * 2, Self.pauses.upperBound)
+            try? await Task.sleep(for: backoff.next())
         }
     }
 

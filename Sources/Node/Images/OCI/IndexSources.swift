@@ -71,7 +71,7 @@ package struct IndexSources: Sendable {
     /// Passes indexes of an image to `use` until it returns true.
     /// - Parameter isPull: a pull begins, so no earlier listing counts: the index may have been made since.
     func visitIndexes(
-        of manifest: ImageManifest, isPull: Bool, _ use: (IndexSource) async -> Bool
+        of manifest: ResolvedManifest, isPull: Bool, _ use: (IndexSource) async -> Bool
     ) async -> Failures {
         var failures: Failures = Failures()
         if await visitPeers(of: manifest, isLastResort: false, use) { return failures }
@@ -94,7 +94,7 @@ package struct IndexSources: Sendable {
             var isDone: Bool = false
             while !isDone, let index = await search.next() {
                 let start: ContinuousClock.Instant = .now
-                let isAwaited: Bool = isPull && manifest.inheritedLayers != nil
+                let isAwaited: Bool = isPull && manifest.request.inheritedLayers != nil
                 isDone = await use(source(index, in: reference, parts.registry(for: manifest), isAwaited: isAwaited))
                 // The repository's other indexes would be as slow.
                 if isAwaited, .now - start >= Self.indexTimeout { break }
@@ -108,7 +108,7 @@ package struct IndexSources: Sendable {
         return failures
     }
 
-    private func note(_ listing: LookupMemory.Listing, of manifest: ImageManifest, in repository: Reference) {
+    private func note(_ listing: LookupMemory.Listing, of manifest: ResolvedManifest, in repository: Reference) {
         lookups.note(listing, of: manifest.digest, in: repository)
         // Peers learn this even from a node that only prefetches the image.
         guard repository.name == manifest.reference.name, let found = try? listing.get(),
@@ -118,7 +118,7 @@ package struct IndexSources: Sendable {
     }
 
     private func report(
-        _ error: RegistryError, of manifest: ImageManifest, in repository: IndexSearch.Repository,
+        _ error: RegistryError, of manifest: ResolvedManifest, in repository: IndexSearch.Repository,
         _ failures: inout Failures
     ) {
         guard error.code != .cancelled else { return }
@@ -166,7 +166,7 @@ package struct IndexSources: Sendable {
 
     /// What the indexer has of these layers from other images.
     func indexerSource(
-        ofLayers layers: [OrdinaryImage.Layer], in manifest: ImageManifest, _ failures: inout Failures
+        ofLayers layers: [OrdinaryImage.Layer], in manifest: ResolvedManifest, _ failures: inout Failures
     ) async -> IndexSource? {
         let keyed: [(OrdinaryImage.Layer, Digest)] = layers.compactMap { layer in
             manifest.layerKeys[layer.pair].map { (layer, $0.indexerID) }
@@ -183,7 +183,7 @@ package struct IndexSources: Sendable {
     }
 
     private func indexerSource(
-        of manifest: ImageManifest, _ failures: inout Failures,
+        of manifest: ResolvedManifest, _ failures: inout Failures,
         _ lookUp: (IndexerClient) async throws -> [Digest: StoredLayer]
     ) async -> IndexSource? {
         guard let indexer else { return nil }
@@ -218,7 +218,8 @@ package struct IndexSources: Sendable {
         var voucher: String?
     }
 
-    private func layers(of manifest: ImageManifest, at indexer: IndexerClient) async throws -> [Digest: StoredLayer] {
+    private func layers(of manifest: ResolvedManifest, at indexer: IndexerClient) async throws -> [Digest: StoredLayer]
+    {
         var found: [Digest: StoredLayer] = [:]
         for (id, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             for (archive, parts) in try await indexer.index(of: id, layers: layers)?.layers ?? [:] {
@@ -239,7 +240,8 @@ package struct IndexSources: Sendable {
 
     /// Passes the indexes of peers to `use` until it returns true, and returns whether it did. A peer without an index
     /// proves nothing, since indexes are made after the first pull.
-    func visitPeers(of manifest: ImageManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool {
+    func visitPeers(of manifest: ResolvedManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool
+    {
         guard let cluster = parts.cluster else { return false }
         await cluster.metadata.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
@@ -315,10 +317,10 @@ extension LayerKey {
     var indexerID: Digest { IndexProtocol.imageID(manifest: secret.rawBytes) }
 }
 
-extension ImageManifest {
+extension ResolvedManifest {
     /// The repositories that may have its lazy index; never empty. A model's index grants access to its files, so only
     /// the requested repository counts.
-    var indexOrigins: [Reference] { isModel ? [requested.byDigest(publishedDigest)] : origins.map(\.reference) }
+    var indexOrigins: [Reference] { isModel ? [request.reference.byDigest(publishedDigest)] : origins.map(\.reference) }
 
     /// The manifest that a lazy index in a registry refers to. One with a selection of files exists only on nodes.
     var publishedDigest: Digest { isModel ? document.selectedFrom ?? digest : digest }

@@ -133,12 +133,13 @@ package final class KnownLayers: Sendable {
 
     private func readPlaces(of layer: LayerPair) async -> Places? {
         await disk.run { [content] in
-            guard let file = content.places(of: layer),
-                let head = try? file.bytes(at: 0, count: LayerPlaces.headSize),
-                let size = LayerPlaces.tableSize(head), let table = try? file.bytes(at: 0, count: size),
-                let places = LayerPlaces(decoding: table)
-            else { return nil }
-            return Places(table: places, file: file)
+            tolerating("cannot read gzip checkpoints") { () throws -> Places? in
+                guard let file = content.places(of: layer),
+                    let size = LayerPlaces.tableSize(try file.bytes(at: 0, count: LayerPlaces.headSize)),
+                    let places = LayerPlaces(decoding: try file.bytes(at: 0, count: size))
+                else { return nil }
+                return Places(table: places, file: file)
+            }
         }
     }
 

@@ -37,11 +37,20 @@ struct LazyIndexLoader: Sendable {
         /// It was not offered, since a reader could wait too long for it.
         case tooLarge
         case failed(any Error)
+
+        var rejection: FullPullReason? {
+            switch self {
+            case .taken: nil
+            case .untrusted: .untrustedIndex
+            case .tooLarge: .largeLayer
+            case .failed: .unusableIndex
+            }
+        }
     }
 
     /// A pull's progress through the indexes of an image.
     private struct Progress {
-        var manifest: ImageManifest
+        var manifest: ResolvedManifest
         /// The last result for each layer.
         var results: [Digest: Offered] = [:]
         /// What this node can pass on to peers, by archive.
@@ -65,7 +74,7 @@ struct LazyIndexLoader: Sendable {
 
     /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
-    func indexed(_ manifest: ImageManifest) async -> ImageManifest {
+    func indexed(_ manifest: ResolvedManifest) async -> ResolvedManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         var progress: Progress = Progress(manifest: manifest)
         sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
@@ -128,16 +137,11 @@ struct LazyIndexLoader: Sendable {
             node.reports.note(ExplainedPull(layer: archive, method: "lazy"), of: progress.manifest.digest)
         }
         for layer in progress.manifest.missingArchives {
-            progress.manifest.fullReasons[layer.archive] =
-                switch progress.results[layer.archive] {
-                case .untrusted: .untrustedIndex
-                case .failed: .unusableIndex
-                case .tooLarge: .largeLayer
-                default:
-                    !layer.mayBeLazy && !progress.streamable.contains(layer.archive)
-                        ? .largeLayer
-                        : failures.isRefused ? .indexUnavailable : failures.isUnusable ? .unusableIndex : .noIndex
-                }
+            progress.manifest.fullReasons[layer.archive] = LayerPlan.whyNotLazy(
+                LayerPlan.Lookup(
+                    rejection: progress.results[layer.archive]?.rejection,
+                    mayBeLazy: layer.mayBeLazy || progress.streamable.contains(layer.archive),
+                    isRefused: failures.isRefused, isUnusable: failures.isUnusable))
         }
     }
 
@@ -147,18 +151,17 @@ struct LazyIndexLoader: Sendable {
         var missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = []
         for layer in progress.missing {
             guard let parts = layers[layer.archive] else { continue }
-            let registry: String = progress.manifest.requested.registry
-            if engine?.queue.supersedesIndex(of: layer.archive, blob: layer.descriptor.digest, registry: registry)
+            let registry: String = progress.manifest.request.reference.registry
+            let isDownloading: Bool =
+                engine?.queue.supersedesIndex(of: layer.archive, blob: layer.descriptor.digest, registry: registry)
                 == true
-            {
-                progress.joined.insert(layer.archive)
-                continue
-            }
-            let isOnPeer: Bool = await isOnPeer(layer, parts, progress)
-            if isOnPeer || layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil) {
-                missing.append((layer, parts))
-            } else {
-                progress.results[layer.archive] = .tooLarge
+            let isOnPeer: Bool = isDownloading ? false : await isOnPeer(layer, parts, progress)
+            let isReadable: Bool =
+                isOnPeer || layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil)
+            switch LayerPlan.indexUse(isDownloading: isDownloading, isReadableInTime: isReadable) {
+            case .offer: missing.append((layer, parts))
+            case .joinDownload: progress.joined.insert(layer.archive)
+            case .skip: progress.results[layer.archive] = .tooLarge
             }
         }
         // Peers may lack the layers that this node has from other images, and need vouchers for those too.
@@ -239,7 +242,7 @@ struct LazyIndexLoader: Sendable {
         guard let exchange = sources.exchange, !progress.shared.isEmpty else { return }
         let image: Digest = progress.manifest.digest
         for layer in progress.manifest.layers where !layer.isFile && progress.added.contains(layer.archive) {
-            await copies?.keys.noteObtained(layer, from: progress.manifest.requested, in: progress.manifest)
+            await copies?.keys.noteObtained(layer, from: progress.manifest.request.reference, in: progress.manifest)
             guard let voucher = progress.shared[layer.archive]?.voucher else { continue }
             await copies?.keep(voucher: Array(voucher.utf8), of: layer.pair)
         }
@@ -251,7 +254,7 @@ struct LazyIndexLoader: Sendable {
 
     /// Fetches the places of layers that came with another image, in another compression. Without them, such a layer
     /// is read from its beginning.
-    func findPlaces(for manifest: ImageManifest) async {
+    func findPlaces(for manifest: ResolvedManifest) async {
         var lacking: [OrdinaryImage.Layer] = []
         for (layer, _) in manifest.devices where layer.compression != .zstd && !layer.isFile {
             if await !layers.hasStoredPlaces(of: layer.pair) { lacking.append(layer) }
@@ -263,9 +266,7 @@ struct LazyIndexLoader: Sendable {
             let read: IndexSource.Reader = source.reader(lacking.compactMap { layers[$0.archive]?.places })
             var left: [OrdinaryImage.Layer] = []
             for layer in lacking {
-                if let parts = layers[layer.archive], (try? await keepPlaces(parts, of: layer, read)) != nil {
-                    continue
-                }
+                if let parts = layers[layer.archive], await keepPlaces(parts, of: layer, read) { continue }
                 left.append(layer)
             }
             lacking = left
@@ -273,11 +274,16 @@ struct LazyIndexLoader: Sendable {
         }
     }
 
-    private func keepPlaces(
-        _ parts: LazyIndex.Layer, of layer: OrdinaryImage.Layer, _ read: IndexSource.Reader
-    ) async throws {
-        guard let places = parts.places else { return }
-        try await layers.add(places: try await read(layer.archive, .places, places), of: layer.pair)
+    /// False if the next source has to be asked.
+    private func keepPlaces(_ parts: LazyIndex.Layer, of layer: OrdinaryImage.Layer, _ read: IndexSource.Reader) async
+        -> Bool
+    {
+        guard let places = parts.places else { return true }
+        do { try await layers.add(places: try await read(layer.archive, .places, places), of: layer.pair) } catch {
+            if !(error is PeerLacksPart) { ToleratedErrors.note("cannot fetch gzip checkpoints", error) }
+            return false
+        }
+        return true
     }
 
     private func offer(

@@ -43,7 +43,9 @@ struct IndexDocument: Codable, Sendable {
         var copy: IndexDocument = self
         for (number, layer) in layers.enumerated() {
             guard let named: Descriptor = layer.parts.places else { continue }
-            let bytes: [UInt8]? = try? content.places(of: layer.pair)?.contents(limit: LazyIndex.Kind.places.limit)
+            let bytes: [UInt8]? = tolerating("cannot read gzip checkpoints") {
+                try content.places(of: layer.pair)?.contents(limit: LazyIndex.Kind.places.limit)
+            }
             copy.layers[number].parts.places = bytes.flatMap { bytes in
                 guard let size = LayerPlaces.tableSize(Array(bytes.prefix(LayerPlaces.headSize))),
                     LayerPlaces(decoding: Array(bytes.prefix(size))) != nil
@@ -105,16 +107,16 @@ final class MetadataExchange: Sendable {
         guard let config = try? OCIJSON.decode(Manifest.self, from: bytes).config.digest else { return }
         cluster.metadata.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
             guard let bytes = await self?.document(number, of: image, config: config) else { return nil }
-            return try? File.sealed(name: "metadata", bytes)
+            return tolerating("cannot serve metadata to a peer") { try File.sealed(name: "metadata", bytes) }
         }
     }
 
     /// Announces the stored documents of an ordinary image.
-    func announce(_ manifest: ImageManifest) async {
+    func announce(_ manifest: ResolvedManifest) async {
         share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         let hasConfig: Bool = !manifest.isModel || FileList.needsConfig(manifest: manifest.bytes)
         cluster.metadata.settle(.config, of: manifest.digest, isHere: hasConfig)
-        let hasIndex: Bool = await disk.run { [content] in (try? content.file(.lazy, manifest.digest)) != nil }
+        let hasIndex: Bool = await disk.run { [content] in content.existing(.lazy, manifest.digest) != nil }
         cluster.metadata.settle(.index, of: manifest.digest, isHere: hasIndex)
     }
 
@@ -137,7 +139,7 @@ final class MetadataExchange: Sendable {
 
     func storedIndex(of image: Digest) async -> IndexDocument? {
         await disk.run { [content] in
-            (try? content.file(.lazy, image).contents(limit: IndexDocument.maxBytes))
+            content.contents(.lazy, image, limit: IndexDocument.maxBytes)
                 .flatMap { try? OCIJSON.decode(IndexDocument.self, from: $0) }
         }
     }
@@ -145,7 +147,9 @@ final class MetadataExchange: Sendable {
     /// Stores an index for peers. If that fails, they ask other sources.
     func store(_ index: IndexDocument, of image: Digest) async {
         guard let bytes = try? OCIJSON.encode(index), bytes.count <= IndexDocument.maxBytes else { return }
-        await disk.run { [content] in try? content.write(.lazy, image, bytes) }
+        await tolerating("cannot store a lazy index") {
+            try await disk.run { [content] in try content.write(.lazy, image, bytes) }
+        }
         served.withLock { $0 = nil }
     }
 
@@ -174,7 +178,7 @@ final class MetadataExchange: Sendable {
 
     /// What a peer has recently learned of an image's trace, checked against the image; nil when no peer knows.
     func trace(
-        of manifest: ImageManifest, isLastResort: Bool = false
+        of manifest: ResolvedManifest, isLastResort: Bool = false
     ) async -> (trace: AccessTrace?, validFor: Duration)? {
         await cluster.metadata.seekMetadata(.trace, of: manifest.digest, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
@@ -204,33 +208,36 @@ final class MetadataExchange: Sendable {
     }
 
     /// Nil when there is none, or it is damaged or does not match the image.
-    func storedLearnedTrace(of manifest: ImageManifest) async -> AccessTrace? {
+    func storedLearnedTrace(of manifest: ResolvedManifest) async -> AccessTrace? {
         await storedLearnedTrace(of: manifest.digest).flatMap { Self.matches($0, manifest) ? $0 : nil }
     }
 
     /// The file is parsed before it is served, since a peer avoids a node that sends a torn one.
     func storedLearnedTrace(of image: Digest) async -> AccessTrace? {
         await disk.run { [content] in
-            try? AccessTrace(decoding: content.file(.trace, image).contents(limit: LearnedTrace.maxBytes))
+            tolerating("cannot read a learned trace", mayBeMissing: true) {
+                try AccessTrace(decoding: content.file(.trace, image).contents(limit: LearnedTrace.maxBytes))
+            }
         }
     }
 
     /// Stores a trace for peers. If that fails, they ask other nodes.
-    func store(learned trace: AccessTrace, of manifest: ImageManifest) async {
+    func store(learned trace: AccessTrace, of manifest: ResolvedManifest) async {
         let isStored: Bool = await disk.run { [content] in
-            (try? content.write(.trace, trace.image, trace.encoded())) != nil
+            (tolerating("cannot store a learned trace") { try content.write(.trace, trace.image, trace.encoded()) })
+                != nil
         }
         if isStored { announceLearnedTrace(of: manifest) }
     }
 
-    func announceLearnedTrace(of manifest: ImageManifest) {
+    func announceLearnedTrace(of manifest: ResolvedManifest) {
         guard !cluster.metadata.has(.learnedTrace, of: manifest.digest) else { return }
         share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         cluster.metadata.settle(.learnedTrace, of: manifest.digest, isHere: true)
     }
 
     /// The first learned trace of a peer that matches the image. No peer is waited for.
-    func learnedTrace(of manifest: ImageManifest) async -> AccessTrace? {
+    func learnedTrace(of manifest: ResolvedManifest) async -> AccessTrace? {
         await cluster.metadata.seekMetadata(.learnedTrace, of: manifest.digest, isFirst: false)
         var search: MetadataSearch = MetadataSearch(
             cluster.metadata, for: .learnedTrace, of: manifest.digest, limit: LearnedTrace.maxBytes, mayWait: false)
@@ -245,7 +252,7 @@ final class MetadataExchange: Sendable {
     }
 
     /// A peer with another index of a layer may count other chunks.
-    private static func matches(_ trace: AccessTrace, _ manifest: ImageManifest) -> Bool {
+    private static func matches(_ trace: AccessTrace, _ manifest: ResolvedManifest) -> Bool {
         (try? trace.check(image: manifest.digest, blobs: try manifest.traceBlobs())) != nil
     }
 
@@ -258,7 +265,7 @@ final class MetadataExchange: Sendable {
             return await disk.run { [content] in content.verified(.config, config, limit: OCILimits.maxConfigSize) }
         case .index:
             // The index goes with its image.
-            guard await disk.run({ [content] in (try? content.file(.lazy, image)) != nil }) else { return nil }
+            guard await disk.run({ [content] in content.existing(.lazy, image) != nil }) else { return nil }
             return await servedIndex(of: image).flatMap { try? OCIJSON.encode($0) }
         case .trace:
             guard let known = traces.withLock({ $0[image] }), .now < known.end else { return nil }
@@ -267,7 +274,7 @@ final class MetadataExchange: Sendable {
             return try? OCIJSON.encode(document)
         case .learnedTrace: return sharesLearnedTraces ? await storedLearnedTrace(of: image)?.encoded() : nil
         case .layerKeys:
-            return await disk.run { [content] in try? content.file(.keys, image).contents(limit: KeysDocument.maxBytes)
+            return await disk.run { [content] in content.contents(.keys, image, limit: KeysDocument.maxBytes)
             }
         case nil: return await part(number, of: image)
         }
@@ -288,13 +295,19 @@ final class MetadataExchange: Sendable {
         }
         let file: File? =
             switch kind {
-            case .headers: try? await gate.layerHeaders(layer.archive)
-            case .chunks: try? await gate.layerIndex(layer.archive)
+            case .headers:
+                await toleratingAbsence("cannot open a layer's tar metadata") {
+                    try await gate.layerHeaders(layer.archive)
+                }
+            case .chunks:
+                await toleratingAbsence("cannot open a chunk index") { try await gate.layerIndex(layer.archive) }
             case .places: await disk.run { [content] in content.places(of: layer.pair) }
             case .voucher: nil
             }
         let bytes: [UInt8]? = await disk.run {
-            (try? file?.contents(limit: kind.limit)).flatMap { SHA256.hash($0) == part.digest ? $0 : nil }
+            (tolerating("cannot read a metadata file") { try file?.contents(limit: kind.limit) }).flatMap {
+                SHA256.hash($0) == part.digest ? $0 : nil
+            }
         }
         if bytes == nil { served.withLock { $0 = nil } }
         return bytes

@@ -8,14 +8,14 @@ import RegistryClient
 
 /// An image of other tools: docs/internals/formats/lazy.md. The gate makes its bootstrap from its layers.
 struct OCIImageKind: ImageKind {
-    let manifest: ImageManifest
+    let manifest: ResolvedManifest
     let config: [UInt8]
     let parts: ImageDependencies
     let puller: ImagePuller
     let models: ModelPuller
     let access: LayerAccess
 
-    func pull(progress: @escaping PullProgress) async throws -> ImageManifest {
+    func pull(progress: @escaping PullProgress) async throws -> ResolvedManifest {
         if manifest.isModel { return try await models.pull(manifest, progress: progress) }
         return try await puller.pull(manifest, progress: progress)
     }
@@ -40,18 +40,10 @@ struct OCIImageKind: ImageKind {
         return blobs
     }
 
-    func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened {
-        guard manifest.inheritedLayers != nil else {
-            return try await parts.gate.openOrdinary(manifest.digest, mount: mount, documents: documents)
-        }
-        return try await parts.gate.openPull(
-            manifest.digest, layers: manifest.layers.map(\.archive), documents: documents)
-    }
-
     /// `blobs` has announced its metadata.
     func offerToPeers() {
         Task { await puller.shareLayers(of: manifest) }
-        guard manifest.isModel, !manifest.isStreamed else { return }
+        guard manifest.isModel, !manifest.request.isStreamed else { return }
         Task { await puller.offerToIndexer(manifest) }
         Task { await parts.registry(for: manifest).offerSmallFiles(of: manifest.reference, manifest: manifest.bytes) }
     }
@@ -61,7 +53,11 @@ struct OCIImageKind: ImageKind {
         for (layer, index) in manifest.devices where !layer.isFile {
             Task {
                 // Without them, read-ahead may fetch more than is read.
-                guard let data = try? await puller.indexes.layers.data(of: layer.archive) else { return }
+                guard
+                    let data = await toleratingAbsence(
+                        "cannot read a layer's tar metadata",
+                        { try await puller.indexes.layers.data(of: layer.archive) })
+                else { return }
                 parts.pipeline.post(
                     .files(BlobKey(blob: layer.archive, index: index.digest), data.files(in: index.index)))
             }

@@ -48,7 +48,8 @@ package struct SmallFileExchange: SmallFilePeers {
 
     /// Announces the bundle if the gate has all its files. False once the image is gone.
     private func announce(_ bundle: SmallFileBundle, of image: Digest) async -> Bool {
-        guard let images = try? await node.gate.list() else { return true }
+        guard let images = await toleratingAbsence("cannot list chunkgate's images", { try await node.gate.list() })
+        else { return true }
         if await blobs(of: bundle, in: images) != nil {
             share(bundle)
             settle(bundle, isHere: true)
@@ -60,8 +61,14 @@ package struct SmallFileExchange: SmallFilePeers {
         metadata.shareMetadata(of: bundle.id, bytes: bundle.secret, repository: bundle.repository) { number in
             guard number == MetadataDocument.config.rawValue else { return nil }
             var bytes: [UInt8]? = bundle.cachedBytes()
-            if bytes == nil { bytes = try? await reads.run(bundle.id) { try await read(bundle) } }
-            return bytes.flatMap { try? File.sealed(name: "metadata", $0) }
+            if bytes == nil {
+                bytes = await toleratingAbsence("cannot read a model's small files") {
+                    try await reads.run(bundle.id) { try await read(bundle) }
+                }
+            }
+            return tolerating("cannot serve metadata to a peer") {
+                try bytes.map { try File.sealed(name: "metadata", $0) }
+            }
         }
     }
 
@@ -83,7 +90,7 @@ package struct SmallFileExchange: SmallFilePeers {
         var bytes: [UInt8] = []
         for (blob, size) in zip(blobs, bundle.sizes.filter { $0 > 0 }) {
             let file: File = try await node.gate.blobFile(blob.handle, on: connection)
-            bytes += await node.disk.run { (try? file.bytes(at: 0, count: size)) ?? [] }
+            bytes += try await node.disk.run { try file.bytes(at: 0, count: size) }
         }
         guard let contents = bundle.verified(bytes) else { return nil }
         bundle.store(contents)

@@ -18,7 +18,7 @@ struct BlobParts: Sendable {
 
     /// Checks that index, seek table and manifest belong together.
     init(
-        _ blob: ChunkdImage.Blob, key: BlobKey, of manifest: ImageManifest, index bytes: [UInt8], seek: [UInt8]?
+        _ blob: ChunkdImage.Blob, key: BlobKey, of manifest: ResolvedManifest, index bytes: [UInt8], seek: [UInt8]?
     ) throws(AgentError) {
         let digest = blob.descriptor.digest
         do {
@@ -51,8 +51,8 @@ struct BlobParts: Sendable {
 
     /// The parts of a layer of an ordinary image. Without places, a chunk is reached only from the layer's beginning.
     init(
-        _ layer: OrdinaryImage.Layer, _ known: ImageManifest.LayerIndex, _ places: LayerPlaces?,
-        of manifest: ImageManifest
+        _ layer: OrdinaryImage.Layer, _ known: ResolvedManifest.LayerIndex, _ places: LayerPlaces?,
+        of manifest: ResolvedManifest
     ) throws(AgentError) {
         try layer.requireKind(of: known.index)
         key = BlobKey(blob: layer.archive, index: known.digest)

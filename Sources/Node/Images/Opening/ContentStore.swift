@@ -37,10 +37,29 @@ package struct ContentStore: Sendable {
 
     /// The bytes of a file, if they match the digest; nil when they are missing or damaged. Not for `image`.
     package func verified(_ kind: Kind, _ digest: Digest, limit: Int) -> [UInt8]? {
-        guard let bytes = try? file(kind, digest).contents(limit: limit), SHA256.hash(bytes) == digest else {
+        tolerating("cannot read a metadata file") { try readVerified(kind, digest, limit: limit) }
+    }
+
+    /// The unchecked bytes of a file; nil when it is missing or unreadable.
+    func contents(_ kind: Kind, _ digest: Digest, limit: Int) -> [UInt8]? {
+        tolerating("cannot read a metadata file") { try read(kind, digest, limit: limit) }
+    }
+
+    /// Nil when the file is missing or cannot be opened.
+    func existing(_ kind: Kind, _ digest: Digest) -> File? {
+        tolerating("cannot open a metadata file", mayBeMissing: true) { try file(kind, digest) }
+    }
+
+    /// Nil only when the file is missing or too long.
+    private func read(_ kind: Kind, _ digest: Digest, limit: Int) throws(SystemError) -> [UInt8]? {
+        do throws(SystemError) { return try file(kind, digest).contents(limit: limit) } catch {
+            guard error.errno == ENOENT || error.errno == EFBIG else { throw error }
             return nil
         }
-        return bytes
+    }
+
+    private func readVerified(_ kind: Kind, _ digest: Digest, limit: Int) throws(SystemError) -> [UInt8]? {
+        try read(kind, digest, limit: limit).flatMap { SHA256.hash($0) == digest ? $0 : nil }
     }
 
     /// The file. The caller has to check its contents.
@@ -68,52 +87,55 @@ package struct ContentStore: Sendable {
     }
 
     /// A stored manifest; nil when it is missing or damaged.
-    private func stored(_ manifest: Digest) -> (document: Manifest, bytes: [UInt8])? {
-        guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
+    private func stored(_ manifest: Digest) throws(SystemError) -> (document: Manifest, bytes: [UInt8])? {
+        guard let bytes = try readVerified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
         return (try? OCIJSON.decode(Manifest.self, from: bytes)).map { ($0, bytes) }
     }
 
-    func image(_ manifest: Digest) -> ChunkdImage? {
-        stored(manifest).flatMap { try? ChunkdImage(manifest: $0.document, bytes: $0.bytes) }
+    private func readImage(_ manifest: Digest) throws(SystemError) -> ChunkdImage? {
+        try stored(manifest).flatMap { try? ChunkdImage(manifest: $0.document, bytes: $0.bytes) }
     }
 
     /// A stored manifest, with the config if the image is an ordinary one; nil when either is missing or damaged.
     package func documents(of manifest: Digest) -> (manifest: [UInt8], config: [UInt8])? {
         guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
-        guard let config = ordinaryManifest(manifest)?.config.digest, ImageManifest.needsConfig(bytes) else {
+        guard let document = try? OCIJSON.decode(Manifest.self, from: bytes), ImageManifest.isOrdinary(document),
+            ImageManifest.needsConfig(bytes)
+        else {
             return (bytes, [])
         }
-        return verified(.config, config, limit: OCILimits.maxConfigSize).map { (bytes, $0) }
+        return verified(.config, document.config.digest, limit: OCILimits.maxConfigSize).map { (bytes, $0) }
     }
 
-    private func ordinaryManifest(_ digest: Digest) -> Manifest? {
-        stored(digest).flatMap { ImageManifest.isOrdinary($0.document) ? $0.document : nil }
+    /// Nil when the manifest is missing, damaged or unreadable.
+    func listing(of manifest: Digest) -> ManifestListing? {
+        tolerating("cannot read a metadata file") { try readListing(of: manifest) }
     }
 
     /// Nil when the manifest is missing or damaged.
-    func listing(of manifest: Digest) -> ManifestListing? {
-        guard let (document, bytes) = stored(manifest) else { return nil }
+    func readListing(of manifest: Digest) throws(SystemError) -> ManifestListing? {
+        guard let (document, bytes) = try stored(manifest) else { return nil }
         guard ImageManifest.isOrdinary(document) else {
             return (try? ChunkdImage(manifest: document, bytes: bytes)).map(ManifestListing.init)
         }
         let config: [UInt8]? =
             ImageManifest.needsConfig(bytes)
-            ? verified(.config, document.config.digest, limit: OCILimits.maxConfigSize) : []
+            ? try readVerified(.config, document.config.digest, limit: OCILimits.maxConfigSize) : []
         return ManifestListing(
             config: document.config.digest,
             config.flatMap { try? OrdinaryImage(manifest: document, bytes: bytes, config: $0) })
     }
 
     /// Stores the documents of an image again if they are missing: its removal may have overlapped with its next pull.
-    func restoreDocuments(of manifest: ImageManifest) throws(SystemError) {
+    func restoreDocuments(of manifest: ResolvedManifest) throws(SystemError) {
         if access(path(.manifest, manifest.digest), F_OK) != 0 { try write(.manifest, manifest.digest, manifest.bytes) }
-        guard case .ordinary(_, let config, _) = manifest.content, !config.isEmpty else { return }
+        guard case .ordinary(_, let config) = manifest.content, !config.isEmpty else { return }
         let digest: Digest = manifest.document.config.digest
         if access(path(.config, digest), F_OK) != 0 { try write(.config, digest, config) }
     }
 
     /// The file with a layer's places. Releases before 0.3.0 named it by the compressed layer alone.
-    func places(of layer: LayerPair) -> File? { (try? file(.places, layer.id)) ?? (try? file(.places, layer.stored)) }
+    func places(of layer: LayerPair) -> File? { existing(.places, layer.id) ?? existing(.places, layer.stored) }
 
     func removePlaces(of layer: LayerPair) {
         remove(.places, layer.id)
@@ -137,7 +159,12 @@ package struct ContentStore: Sendable {
 
     /// Removes the files of manifests that were last fetched before `time`, in Unix seconds, and never became an image.
     func removeAbandoned(before time: Double, images: Set<Digest>) {
-        let names: [String] = ((try? Directory.names(directory)) ?? []).filter { $0.hasSuffix(".manifest") }
+        tolerating("cannot remove abandoned metadata") { try sweep(before: time, images: images) }
+    }
+
+    /// Removes nothing while another image's documents are unreadable, since they may name the same files.
+    private func sweep(before time: Double, images: Set<Digest>) throws {
+        let names: [String] = try Directory.names(directory).filter { $0.hasSuffix(".manifest") }
         let all: [Digest] = names.compactMap { Digest(hex: $0.prefix(64)) }
         let abandoned: Set<Digest> = Set(all).subtracting(images).filter { manifest in
             var status: stat = stat()
@@ -146,9 +173,9 @@ package struct ContentStore: Sendable {
         }
         guard !abandoned.isEmpty else { return }
         let others: [Digest] = all.filter { !abandoned.contains($0) }
-        func indexes(_ manifest: Digest) -> [Digest] { image(manifest)?.blobs.map(\.index.digest) ?? [] }
-        for index in Set(abandoned.flatMap(indexes)).subtracting(others.flatMap(indexes)) { remove(.index, index) }
-        let kept: Set<ManifestListing.Item> = Set(others.flatMap { listing(of: $0)?.files ?? [] })
+        func indexes(_ manifest: Digest) throws -> [Digest] { try readImage(manifest)?.blobs.map(\.index.digest) ?? [] }
+        let kept: Set<ManifestListing.Item> = try Set(others.flatMap { try readListing(of: $0)?.files ?? [] })
+        for index in try Set(abandoned.flatMap(indexes)).subtracting(others.flatMap(indexes)) { remove(.index, index) }
         for manifest in abandoned {
             removeFiles(of: manifest, unshared: listing(of: manifest)?.files.filter { !kept.contains($0) } ?? [])
         }
@@ -163,7 +190,7 @@ package struct ContentStore: Sendable {
 
     /// The image indexes through which an image was resolved. Users know an image of several platforms by these.
     package func parents(of manifest: Digest) -> [Digest] {
-        let bytes: [UInt8] = (try? file(.parents, manifest).contents(limit: 4096)) ?? []
+        let bytes: [UInt8] = contents(.parents, manifest, limit: 4096) ?? []
         return bytes.split(separator: UInt8(ascii: "\n")).compactMap { Digest(String(decoding: $0, as: UTF8.self)) }
     }
 
@@ -186,7 +213,7 @@ package struct ContentStore: Sendable {
     package static let maxNote = 64 << 10
 
     package func note(_ manifest: Digest) -> ImageNote? {
-        guard let bytes = try? file(.image, manifest).contents(limit: Self.maxNote) else { return nil }
+        guard let bytes = contents(.image, manifest, limit: Self.maxNote) else { return nil }
         let lines = String(decoding: bytes, as: UTF8.self).split(separator: "\n").map(String.init)
         guard let repository = lines.first else { return nil }
         return ImageNote(repository: repository, references: Array(lines.dropFirst()))

@@ -7,15 +7,13 @@ package typealias PullProgress = @Sendable (_ done: UInt64, _ total: UInt64) -> 
 /// The steps of opening one image that depend on its kind, in the order in which `ImageOpener` takes them.
 protocol ImageKind: Sendable {
     /// Downloads what it takes to know the image's blobs, and returns the manifest with them.
-    func pull(progress: @escaping PullProgress) async throws -> ImageManifest
+    func pull(progress: @escaping PullProgress) async throws -> ResolvedManifest
     /// Throws unless an image that is new to the node may use the layers that it has found there.
     func checkAccess() async throws
     /// The sealed files that describe the image to the gate.
     func documents() async throws -> [File]
     /// How to fetch each blob, in the order of the devices. `isNew` is true if the gate does not have the image yet.
     func blobs(isNew: Bool) async throws -> [BlobParts]
-    /// Gives the gate an image that it does not have.
-    func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened
     /// Offers peers the parts that are read from the gate, which must have the image.
     func offerToPeers()
     /// Tells the pipeline where read-ahead has to stop.
@@ -29,10 +27,10 @@ struct ImageKinds: Sendable {
     let models: ModelPuller
     let access: LayerAccess
 
-    func of(_ manifest: ImageManifest) -> any ImageKind {
+    func of(_ manifest: ResolvedManifest) -> any ImageKind {
         switch manifest.content {
         case .chunkd(let image): NativeImageKind(manifest: manifest, image: image, parts: parts, access: access)
-        case .ordinary(_, let config, _):
+        case .ordinary(_, let config):
             OCIImageKind(
                 manifest: manifest, config: config, parts: parts, puller: puller, models: models, access: access)
         }

@@ -26,36 +26,36 @@ package struct ImageOpener {
     let replayer: TraceReplayer
     let pulls: PullSources
 
-    private var grant: LayerGrant { LayerGrant(parts: parts, table: table, pulls: pulls) }
+    var access: ImageAccess {
+        ImageAccess(table: table, kinds: kinds, grant: LayerGrant(parts: parts, table: table, pulls: pulls))
+    }
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
     package func open(
-        _ manifest: ImageManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
+        _ manifest: ResolvedManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
     ) async throws -> GateProtocol.ImageInfo {
-        if case .chunkd = manifest.content, name != nil, hydrator.askedForContainers.contains(manifest.digest) {
-            try await grant.checkCaller(manifest)
-        }
+        let admission: ImageAccess.Admission = try await access.admit(
+            manifest, isForContainers: name != nil && hydrator.askedForContainers.contains(manifest.digest))
         return try await space.keepingLayers(of: manifest) {
             // A model can take an hour, and a request that waited for its lock would show no progress.
-            let manifest: ImageManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
+            let manifest: ResolvedManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
             return try await locks.exclusively(manifest.digest) {
-                do { return try await pullAndOpen(manifest, name: name, mount: mount, progress) } catch
+                do { return try await pullAndOpen(manifest, admission, name: name, mount: mount, progress) } catch
                     where Self.hasLostLayer(manifest, error)
                 {
                     return try await pullAndOpen(
-                        await resolver.loader.located(manifest), name: name, mount: mount, progress)
+                        await resolver.loader.located(manifest), admission, name: name, mount: mount, progress)
                 }
             }
         }
     }
 
     /// Mounts an image that the caller has pulled without its lock, and whose layers the caller still protects.
-    func mount(pulled manifest: ImageManifest, name: String) async throws {
-        try await grant.checkCaller(manifest)
-        try await grant.checkAgent(manifest)
+    func mount(pulled manifest: ResolvedManifest, name: String) async throws {
+        let admission: ImageAccess.Admission = try await access.admit(pulled: manifest)
         do {
             _ = try await locks.exclusively(manifest.digest) {
-                try await openNow(await recorder.withOrigins(manifest), name: name, mount: true)
+                try await openNow(access.authorize(recorder.withOrigins(manifest), admission), name: name, mount: true)
             }
         } catch  where Self.hasLostLayer(manifest, error) {
             _ = try await open(await resolver.loader.located(manifest), name: name, mount: true)
@@ -65,8 +65,8 @@ package struct ImageOpener {
     /// Opens what the gate has of an image again, without mounting it. Of an image for containers, that is only the layers
     /// that they need now. Returns the manifest with these.
     @discardableResult
-    package func reopen(_ stored: ImageManifest) async throws -> (ImageManifest, GateProtocol.ImageInfo) {
-        let found: (ImageManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
+    package func reopen(_ stored: ResolvedManifest) async throws -> (ResolvedManifest, GateProtocol.ImageInfo) {
+        let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
             guard let opened = try await parts.gate.find(stored.digest) else {
                 if table.states[stored.digest]?.info.isPartial == false { return nil }
                 throw AgentError(.notFound, "image \(stored.digest) was removed")
@@ -74,18 +74,19 @@ package struct ImageOpener {
             return opened.info.isPartial ? try await follow(opened, stored) : nil
         }
         if let found { return found }
-        let whole: ImageManifest = stored.scoped(to: nil)
+        let whole: ResolvedManifest = stored.scoped(to: nil)
         return (whole, try await open(whole, name: nil, mount: false))
     }
 
     /// Serves what the gate has of an image now, if anything. It never pulls: containerd may be removing the image's
     /// layers one by one. The caller holds the image's lock.
     func serve(_ opened: GateClient.Opened) async throws {
-        let stored: ImageManifest = try await resolver.storedManifest(opened.info.manifest)
+        let stored: ResolvedManifest = try await resolver.storedManifest(opened.info.manifest)
         if opened.info.isPartial {
             _ = try await follow(opened, stored)
         } else {
-            _ = try await openNow(stored.scoped(to: nil), name: nil, mount: false)
+            _ = try await openNow(
+                access.authorize(stored.scoped(to: nil), access.admit(opened)), name: nil, mount: false)
         }
     }
 
@@ -97,9 +98,9 @@ package struct ImageOpener {
 
     /// Serves the layers that the gate has of an image for containers. The caller holds the image's lock.
     func follow(
-        _ opened: GateClient.Opened, _ stored: ImageManifest
-    ) async throws -> (ImageManifest, GateProtocol.ImageInfo) {
-        let manifest: ImageManifest = stored.scoped(to: opened.info)
+        _ opened: GateClient.Opened, _ stored: ResolvedManifest
+    ) async throws -> (ResolvedManifest, GateProtocol.ImageInfo) {
+        let manifest: ResolvedManifest = stored.scoped(to: opened.info)
         // A layer whose index could not be read must not be dropped, since it may have readers.
         try Self.require(manifest.keys, in: opened.info)
         evictor.forgetBlobs(of: manifest.digest, but: manifest.keys)
@@ -112,11 +113,11 @@ package struct ImageOpener {
         parts.pipeline.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
         recorder.addPlaces(blobs)
-        space.noteOpened(manifest.digest, blobs, isPreheat: manifest.isPreheat)
+        space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
         return (manifest, opened.info)
     }
 
-    func noteOrigin(of manifest: ImageManifest) {
+    func noteOrigin(of manifest: ResolvedManifest) {
         guard var state: ImageTable.State = table.states[manifest.digest] else { return }
         (state.repository, state.isPublic) = (
             manifest.reference, parts.cluster?.images.isPublic(manifest.digest) == true
@@ -125,44 +126,42 @@ package struct ImageOpener {
         table.states[manifest.digest] = state
         // Otherwise the next removal would read the documents of all images that came since the last one.
         if table.states.unlisted.contains(manifest.digest) {
-            table.states.note(ManifestListing(manifest), of: manifest.digest)
+            table.states.note(ManifestListing(manifest.image), of: manifest.digest)
         }
     }
 
     /// Whether a layer was removed meanwhile, with another image.
-    private static func hasLostLayer(_ manifest: ImageManifest, _ error: any Error) -> Bool {
+    private static func hasLostLayer(_ manifest: ResolvedManifest, _ error: any Error) -> Bool {
         (error as? AgentError)?.errno == ENOENT && !manifest.devices.isEmpty
     }
 
     /// The manifest with all its blobs known, after downloading whatever that takes.
     package func pull(
-        _ manifest: ImageManifest, progress: @escaping PullProgress = { _, _ in }
-    ) async throws -> ImageManifest {
+        _ manifest: ResolvedManifest, progress: @escaping PullProgress = { _, _ in }
+    ) async throws -> ResolvedManifest {
         await resolver.named(try await kinds.of(manifest).pull(progress: progress))
     }
 
     private func pullAndOpen(
-        _ manifest: ImageManifest, name: String?, mount: Bool, _ progress: @escaping PullProgress
+        _ manifest: ResolvedManifest, _ admission: ImageAccess.Admission, name: String?, mount: Bool,
+        _ progress: @escaping PullProgress
     ) async throws -> GateProtocol.ImageInfo {
-        let pulled: ImageManifest = try await pull(await recorder.withOrigins(manifest), progress: progress)
-        return try await openNow(pulled, name: name, mount: mount)
+        let pulled: ResolvedManifest = try await pull(await recorder.withOrigins(manifest), progress: progress)
+        return try await openNow(access.authorize(pulled, admission), name: name, mount: mount)
     }
 
-    private func openNow(
-        _ pulled: ImageManifest, name: String?, mount: Bool
-    ) async throws -> GateProtocol.ImageInfo {
-        let known: GateProtocol.ImageInfo? = table.states[pulled.digest]?.info
-        // An image that is here as a whole stays so.
-        let manifest: ImageManifest = known?.isPartial == false ? pulled.scoped(to: known) : pulled
-        if known?.isPartial != false { try await kinds.of(manifest).checkAccess() }
+    private func openNow(_ image: AuthorizedImage, name: String?, mount: Bool) async throws -> GateProtocol.ImageInfo {
+        let manifest: ResolvedManifest = image.manifest
+        let known: GateProtocol.ImageInfo? = image.known
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount ? replayer.lookForTrace(manifest, known: known) : nil
         do {
             await peers.join(manifest, isMounting: true)
-            var (opened, blobs) = try await openKnownOrNew(manifest, mount: mount)
+            var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
             var tries = 0
             while true {
-                if manifest.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob) {
+                if manifest.request.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob)
+                {
                     // Another request needs further layers of the image.
                     lookup?.cancel()
                     await recorder.record(name, of: manifest, blobs)
@@ -178,7 +177,7 @@ package struct ImageOpener {
                     guard error.code == .gateAway, tries < SpaceManager.gateTries else { throw error }
                 }
                 // The gate was replaced after it opened the image. The new gate has its own handles.
-                (opened, blobs) = try await openKnown(manifest, mount: mount)
+                (opened, blobs) = try await openKnown(image, mount: mount)
             }
             // An image with the same blobs may have been removed meanwhile.
             describe(blobs, isMounted: table.isMounted(manifest.digest))
@@ -190,7 +189,7 @@ package struct ImageOpener {
             hydrator.start(manifest.digest)
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addPlaces(blobs)
-            space.noteOpened(manifest.digest, blobs, isPreheat: manifest.isPreheat)
+            space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
             kind.guideReadAhead()
             if let lookup {
                 let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }
@@ -205,18 +204,20 @@ package struct ImageOpener {
     }
 
     /// Goes back to the layers that containers have of an image, after a request for others has failed.
-    private func restore(after failed: ImageManifest) async {
+    private func restore(after failed: ResolvedManifest) async {
         guard let keys: [BlobKey] = table.states[failed.digest]?.keys, keys != failed.keys else { return }
         parts.pipeline.post(.removed(failed.digest, failed.keys.filter { !keys.contains($0) }))
-        guard let opened = try? await parts.gate.find(failed.digest), opened.info.isPartial else { return }
-        _ = try? await follow(opened, await resolver.loader.located(failed))
+        await toleratingAbsence("cannot restore an image's layers after a failed pull") { () async throws -> Void in
+            guard let opened = try await parts.gate.find(failed.digest), opened.info.isPartial else { return }
+            _ = try await follow(opened, await resolver.loader.located(failed))
+        }
     }
 
-    private func openKnownOrNew(
-        _ manifest: ImageManifest, mount: Bool
-    ) async throws -> (GateClient.Opened, [BlobParts]) {
-        guard table.states[manifest.digest] == nil else { return try await openKnown(manifest, mount: mount) }
-        do { return try await openNew(manifest, mount: mount) } catch {
+    private func openKnownOrNew(_ image: AuthorizedImage, mount: Bool) async throws -> (GateClient.Opened, [BlobParts])
+    {
+        let manifest: ResolvedManifest = image.manifest
+        guard table.states[manifest.digest] == nil else { return try await openKnown(image, mount: mount) }
+        do { return try await openNew(image, mount: mount) } catch {
             // Peers must not wait for chunks that this node will not have.
             parts.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
             parts.pipeline.post(.removed(manifest.digest, manifest.keys))
@@ -225,34 +226,30 @@ package struct ImageOpener {
     }
 
     /// Opens an image that the gate had when it was last asked.
-    private func openKnown(
-        _ manifest: ImageManifest, mount: Bool
-    ) async throws -> (GateClient.Opened, [BlobParts]) {
-        if manifest.inheritedLayers != nil { return try await openNew(manifest, mount: mount) }
+    private func openKnown(_ image: AuthorizedImage, mount: Bool) async throws -> (GateClient.Opened, [BlobParts]) {
+        let manifest: ResolvedManifest = image.manifest
+        if manifest.request.inheritedLayers != nil { return try await openNew(image, mount: mount) }
         let blobs = try await prepare(manifest, mount: mount, isNew: false)
         do {
-            let opened = try await space.inGate {
-                try await parts.gate.openImage(
-                    manifest.digest, mount: mount, blobCount: blobs.count, descriptors: [])
-            }
-            return opened.info.isPartial ? try await openNew(manifest, mount: mount) : (opened, blobs)
+            let opened = try await space.inGate { try await image.reopen(in: parts.gate, blobs, mount: mount) }
+            return opened.info.isPartial ? try await openNew(image, mount: mount) : (opened, blobs)
         } catch let error as AgentError where error.errno == ENOENT {
-            return try await openNew(manifest, mount: mount)
+            return try await openNew(image, mount: mount)
         }
     }
 
     /// Opens an image by giving the gate all parts. Its documents, which may be large, are fetched while the others are.
-    private func openNew(_ manifest: ImageManifest, mount: Bool) async throws -> (GateClient.Opened, [BlobParts]) {
-        let kind: any ImageKind = kinds.of(manifest)
+    private func openNew(_ image: AuthorizedImage, mount: Bool) async throws -> (GateClient.Opened, [BlobParts]) {
+        let kind: any ImageKind = kinds.of(image.manifest)
         async let documents: [File] = kind.documents()
-        let blobs: [BlobParts] = try await prepare(manifest, mount: mount, isNew: true)
+        let blobs: [BlobParts] = try await prepare(image.manifest, mount: mount, isNew: true)
         let files: [File] = try await documents
-        return (try await space.inGate { try await kind.open(files, blobs, mount: mount) }, blobs)
+        return (try await space.inGate { try await image.open(in: parts.gate, files, blobs, mount: mount) }, blobs)
     }
 
     /// Fetches all parts except the bootstrap, describes them to the pipeline and records them, before a reader can
     /// come.
-    private func prepare(_ manifest: ImageManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
+    private func prepare(_ manifest: ResolvedManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
         let blobs = try await kinds.of(manifest).blobs(isNew: isNew)
         parts.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         describe(blobs, isMounted: mount || table.isMounted(manifest.digest))
@@ -266,9 +263,9 @@ package struct ImageOpener {
     }
 
     /// Joins the peers of an image that the gate already has, and offers it to them.
-    func share(_ stored: ImageManifest) async throws {
-        var manifest: ImageManifest = stored.isModel ? await kinds.models.withKeys(stored) : stored
-        manifest.isRestored = true
+    func share(_ stored: ResolvedManifest) async throws {
+        var manifest: ResolvedManifest = stored.isModel ? await kinds.models.withKeys(stored) : stored
+        manifest.request.isRestored = true
         let kind: any ImageKind = kinds.of(manifest)
         await peers.join(manifest, isMounting: table.isMounted(manifest.digest))
         let blobs: [BlobParts] = try await kind.blobs(isNew: false)

@@ -11,16 +11,16 @@ struct ImagePeers: Sendable {
     var copies: LayerCopies?
 
     /// Tells peers that this node is interested in the image, and learns which others are, before any part is fetched.
-    func join(_ manifest: ImageManifest, isMounting: Bool) async {
+    func join(_ manifest: ResolvedManifest, isMounting: Bool) async {
         guard let cluster = parts.cluster, let sharing = await sharing(of: manifest) else { return }
         await cluster.images.join(
-            manifest.digest, from: manifest.reference.name, blobs: manifest.keys, digests: manifest.sharedParts,
+            manifest.digest, from: manifest.reference.name, blobs: manifest.keys, digests: manifest.image.sharedParts,
             key: sharing.key, fileKeys: manifest.fileKeys, layers: await copies?.announce(manifest) ?? [],
             isMounting: isMounting)
     }
 
     /// Nil when the image is not shared with peers. The repository that decides is `origin`, or else its best one.
-    func sharing(of manifest: ImageManifest, at origin: Reference? = nil) async -> SharingPolicy.SharingKey? {
+    func sharing(of manifest: ResolvedManifest, at origin: Reference? = nil) async -> SharingPolicy.SharingKey? {
         // Visibility is recorded per image, and origins from the catalogue have no digest.
         let reference: Reference = (origin ?? manifest.reference).byDigest(manifest.digest)
         return await policy.sharing(of: reference.name, manifest: manifest.bytes) {

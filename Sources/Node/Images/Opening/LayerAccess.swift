@@ -34,12 +34,14 @@ final class LayerAccess {
     }
 
     /// Throws unless a new image may use all of its tar layers. The files of models have their own proof: `FileAccess`.
-    func check(_ manifest: ImageManifest) async throws {
+    func check(_ manifest: ResolvedManifest) async throws {
         let (all, wanted): ([OrdinaryImage.Layer], Set<Digest>) = (
             manifest.allLayers, Set(manifest.layers.map(\.archive))
         )
         // containerd gives an image the snapshots of its lowest layers in any case.
-        for (layer, chain) in zip(all, ChainID.all(of: all.map(\.archive))).dropFirst(manifest.inheritedLayers ?? 0) {
+        for (layer, chain) in zip(all, ChainID.all(of: all.map(\.archive))).dropFirst(
+            manifest.request.inheritedLayers ?? 0)
+        {
             if layer.isFile || !wanted.contains(layer.archive) { continue }
             if await isKnown(layer.pair, orChain: manifest.isModel ? nil : chain) { continue }
             let index: ChunkIndex? = manifest.devices.first { $0.layer.archive == layer.archive }?.index.index

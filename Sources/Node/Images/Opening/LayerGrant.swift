@@ -19,16 +19,18 @@ struct LayerGrant {
 
     /// Throws unless the pull's own credentials get a layer. Otherwise a manifest from a mirror that serves anyone would
     /// open a private image, through peers or with another tenant's credentials.
-    func checkCaller(_ manifest: ImageManifest) async throws {
-        guard let client = pulls.unconfirmedClient(of: manifest.requested),
-            let layer = manifest.document.layers.dropFirst(manifest.inheritedLayers ?? 0).max(by: { $0.size < $1.size })
+    func checkCaller(_ manifest: ResolvedManifest) async throws {
+        guard let client = pulls.unconfirmedClient(of: manifest.request.reference),
+            let layer = manifest.document.layers.dropFirst(manifest.request.inheritedLayers ?? 0).max(by: {
+                $0.size < $1.size
+            })
         else { return }
-        try await Self.ask(client, for: layer, of: manifest.requested)
+        try await Self.ask(client, for: layer, of: manifest.request.reference)
     }
 
     /// Throws if the pull would leave an incomplete layer of a private image that no host gives the agent.
-    func checkAgent(_ manifest: ImageManifest) async throws {
-        let image: Reference = manifest.requested
+    func checkAgent(_ manifest: ResolvedManifest) async throws {
+        let image: Reference = manifest.request.reference
         let registry: RegistryClient = parts.registry
         guard let layer = await largestIncompleteLayer(of: manifest), await !registry.isAnonymous(image) else { return }
         do { try await Self.ask(registry, for: layer, of: image) } catch let error as RegistryError
@@ -38,9 +40,9 @@ struct LayerGrant {
         }
     }
 
-    private func largestIncompleteLayer(of manifest: ImageManifest) async -> Descriptor? {
+    private func largestIncompleteLayer(of manifest: ResolvedManifest) async -> Descriptor? {
         // containerd uses its snapshots of the lowest layers in any case.
-        let inherited = Set(manifest.allLayers.prefix(manifest.inheritedLayers ?? 0).map(\.archive))
+        let inherited = Set(manifest.allLayers.prefix(manifest.request.inheritedLayers ?? 0).map(\.archive))
         let incomplete = Set(await parts.pipeline.incompleteLayers())
         return zip(manifest.devices.map(\.layer), manifest.keys).filter { layer, key in
             let isDownloaded: Bool = manifest.fullReasons[layer.archive] != nil

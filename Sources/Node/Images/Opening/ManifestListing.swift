@@ -35,7 +35,7 @@ struct ManifestListing: Sendable {
     init(_ manifest: ImageManifest) {
         switch manifest.content {
         case .chunkd(let image): self.init(image)
-        case .ordinary(let image, _, _): self.init(config: manifest.document.config.digest, image)
+        case .ordinary(let image, _): self.init(config: manifest.document.config.digest, image)
         }
     }
 

@@ -33,14 +33,14 @@ struct ManifestLoader: Sendable {
     private var registry: RegistryClient { parts.registry.acting(for: requester) }
 
     /// The manifest with this digest, from disk or from the first repository that gives it.
-    func manifest(_ digest: Digest, _ origins: [ImageOrigin]) async throws -> ImageManifest {
+    func manifest(_ digest: Digest, _ origins: [ImageOrigin]) async throws -> ResolvedManifest {
         if let document = await stored(digest, origins) { return try await load(document) }
         return try await origins.asking { try await load(download(digest, from: $0)) }.adding(origins)
     }
 
     /// The manifest that a reference stands for now. An index leads to this platform's image. The manifest comes
     /// from the registry, because getting it there proves the right to pull the image.
-    func fetchManifest(_ reference: Reference) async throws -> ImageManifest { try await load(download(reference)) }
+    func fetchManifest(_ reference: Reference) async throws -> ResolvedManifest { try await load(download(reference)) }
 
     func stored(_ digest: Digest, _ origins: [ImageOrigin]) async -> RawManifest? {
         await parts.stored(.manifest, digest, limit: Limits.maxManifestSize)
@@ -115,19 +115,20 @@ struct ManifestLoader: Sendable {
     }
 
     /// Checks a manifest and stores it. For an OCI image, this fetches its config, and asks the gate which layers it has.
-    func load(_ document: RawManifest) async throws -> ImageManifest {
+    func load(_ document: RawManifest) async throws -> ResolvedManifest {
         let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
-        var manifest: ImageManifest
+        let manifest: ResolvedManifest
         if let part = document.ordinary?.config {
             for origin in origins { await registry.restoreRecords(from: bytes, of: origin.reference) }
             let config: [UInt8] =
                 ImageManifest.needsConfig(bytes)
                 ? try await self.config(part, of: digest, manifest: bytes, origins) : []
-            manifest = await located(try ImageManifest(digest: digest, bytes: bytes, origins: origins, config: config))
+            manifest = await located(
+                try ResolvedManifest(
+                    digest: digest, bytes: bytes, origins: origins, config: config, requester: requester))
         } else {
-            manifest = try ImageManifest(digest: digest, bytes: bytes, origins: origins)
+            manifest = try ResolvedManifest(digest: digest, bytes: bytes, origins: origins, requester: requester)
         }
-        manifest.requester = requester
         guard let named = document.named else { return manifest }
         try await parts.disk.run { [content = parts.content] () throws(SystemError) in
             try content.write(.manifest, digest, bytes)
@@ -169,22 +170,24 @@ struct ManifestLoader: Sendable {
     }
 
     /// Adds the chunk indexes of the layers that the gate has.
-    func located(_ manifest: ImageManifest) async -> ImageManifest {
-        var indexes: [Digest: ImageManifest.LayerIndex?] = [:]
+    func located(_ manifest: ResolvedManifest) async -> ResolvedManifest {
+        var indexes: [Digest: ResolvedManifest.LayerIndex?] = [:]
         for layer in manifest.allLayers where indexes[layer.archive] == nil {
             // A layer that the gate does not have is brought before the image is opened.
-            guard let file = try? await parts.gate.layerIndex(layer.archive) as File?? else { continue }
-            guard let file else {
-                indexes[layer.archive] = .some(nil)
-                continue
+            await toleratingAbsence("cannot read a chunk index") { () async throws -> Void in
+                indexes.updateValue(try await index(of: layer.archive), forKey: layer.archive)
             }
-            let index = await parts.disk.run { () -> ImageManifest.LayerIndex? in
-                guard let bytes = try? file.contents(limit: Limits.maxChunkIndexSize) else { return nil }
-                return try? ImageManifest.LayerIndex(bytes, digest: SHA256.hash(bytes))
-            }
-            if let index { indexes[layer.archive] = index }
         }
         return manifest.with(indexes: indexes)
+    }
+
+    /// Nil for a layer without file data.
+    private func index(of layer: Digest) async throws -> ResolvedManifest.LayerIndex? {
+        guard let file: File = try await parts.gate.layerIndex(layer) else { return nil }
+        return try await parts.disk.run {
+            let bytes: [UInt8] = try file.contents(limit: Limits.maxChunkIndexSize)
+            return try ResolvedManifest.LayerIndex(bytes, digest: SHA256.hash(bytes))
+        }
     }
 }
 

@@ -17,13 +17,13 @@ import Telemetry
 /// An image that chunkctl built. Its parts come from the content store, else from peers, else from the registry. Each
 /// is verified by a digest that the manifest names.
 struct NativeImageKind: ImageKind {
-    let manifest: ImageManifest
+    let manifest: ResolvedManifest
     let image: ChunkdImage
     let parts: ImageDependencies
     let access: LayerAccess
 
     /// The manifest lists the blobs.
-    func pull(progress: @escaping PullProgress) -> ImageManifest { manifest }
+    func pull(progress: @escaping PullProgress) -> ResolvedManifest { manifest }
 
     /// The gate takes a blob only with its chunk index, so `blobs` decides.
     func checkAccess() {}
@@ -45,14 +45,6 @@ struct NativeImageKind: ImageKind {
     /// The indexes and seek tables of all blobs are fetched at once.
     func blobs(isNew: Bool) async throws -> [BlobParts] {
         try await Array(zip(image.blobs, manifest.keys)).concurrentMap { try await blob($0.0, $0.1, isNew: isNew) }
-    }
-
-    func open(_ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws -> GateClient.Opened {
-        let files: [File] = try documents + blobs.map { try File.sealed(name: "index", $0.indexBytes) }
-        if let names = manifest.names {
-            return try await parts.gate.openImage(manifest.digest, mount: mount, names: names, descriptors: files)
-        }
-        return try await parts.gate.openImage(manifest.digest, mount: mount, blobCount: blobs.count, descriptors: files)
     }
 
     func offerToPeers() {

@@ -36,8 +36,8 @@ package final class OriginChallenge: Sendable {
     }
 
     /// Throws unless the requested repository of a pulled image serves its data to its requester.
-    package func check(_ manifest: ImageManifest) async throws {
-        let origin: Reference = manifest.requested
+    package func check(_ manifest: ResolvedManifest) async throws {
+        let origin: Reference = manifest.request.reference
         let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: true)
         // The files of models have their own proof: FileAccess.
         _ = try await blobs.filter { !$0.isFile }.concurrentMap(width: Self.blobsAtOnce) { [self] blob in

@@ -22,11 +22,12 @@ package final class DownloadBoard: Sendable {
 
     /// Lists the image while `body` runs, once that has reported bytes to download.
     package func tracking<Value>(
-        _ manifest: ImageManifest, as reference: String, _ body: (@escaping PullProgress) async throws -> Value
+        _ manifest: ResolvedManifest, as reference: String, _ body: (@escaping PullProgress) async throws -> Value
     ) async rethrows -> Value {
         let image: Digest = manifest.digest
         let new = Entry(
-            status: DownloadStatus(reference: reference, manifestDigest: image), repository: manifest.requested.name)
+            status: DownloadStatus(reference: reference, manifestDigest: image),
+            repository: manifest.request.reference.name)
         entries.withLock { $0[image, default: new].calls += 1 }
         defer {
             entries.withLock { entries in

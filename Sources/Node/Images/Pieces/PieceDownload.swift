@@ -19,7 +19,7 @@ struct PieceSource: Sendable {
     let stalls: StalledDownloads
     /// Threads that read, write and hash pieces.
     let work: WorkQueue
-    var checkRoom: ImageManifest.RoomCheck?
+    var checkRoom: PullRequest.RoomCheck?
     /// How long one piece is retried. The default is that of reads in an outage.
     var patience: Duration = .seconds(600)
     /// Whether a piece of a large blob of this pull has arrived.
@@ -59,8 +59,10 @@ protocol PieceStore: Sendable {
 struct PieceDownload: Sendable {
     private typealias Flight = SingleFlight<Int, Void>.Flight
 
-    /// Limits of the pause between the attempts for a piece, and of one that the origin asks for.
-    private static let maxPause: (own: Duration, requested: Duration) = (.seconds(8), .seconds(300))
+    /// The delays between the attempts for a piece.
+    private static let backoff = Backoff(first: .seconds(1), limit: .seconds(8))
+    /// Limit of a delay that the origin asks for.
+    private static let maxRetryAfter: Duration = .seconds(300)
 
     let table: PieceTable
     /// Nil if no piece is kept.
@@ -119,8 +121,8 @@ struct PieceDownload: Sendable {
                 return value
             } catch let error as RegistryError {
                 if retries == 0 { end = .now + source.patience }
-                let backoff: Duration = min(Self.maxPause.own, .seconds(1 << min(retries, 8)))
-                let pause: Duration = min(Self.maxPause.requested, max(error.retryAfter ?? .zero, backoff))
+                let backoff: Duration = Self.backoff.delay(afterFailures: retries + 1)
+                let pause: Duration = min(Self.maxRetryAfter, max(error.retryAfter ?? .zero, backoff))
                 // An outage at the very start of a pull is reported at once.
                 let hasBegun: Bool = number > 0 || source.hasBegun.withLock { $0 }
                 // containerd takes such a pull over, and applies its own timeout.
@@ -166,7 +168,9 @@ struct PieceDownload: Sendable {
     func doubt() async -> Bool {
         // The hashes show later which peer was wrong.
         var hashes: [Int: Digest] = [:]
-        for (number, place) in table.placesFromPeers { hashes[number] = try? await hash(number, at: place) }
+        for (number, place) in table.placesFromPeers {
+            hashes[number] = await tolerating("cannot hash a peer's piece") { try await hash(number, at: place) }
+        }
         let (dropped, isWorthRetrying): ([Int], Bool) = table.doubt(hashes)
         for number in dropped { store?.note(number, of: digest, isHere: false) }
         return isWorthRetrying

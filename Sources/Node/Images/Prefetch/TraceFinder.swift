@@ -15,7 +15,7 @@ struct TraceFinder: Sendable {
 
     /// The image's trace; nil when it has none. The listing that found the image's index serves for the trace too.
     /// Without one, peers are asked before the registry.
-    func trace(of manifest: ImageManifest) async throws -> AccessTrace? {
+    func trace(of manifest: ResolvedManifest) async throws -> AccessTrace? {
         exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         parts.cluster?.metadata.expect([.trace], of: manifest.digest)
         do {
@@ -28,7 +28,7 @@ struct TraceFinder: Sendable {
         }
     }
 
-    private func findTrace(of manifest: ImageManifest) async throws -> Answer {
+    private func findTrace(of manifest: ResolvedManifest) async throws -> Answer {
         let (image, repository): (Digest, Reference) = (manifest.digest, manifest.reference)
         let known: (listing: LookupMemory.Listing, age: Duration)? = lookups.listing(
             of: image, in: repository, isForTrace: true)

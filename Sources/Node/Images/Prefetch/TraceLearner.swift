@@ -51,13 +51,13 @@ final class TraceLearner {
     }
 
     /// Nil when no trace of this image may be recorded, requested or served.
-    private func exchange(for manifest: ImageManifest) -> MetadataExchange? {
+    private func exchange(for manifest: ResolvedManifest) -> MetadataExchange? {
         exchange?.sharesLearnedTraces == true && policy.policy(of: manifest.reference.name) != .none ? exchange : nil
     }
 
     /// This node's learned trace of the image, or else a peer's, or else that of the previous build. The caller must
     /// apply the limits of `LearnedTrace`.
-    func find(for manifest: ImageManifest) async -> AccessTrace? {
+    func find(for manifest: ResolvedManifest) async -> AccessTrace? {
         guard let exchange = exchange(for: manifest) else { return nil }
         if let stored: AccessTrace = await exchange.storedLearnedTrace(of: manifest) { return stored }
         let received: AccessTrace? = await exchange.learnedTrace(of: manifest)
@@ -68,7 +68,7 @@ final class TraceLearner {
     }
 
     /// The part of the repository's last trace that concerns layers of this image.
-    private func carriedOver(to manifest: ImageManifest, _ exchange: MetadataExchange) async -> AccessTrace? {
+    private func carriedOver(to manifest: ResolvedManifest, _ exchange: MetadataExchange) async -> AccessTrace? {
         guard let previous = latest[manifest.reference.name], let rules = manifest.traceRules,
             let old = await exchange.storedLearnedTrace(of: previous), let blobs = try? manifest.traceBlobs()
         else { return nil }
@@ -78,18 +78,18 @@ final class TraceLearner {
             })
     }
 
-    private func store(_ trace: AccessTrace, of manifest: ImageManifest, _ exchange: MetadataExchange) async {
+    private func store(_ trace: AccessTrace, of manifest: ResolvedManifest, _ exchange: MetadataExchange) async {
         await exchange.store(learned: trace, of: manifest)
         noteLatest(manifest)
     }
 
-    private func noteLatest(_ manifest: ImageManifest) {
+    private func noteLatest(_ manifest: ResolvedManifest) {
         if latest.count >= Self.maxRepositories { latest = [:] }
         latest[manifest.reference.name] = manifest.digest
     }
 
     /// Offers peers the trace that an earlier run of chunkd has stored.
-    func announce(_ manifest: ImageManifest) async {
+    func announce(_ manifest: ResolvedManifest) async {
         guard let exchange = exchange(for: manifest), await exchange.storedLearnedTrace(of: manifest) != nil else {
             return
         }
@@ -98,7 +98,7 @@ final class TraceLearner {
     }
 
     /// Begins to record at once. The recording is dropped if the lookup finds a published trace.
-    func start(_ manifest: ImageManifest, _ rules: LearnedTrace, _ lookup: TraceLookup) {
+    func start(_ manifest: ResolvedManifest, _ rules: LearnedTrace, _ lookup: TraceLookup) {
         guard let exchange = exchange(for: manifest), recordings.count < Self.maxRecordings else { return }
         let id: UInt64 = parts.pipeline.record(manifest.keys, isPassive: true)
         let previous: Task<Void, Never>? = recordings[manifest.digest]?.task
@@ -126,7 +126,7 @@ final class TraceLearner {
 
     /// The numbers of the blobs that a mounted image of another repository has too, unless that image is public. The
     /// gate reports reads by blob, so that image's reads would reach the peers of this one.
-    private func blobsOfOthers(in manifest: ImageManifest) -> Set<Int> {
+    private func blobsOfOthers(in manifest: ResolvedManifest) -> Set<Int> {
         let (keys, repository): ([BlobKey], String) = (manifest.keys, manifest.reference.name)
         return Set(
             keys.indices.filter {
@@ -135,7 +135,7 @@ final class TraceLearner {
     }
 
     private func learn(
-        _ id: UInt64, _ manifest: ImageManifest, _ rules: LearnedTrace, received: AccessTrace?,
+        _ id: UInt64, _ manifest: ResolvedManifest, _ rules: LearnedTrace, received: AccessTrace?,
         _ exchange: MetadataExchange
     ) async {
         // This node's reads go first, so that they correct a wrong order. The rest of the known trace follows, since
@@ -174,7 +174,7 @@ final class TraceLearner {
     }
 }
 
-extension ImageManifest {
+extension ResolvedManifest {
     /// Nil for a native image, whose chunk indexes the manifest does not carry.
     fileprivate var traceRules: LearnedTrace? {
         let indexes: [ChunkIndex] = devices.map(\.index.index)

@@ -41,7 +41,7 @@ final class TraceReplayer {
     }
 
     /// Looks for the trace of an image that is about to be mounted; nil when none is wanted.
-    func lookForTrace(_ manifest: ImageManifest, known: GateProtocol.ImageInfo?) -> TraceLookup? {
+    func lookForTrace(_ manifest: ResolvedManifest, known: GateProtocol.ImageInfo?) -> TraceLookup? {
         guard isEnabled, !manifest.keys.isEmpty else { return nil }
         if let known {
             // A mounted image has readers already, so a replay has been done or is too late. A complete image needs
@@ -63,7 +63,7 @@ final class TraceReplayer {
     ///   - isComplete: all chunks are resident, so no read will be reported.
     ///   - isSpaceShort: a learned trace is not replayed, since it could take the space that readers need.
     func replay(
-        _ lookup: TraceLookup, _ manifest: ImageManifest, _ blobs: [BlobParts], isComplete: Bool, isSpaceShort: Bool
+        _ lookup: TraceLookup, _ manifest: ResolvedManifest, _ blobs: [BlobParts], isComplete: Bool, isSpaceShort: Bool
     ) {
         stop(manifest.digest)
         let indexes: [ChunkIndex] = blobs.map(\.description.layout.index)
@@ -96,7 +96,7 @@ final class TraceReplayer {
 
     /// - Parameter rules: nil when a learned trace is not to be replayed.
     private func runReplay(
-        _ lookup: TraceLookup, _ manifest: ImageManifest, _ rules: LearnedTrace?
+        _ lookup: TraceLookup, _ manifest: ResolvedManifest, _ rules: LearnedTrace?
     ) async -> TraceMetrics.Outcome {
         let image = "\(manifest.reference)"
         let found: FoundTraces = await withTaskCancellationHandler {

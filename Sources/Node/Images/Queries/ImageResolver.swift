@@ -24,7 +24,7 @@ package struct ImageResolver {
     /// known image is taken, if the node has one. A digest alone, or the beginning of one, stands for an image on this
     /// node.
     package func resolve(_ text: String, for requester: Requester?) async throws -> (
-        manifest: ImageManifest, name: String?
+        manifest: ResolvedManifest, name: String?
     ) {
         let loader = ManifestLoader(parts: parts, exchange: self.loader.exchange, requester: requester)
         if requester?.isExclusive == true { return try await resolveAtOrigin(try Reference(text), loader) }
@@ -76,7 +76,7 @@ package struct ImageResolver {
     }
 
     private nonisolated func fetchPromptly(_ reference: Reference, _ loader: ManifestLoader) async throws
-        -> ImageManifest
+        -> ResolvedManifest
     {
         guard reference.isHub else {
             return try await withTimeout(Self.resolvePatience) { try await loader.fetchManifest(reference) }
@@ -89,7 +89,7 @@ package struct ImageResolver {
     /// Resolves a tenant's reference. Nothing on the node may stand in for the origin's answer to its credentials,
     /// except a public model while the Hub is unavailable.
     private func resolveAtOrigin(_ reference: Reference, _ loader: ManifestLoader) async throws -> (
-        manifest: ImageManifest, name: String?
+        manifest: ResolvedManifest, name: String?
     ) {
         if reference.isHub, let known: Digest = await lastKnownImage(reference),
             await parts.registry.isAnonymous(reference.byDigest(known))
@@ -104,12 +104,12 @@ package struct ImageResolver {
                 return (try await loader.manifest(known, [origin]), Self.canonical(reference))
             }
         }
-        let manifest: ImageManifest = try await loader.fetchManifest(reference)
+        let manifest: ResolvedManifest = try await loader.fetchManifest(reference)
         // A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.
-        let inline: Set<Digest> = Set(manifest.files.filter { $0.data != nil }.map(\.digest))
+        let inline: Set<Digest> = Set(manifest.image.files.filter { $0.data != nil }.map(\.digest))
         let layers: [Descriptor] = manifest.document.layers.filter { $0.size > 0 && !inline.contains($0.digest) }
         if !reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
-            try await parts.registry(for: manifest).proveAccess(to: largest, of: manifest.requested)
+            try await parts.registry(for: manifest).proveAccess(to: largest, of: manifest.request.reference)
         }
         return (manifest, Self.canonical(reference))
     }
@@ -191,7 +191,7 @@ package struct ImageResolver {
     private static let maxCandidates = 8
 
     /// The manifest of an image on this node, by reference or digest.
-    package func stored(_ text: String) async throws -> ImageManifest {
+    package func stored(_ text: String) async throws -> ResolvedManifest {
         try await storedManifest(try await storedDigest(text), orIn: try? Reference(text))
     }
 
@@ -199,7 +199,7 @@ package struct ImageResolver {
     /// repository if the catalogue has none.
     func storedManifest(
         _ digest: Digest, _ known: CatalogueImage? = nil, orIn fallback: Reference? = nil
-    ) async throws -> ImageManifest {
+    ) async throws -> ResolvedManifest {
         let record = if let known { known } else { try await parts.catalogue.image(digest) }
         var origins: [ImageOrigin] = ImageRecorder.origins(record?.origins ?? [])
         if origins.isEmpty, let fallback { origins = [ImageOrigin(reference: fallback, provenAt: 0)] }
@@ -210,8 +210,8 @@ package struct ImageResolver {
     }
 
     /// The manifest of a built image with the names of its blobs. An image keeps those with which it came to this node.
-    func named(_ manifest: ImageManifest) async -> ImageManifest {
-        guard let wished = manifest.wishedNames else { return manifest }
+    func named(_ manifest: ResolvedManifest) async -> ResolvedManifest {
+        guard let wished = manifest.image.wishedNames else { return manifest }
         if let known = table.states[manifest.digest] { return manifest.with(names: known.names) }
         return manifest.with(names: await parts.gate.names(of: manifest.digest, wished: wished))
     }

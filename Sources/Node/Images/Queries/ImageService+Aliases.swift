@@ -1,5 +1,6 @@
 import ChunkModel
 import Concurrency
+import LinuxSystem
 import OCISpec
 
 /// Kubernetes names an image by the digest of its index or its config. containerd tells a snapshotter neither.
@@ -10,7 +11,9 @@ extension ImageService {
         guard !indexes.isEmpty else { return }
         await parts.disk.run { [content = parts.content] in
             // A name for diagnostics must not fail a pull.
-            for index in indexes { try? content.addParent(index, of: manifest) }
+            for index in indexes {
+                tolerating("cannot record an image index") { try content.addParent(index, of: manifest) }
+            }
         }
     }
 

@@ -4,6 +4,7 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
+import LinuxSystem
 import Logging
 import OCISpec
 
@@ -114,7 +115,10 @@ package final class GateSync {
         takingAwaited += 1
         defer { takingAwaited -= 1 }
         // Without a record, the image has its turn after `reconcile`.
-        guard let record: CatalogueImage = try? await parts.catalogue.image(digest), !record.origins.isEmpty else {
+        guard
+            let record: CatalogueImage = await tolerating(
+                "cannot read the catalogue", { try await parts.catalogue.image(digest) }), !record.origins.isEmpty
+        else {
             return
         }
         await locks.exclusively(digest) { await take(GateClient.Opened(info: info, connection: gate), record) }
@@ -264,7 +268,10 @@ package final class GateSync {
         info.blobs.removeAll { table.states.images(withHandle: $0.handle).contains(where: serves) }
         let keys = info.blobs.map { BlobKey(blob: $0.digest, index: info.manifest) }
         let rest = GateClient.Opened(info: info, connection: image.connection)
-        guard (try? await opener.adopt(rest, keys, isDescribed: false)) != nil else { return }
+        guard
+            await toleratingAbsence(
+                "cannot take over an unserved image", { try await opener.adopt(rest, keys, isDescribed: false) }) != nil
+        else { return }
         table.states[image.info.manifest]?.isUnserved = true
         table.states[image.info.manifest]?.names = image.info.blobs.map(\.digest)
         parts.pipeline.post(.refuse(keys))
@@ -273,7 +280,9 @@ package final class GateSync {
     /// The repositories, as `HOST[:PORT]/REPOSITORY`, from which an image on this node may still have to be read. Nil
     /// while that is unknown: chunkgate or the catalogue is unavailable, or layers are being pulled.
     package func incompleteRepositories() async -> Set<String>? {
-        guard isSynced, locks.neededLayers.isEmpty, let images = try? await parts.gate.list() else { return nil }
+        guard isSynced, locks.neededLayers.isEmpty,
+            let images = await toleratingAbsence("cannot list chunkgate's images", { try await parts.gate.list() })
+        else { return nil }
         var repositories: Set<String> = []
         for image in images where !image.blobs.allSatisfy(\.graduated) {
             if let known = table.states[image.manifest]?.repository { repositories.insert(known.name) }
@@ -290,7 +299,9 @@ package final class GateSync {
 
     /// The repositories of all images on this node. Nil while that is unknown, as for `incompleteRepositories`.
     package func allRepositories() async -> Set<String>? {
-        guard isSynced, locks.neededLayers.isEmpty, let recorded = try? await parts.catalogue.repositories() else {
+        guard isSynced, locks.neededLayers.isEmpty,
+            let recorded = await tolerating("cannot read the catalogue", { try await parts.catalogue.repositories() })
+        else {
             return nil
         }
         return recorded.union(table.states.values.compactMap { $0.repository?.name })
@@ -300,8 +311,10 @@ package final class GateSync {
 
     func retryUnserved() async {
         for digest in table.states.unserved.sorted() where table.isMounted(digest) {
-            guard !locks.isBusy(digest), let manifest = try? await resolver.storedManifest(digest) else { continue }
-            _ = try? await opener.reopen(manifest)
+            guard !locks.isBusy(digest) else { continue }
+            await toleratingAbsence("cannot reopen an unserved image") {
+                try await opener.reopen(resolver.storedManifest(digest))
+            }
         }
     }
 

@@ -40,7 +40,7 @@ package final class ImageRecorder {
     func images() async -> [CatalogueImage] { await attempt { try await $0.images() } ?? [] }
 
     /// The manifest with the repositories that the catalogue has for its image.
-    func withOrigins(_ manifest: ImageManifest) async -> ImageManifest {
+    func withOrigins(_ manifest: ResolvedManifest) async -> ResolvedManifest {
         manifest.adding(Self.origins(await attempt { try await $0.image(manifest.digest)?.origins ?? [] } ?? []))
     }
 
@@ -51,7 +51,7 @@ package final class ImageRecorder {
     }
 
     /// Lets a name stand for an image, which is here now. Until then it stands for the one before.
-    func record(_ name: String?, of manifest: ImageManifest, _ blobs: [BlobParts]) async {
+    func record(_ name: String?, of manifest: ResolvedManifest, _ blobs: [BlobParts]) async {
         guard let name else { return }
         var names: [String] = [name]
         // A generated manifest cannot be requested by its digest, so it also gets the name that reproduces it.
@@ -63,12 +63,12 @@ package final class ImageRecorder {
 
     /// Records the image before the gate has it. A crash in between leaves an unneeded record, and not an image whose
     /// chunks cannot be fetched. A failure to record it does not stop the mount.
-    func record(_ manifest: ImageManifest, _ blobs: [BlobParts], _ name: String?) async {
+    func record(_ manifest: ResolvedManifest, _ blobs: [BlobParts], _ name: String?) async {
         let image = CatalogueImage(
             manifest: manifest.digest,
             origins: manifest.origins.map { CatalogueOrigin($0.reference.name, provenAt: $0.provenAt) },
             references: name.map { [$0] } ?? [],
-            lastUsed: WallClock.seconds, bootstrapSize: manifest.bootstrapSize,
+            lastUsed: WallClock.seconds, bootstrapSize: manifest.image.bootstrapSize,
             blobs: blobs.map { blob in
                 let index = blob.description.layout.index
                 return CatalogueBlob(key: blob.key, rawSize: index.rawSize, chunkCount: index.count)
@@ -132,7 +132,7 @@ package final class ImageRecorder {
                     lastUsed: kept?.lastUsed ?? WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: []))
             guard let (bytes, config) = await parts.disk.run({ content.documents(of: info.manifest) }) else { return }
             // No registry is asked here, since the readers of all images wait meanwhile.
-            let stored = try ImageManifest(
+            let stored = try ResolvedManifest(
                 digest: info.manifest, bytes: bytes, origins: Self.origins(origins), config: config)
             let manifest = await loader.located(stored).with(names: info.blobs.map(\.digest)).scoped(to: info)
             guard manifest.keys.count == info.blobs.count else { return }

@@ -1,6 +1,7 @@
 import Catalogue
 import ChunkModel
 import Concurrency
+import LinuxSystem
 import OCISpec
 
 /// The images that the gate has, as far as the agent knows.
@@ -59,10 +60,13 @@ package final class ImageTable {
     /// Reads the listings that are missing. Each is read once, when the first caller needs it.
     func readListings(_ parts: ImageDependencies) async {
         for image in Array(states.unlisted) where states.unlisted.contains(image) {
-            let listing: ManifestListing? = await parts.disk.run { [content = parts.content] in
-                content.listing(of: image)
+            // An unreadable one is tried again by the next caller.
+            await tolerating("cannot read a metadata file") { () async throws -> Void in
+                let listing: ManifestListing? = try await parts.disk.run { [content = parts.content] in
+                    try content.readListing(of: image)
+                }
+                states.note(listing, of: image)
             }
-            states.note(listing, of: image)
         }
     }
 }

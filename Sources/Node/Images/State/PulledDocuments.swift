@@ -58,15 +58,14 @@ final class PulledDocuments: Sendable {
         let config: [UInt8] =
             ImageManifest.isOrdinary(found.manifest) ? try await config(found.manifest.config, image, mayDownload) : []
         let manifest: ImageManifest? = try? ImageManifest(
-            digest: found.descriptor.digest, bytes: found.bytes, origins: [ImageOrigin(reference: image, provenAt: 0)],
-            config: config)
+            digest: found.descriptor.digest, bytes: found.bytes, config: config, name: image.name)
         switch manifest?.content {
         case nil: return []
         case .chunkd(let native):
             return native.blobs.flatMap { blob in
                 Set([blob.name, blob.descriptor.digest]).map { Self.layer($0, blob.descriptor) }
             }
-        case .ordinary(let ordinary, _, _):
+        case .ordinary(let ordinary, _):
             return zip(ordinary.layers, ChainID.all(of: ordinary.layers.map(\.archive))).map {
                 Self.layer($0.archive, $0.descriptor, chain: $1, $0.compression)
             }

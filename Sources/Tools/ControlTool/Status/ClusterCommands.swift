@@ -30,7 +30,8 @@ struct ExplainCommand: AsyncParsableCommand {
 /// The output of `chunkctl explain` for people.
 enum ExplainText {
     static func text(_ reply: ExplainReply) -> String {
-        ([reply.pull.map(pull)].compactMap(\.self) + reply.blobs.map(blob)).joined(separator: "\n\n")
+        ([reply.pull.map(pull), reply.pull.flatMap(routes)].compactMap(\.self) + reply.blobs.map(blob)).joined(
+            separator: "\n\n")
     }
 
     private static func pull(_ layers: [ExplainedPull]) -> String {
@@ -43,6 +44,17 @@ enum ExplainText {
             return [layer.layer?.short ?? "all", method, reasons.joined(separator: "; ")]
         }
         return Table.render(header: ["LAYER", "PULLED", "WHY"], rows: rows, right: [])
+    }
+
+    private static func routes(_ layers: [ExplainedPull]) -> String? {
+        var rows: [[String]] = []
+        for layer in layers {
+            for route in layer.routes ?? [] {
+                let name: String = route.repository.map { "download \($0)" } ?? "rebuild"
+                rows.append([layer.layer?.short ?? "all", name, route.used ? "yes" : "no", route.why])
+            }
+        }
+        return rows.isEmpty ? nil : Table.render(header: ["LAYER", "ROUTE", "USED", "WHY"], rows: rows, right: [])
     }
 
     private static func whyNotLazy(_ reason: String) -> String {

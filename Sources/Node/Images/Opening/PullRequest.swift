@@ -1,0 +1,30 @@
+import ChunkModel
+import ChunkResolution
+import OCISpec
+import RegistryClient
+
+/// Who wants an image, how urgently, and which of its layers. A value.
+package struct PullRequest: Sendable {
+    package typealias RoomCheck = @Sendable (_ bytes: UInt64) async throws -> Void
+
+    /// The repository that the caller named, with the image's digest.
+    let reference: Reference
+    /// Nil for the node. Every request to the image's repositories must act for this caller.
+    let requester: Requester?
+
+    /// The priority of its full downloads, unless other pulls raise it.
+    package var priority: DownloadPriority = .demand
+    /// Called before each piece that only preheating needs. It throws to end the download.
+    package var checkRoom: RoomCheck?
+
+    /// The layers of an OCI image that are wanted, by diff ID; nil for all.
+    var scope: [Digest]?
+    /// In a pull for containers, the number of the lowest layers that containerd has already. Otherwise nil.
+    var inheritedLayers: Int?
+    /// Whether a model's files are needed whole and in order, so that an index is of no use.
+    var isStreamed: Bool = false
+    /// Whether it only takes over an image that an earlier process opened.
+    var isRestored: Bool = false
+
+    package var isPreheat: Bool { priority == .preheat }
+}
