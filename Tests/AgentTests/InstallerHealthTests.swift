@@ -31,6 +31,9 @@ import Testing
         #expect(pod.installation?.check.found == "busy: private/app")
         try pod.write("done\n\n\n", to: "/run/chunkd-doctor/outcome")
         #expect(current() == [#"chunkd_installer_info{state="done",reason=""} 1"#])
+        #expect(pod.installation?.toleratedErrors == 0)
+        try pod.write("done\n\n\n7\nlater field\n", to: "/run/chunkd-doctor/outcome")
+        #expect(registry.exposition().split(separator: "\n").contains("chunkd_installer_tolerated_errors_total 7"))
     }
 
     @Test func aNodeWithoutAnAgentIsListedOnce() {

@@ -87,6 +87,8 @@ package enum GateProgram {
         Signals.blockAll()
         // The parent process may have ignored SIGCHLD. Then the kernel would not report that a worker ended, nor how.
         signal(SIGCHLD, SIG_DFL)
+        let log = try GateLog(options.logFormat)
+        log.bootstrap()
         let manager = try ServiceManager(environment: environment)
         let lock: File?
         do throws(SystemError) { lock = try StateLock.take(options.stateDirectory) } catch {
@@ -102,7 +104,6 @@ package enum GateProgram {
                 EBUSY, "another chunkgate serves \(socket), stop it or choose another --run-dir")
         }
         raiseDescriptorLimit()
-        let log = try GateLog(options.logFormat)
         do throws(SystemError) { try ProgramText.lock() } catch {
             log.log(
                 .warning, "keeper: its program is not locked in memory: raise LimitMEMLOCK= of the unit",

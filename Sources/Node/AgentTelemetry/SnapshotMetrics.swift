@@ -9,6 +9,7 @@ package final class SnapshotMetrics: Sendable {
     private let errors: MetricFamily<Counter>
     private let skippedLayers: Counter
     private let undecided: Counter
+    private let toleratedErrors: Counter
     private let mislabelledCount: Gauge
     private let last: Mutex<SnapshotterCountersRequest?> = Mutex(nil)
 
@@ -24,6 +25,9 @@ package final class SnapshotMetrics: Sendable {
         undecided = registry.counter(
             "chunkd_snapshot_undecided_total",
             "Layers left to containerd because the kind of their image could not be determined.")
+        toleratedErrors = registry.counter(
+            "chunkd_snapshot_tolerated_errors_total",
+            "Failed steps after which chunksnap continued. Its log names them.")
         mislabelledCount = registry.gauge(
             "chunkd_snapshot_mislabelled_images",
             "Images that an earlier version recorded under the names of other images' layers, up to 16.")
@@ -33,6 +37,7 @@ package final class SnapshotMetrics: Sendable {
         for reason in Self.reasons { errors[reason].mirror(total: totals.errors[reason] ?? 0) }
         skippedLayers.mirror(total: totals.skippedLayers)
         undecided.mirror(total: totals.undecidedLayers)
+        toleratedErrors.mirror(total: totals.toleratedErrors ?? 0)
         mislabelledCount.set(UInt64(totals.mislabelledImages?.count ?? 0))
         last.withLock { $0 = totals }
     }

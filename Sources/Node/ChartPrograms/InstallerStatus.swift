@@ -9,15 +9,18 @@ package struct InstallerStatus: Equatable, Sendable {
     package let reason: String
     /// The reason, with details that stay on the node.
     package let message: String
+    /// 0 for the installer of an earlier release.
+    package let toleratedErrors: UInt64
 
     /// `text` is nil until the installer's first run has ended.
     package init(_ text: String?) {
         let lines =
-            (text ?? "").utf8.split(separator: UInt8(ascii: "\n"), maxSplits: 3, omittingEmptySubsequences: false)
-            .map { String(printable: $0.prefix(Self.maxLineBytes)) } + ["", ""]
+            (text ?? "").utf8.split(separator: UInt8(ascii: "\n"), maxSplits: 4, omittingEmptySubsequences: false)
+            .map { String(printable: $0.prefix(Self.maxLineBytes)) } + ["", "", ""]
         state = State(rawValue: lines[0]) ?? .waiting
         reason = lines[1].isEmpty && state != .done ? "the installation has not finished" : lines[1]
         message = lines[2].isEmpty ? reason : "\(reason): \(lines[2])"
+        toleratedErrors = UInt64(lines[3]) ?? 0
     }
 }
 

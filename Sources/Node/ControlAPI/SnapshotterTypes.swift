@@ -10,6 +10,8 @@ package struct SnapshotterCountersRequest: Codable, Equatable, Sendable {
     package var mislabelledImages: [String]?
     /// Absent unless the snapshot ledger is damaged, or was rebuilt and its damaged file still exists.
     package var ledgerDamage: LedgerDamage?
+    /// Failed steps after which chunksnap continued.
+    package var toleratedErrors: UInt64?
 }
 
 /// Damage to chunksnap's ledger.

@@ -1,11 +1,18 @@
 internal import Foundation
 internal import LinuxSystem
+internal import Synchronization
 
 /// The installer's messages, on standard error.
 final class InstallLog {
     /// Limit of remembered messages.
     private static let maxRemembered = 1024
+    private static let tolerated = Mutex(InstallLog())
     private var said: Set<String> = []
+
+    /// Has the process's tolerated errors logged, each once.
+    static func bootstrap() {
+        ToleratedErrors.report { message, error in tolerated.withLock { $0.sayOnce("\(message): \(error)") } }
+    }
 
     func say(_ text: String) { StandardStreams.complain("chunkgate-host: \(text)") }
 

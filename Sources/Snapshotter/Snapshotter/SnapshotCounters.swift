@@ -1,4 +1,5 @@
 internal import Catalogue
+internal import LinuxSystem
 internal import Synchronization
 
 /// What chunksnap counts for chunkd's metrics. Thread-safe.
@@ -12,6 +13,7 @@ final class SnapshotCounters: Sendable {
         /// References of images whose snapshots have wrong names.
         var mislabelledImages: [String] = []
         var ledgerDamage: DatabaseDamage?
+        var toleratedErrors: UInt64 = 0
     }
 
     /// Unchanged totals are sent again after this many seconds, because a restarted chunkd has lost them.
@@ -44,6 +46,7 @@ final class SnapshotCounters: Sendable {
             age += 1
             var current: Totals = totals.withLock { $0 }
             current.ledgerDamage = ledger.damage
+            current.toleratedErrors = ToleratedErrors.count
             guard current != sent || age >= Self.repeatSeconds else { continue }
             await send(current)
             (sent, age) = (current, 0)

@@ -113,6 +113,7 @@ package struct SnapshotterCommand: ParsableCommand {
         signal(SIGPIPE, SIG_IGN)
         let signals = try Signals(blocking: [SIGTERM, SIGINT])
         let log = try Log(format: logFormat.map { $0 == .json ? .json : .text })
+        log.bootstrap()
         let logger = log.logger("chunksnap")
         let runDirectory: String = PathArgument.path(of: runDir)
         let stateDirectory: String = Directory.resolved(PathArgument.path(of: stateDir))

@@ -64,6 +64,7 @@ package struct WatchdogCommand: ParsableCommand {
         signal(SIGPIPE, SIG_IGN)
         let signals = try Signals(blocking: [SIGTERM, SIGINT])
         let log = try Log()
+        log.bootstrap()
         let logger = log.logger("chunkwatch")
         if let address = mirror.flatMap({ TCPAddress($0) }) {
             try Thread.start("mirror") { [agentUid, hostsDir, containerd] in

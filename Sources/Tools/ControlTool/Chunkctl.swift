@@ -59,6 +59,7 @@ package enum ChunkctlProgram {
     /// Runs the program. Never returns.
     package static func start() -> Never {
         StandardStreams.open()
+        ToleratedErrors.report { StandardStreams.complain("chunkctl: warning: \($0): \($1)") }
         let status = Monitor<Int32?>(nil)
         Task.detached {
             let code = await run(Array(CommandLine.arguments.dropFirst()))

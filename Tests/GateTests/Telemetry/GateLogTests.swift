@@ -35,4 +35,15 @@ import Testing
         }
         #expect(try lines(log).contains { $0.contains("leftOut=") })
     }
+
+    @Test func eachKindOfToleratedErrorIsLoggedOnceAMinute() throws {
+        let log = try GateLog(.text, descriptor: file.descriptor)
+        let start: Monotonic = .now
+        for (message, seconds) in [("first", 0), ("first", 59), ("second", 59), ("first", 60)] {
+            log.tolerated(message, SystemError(EIO, "read-\(seconds)"), now: start.adding(milliseconds: seconds * 1000))
+        }
+        // A flush waits for a second at most.
+        for _ in 0..<30 { log.flush() }
+        #expect(try lines(log).map { $0.contains("first") } == [true, false, true])
+    }
 }

@@ -258,6 +258,8 @@ package enum GateProtocol {
         case skeletonErrors = 50
         /// Files and directories that a skeleton could not hold.
         case skeletonOmissions = 51
+        /// Failed steps after which the worker continued.
+        case toleratedErrors = 52
     }
 
     /// The way by which reads come to the gate.

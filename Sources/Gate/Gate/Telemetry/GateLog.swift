@@ -17,7 +17,10 @@ final class GateLog: Sendable {
     private static let capacity = 1024
     /// Limit of lines per second, so that chunkd cannot fill the disk with them.
     private static let maxLinesPerSecond = 200
+    private static let repeatMilliseconds: Int = 60_000
     private let second = Monitor(Second())
+    /// By the message of a tolerated error: the time before which it is not logged again.
+    private let quietUntil = Monitor<[String: Monotonic]>([:])
     private let sink: LogSink
     private let format: LogLineFormat
 
@@ -46,6 +49,19 @@ final class GateLog: Sendable {
         guard let leftOut else { return }
         let more = leftOut > 0 ? [("leftOut", "\(leftOut) lines")] : []
         sink.write(Self.line(now, level, message, fields.map { ($0.key, $0.value) } + more).formatted(format))
+    }
+
+    /// Makes this the log of the process's tolerated errors.
+    func bootstrap() { ToleratedErrors.report { self.tolerated($0, $1, now: .now) } }
+
+    /// Logs each message once a minute. A failing disk causes an error per read, which would crowd out all other lines.
+    func tolerated(_ message: String, _ error: any Error, now: Monotonic) {
+        let isDue: Bool = quietUntil.withLock { times in
+            if let end = times[message], now < end { return false }
+            times[message] = now.adding(milliseconds: Self.repeatMilliseconds)
+            return true
+        }
+        if isDue { log(.warning, message, ["error": "\(error)"]) }
     }
 
     /// Waits until all lines are written, at most a second.

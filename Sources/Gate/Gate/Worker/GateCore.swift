@@ -126,6 +126,7 @@ final class GateCore: Sendable {
         out[.kernelDefect] = kernel.defect?.rawValue ?? 0
         out[.unsafeMounts] = UInt64(unsafeMounts.count())
         out[.indexerAuthorities] = UInt64(layers.authorityCount)
+        out[.toleratedErrors] = ToleratedErrors.count
         out[.snapshotTrash] = UInt64(snapshots.waitingForDeletion)
         out[.residentBytes] = blobs.all.reduce(0) { $0 + $1.blob.residentBytes }
         return out

@@ -32,6 +32,7 @@ enum Worker {
         // A recovery that was interrupted starts again from the beginning.
         let fresh = !isTakeover || kept[KeptName.recovering] != nil
         let log = try GateLog(options.logFormat)
+        log.bootstrap()
         log.log(
             .info, fresh ? "starting" : "taking over",
             ["version": chunkdVersion, "kept": "\(kept.count)", "pending": "\(reserved.count)"])

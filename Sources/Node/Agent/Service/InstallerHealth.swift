@@ -23,7 +23,7 @@ extension InstallerStatus {
     }
 }
 
-/// The installer's outcome as a metric. It has no series outside the chart's pod.
+/// The installer's outcome and errors as metrics. The outcome has no series outside the chart's pod.
 enum InstallerMetric {
     private static let maxReasons: Int = 32
 
@@ -35,9 +35,13 @@ enum InstallerMetric {
                 MetricLabel("state", values: InstallerStatus.State.allCases.map(\.rawValue)),
                 MetricLabel("reason", upTo: maxReasons),
             ])
+        let errors: Counter = registry.counter(
+            "chunkd_installer_tolerated_errors_total",
+            "Failed steps after which the chart's installer continued. The log of the container gate names them.")
         let current = Mutex<Gauge?>(nil)
         registry.onCollect {
             guard let status = pod.installation else { return }
+            errors.mirror(total: status.toleratedErrors)
             let series: Gauge = info[status.state.rawValue, String(status.reason.prefix(255))]
             current.withLock { current in
                 if current !== series { current?.set(0) }

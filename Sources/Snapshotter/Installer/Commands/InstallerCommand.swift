@@ -32,6 +32,7 @@ package enum InstallerCommand {
     /// Runs the command that follows the word `installer`. Never returns.
     package static func start() -> Never {
         StandardStreams.open()
+        InstallLog.bootstrap()
         umask(0o022)
         signal(SIGPIPE, SIG_IGN)
         NIOSingletons.groupLoopCountSuggestion = 1
@@ -41,7 +42,7 @@ package enum InstallerCommand {
         Task.detached {
             do { exit(try await run(words) ? 0 : 2) } catch { InstallLog.fail("\(error)") }
         }
-        _ = try? signals.wait()
+        tolerating("cannot wait for signals") { try signals.wait() }
         _exit(["supervise", "settle"].contains(words.first) ? 0 : 1)
     }
 

@@ -1,3 +1,5 @@
+internal import LinuxSystem
+
 /// Tells the agent's container whether the node is as desired, and why not. Its reader is `InstallerStatus`.
 struct OutcomeFile {
     enum State: String { case done, waiting, retrying, incomplete, failed, leaving }
@@ -10,7 +12,7 @@ struct OutcomeFile {
     /// Other nodes and the metrics show `reason`, so it names no image or pod. `detail` stays on the node.
     func write(_ state: State, _ reason: String = "", detail: String = "") {
         guard pod.exists(Self.directory) else { return }
-        let lines = [state.rawValue, reason, detail].map {
+        let lines = [state.rawValue, reason, detail, "\(ToleratedErrors.count)"].map {
             $0.split(whereSeparator: \.isNewline).joined(separator: " ")
         }
         let marker = Self.directory + "/installed"
