@@ -75,6 +75,9 @@ package struct StreamDecompressor: ~Copyable {
                     "a frame needs a window of more than \(1 << (windowLog - 20)) MiB: compress with --long=\(windowLog) or less"
                 )
             }
+            guard ZSTD_getErrorCode(state) != ZSTD_error_memory_allocation else {
+                throw ZstandardError(.library, errorName(state))
+            }
             guard ZSTD_isError(state) == 0 else { throw ZstandardError(.badFrame, errorName(state)) }
             isAtFrameEnd = state == 0
             // A full buffer may leave more inside libzstd, but not at a frame's end.

@@ -92,4 +92,64 @@ import Testing
         #expect(try write(to: store).isComplete)
         #expect(try store.layers.layer(layer).index == key.index)
     }
+
+    /// A directory in its place fails every read, also for root.
+    private func makeIndexUnreadable(in store: Store) throws {
+        let path: String = store.directory.layer(layer).path + "/index"
+        unlink(path)
+        try Directory.create(path, mode: 0o700)
+        try StoreFiles.writeNew(path + "/entry", [])
+    }
+
+    @Test func anUnreadableLayerIsNotTakenForMissing() throws {
+        let store = try open()
+        #expect(try !store.layers.contains(layer))
+        _ = try write(to: store)
+        #expect(try store.layers.contains(layer))
+        try makeIndexUnreadable(in: store)
+        #expect(throws: StoreError.self) { try store.layers.contains(layer) }
+        let before: UInt64 = ToleratedErrors.count
+        #expect(!store.layers.isUsable(layer))
+        #expect(ToleratedErrors.count > before)
+    }
+
+    @Test func aKeptLayerThatCannotBeReadKeepsItsBlob() throws {
+        let store = try open()
+        let blob = try write(to: store)
+        try makeIndexUnreadable(in: store)
+        #expect(throws: StoreError.self) { try store.removeUnnamedBlobs(kept: [layer]) }
+        #expect(blob.isInPlace)
+    }
+
+    @Test func aKeptLayerThatIsDamagedOrMissingPreventsNoRemoval() throws {
+        let store = try open()
+        let blob = try write(to: store)
+        try File(path: store.directory.layer(layer).path + "/index", flags: O_WRONLY).writeAll([0x30], at: 64)
+        _ = try store.removeUnnamedBlobs(kept: [layer, blob.key.index])
+        #expect(!blob.isInPlace)
+    }
+
+    @Test func anImageThatCannotBeLoadedHidesNoOther() throws {
+        let store = try open()
+        let missing: Digest = try write(to: store).key.index
+        let parts = OrdinaryParts(
+            snapshot: layer, chain: layer, bootstrap: SHA256.hash(archive), layer: try store.layers.layer(layer))
+        let image = try store.images.addOrdinary(parts, manifest: [], bootstrap: archive)
+        #expect(store.images.loadable(among: [missing, image.digest]).map(\.digest) == [image.digest])
+    }
+
+    @Test func onlyInvalidBytesCountAgainstALayer() throws {
+        struct Unknown: Error {}
+        let store = try open()
+        let blob = try write(to: store)
+        let files: LayerFiles = store.directory.layer(layer)
+        for cause in [Unknown(), SystemError(ENOMEM, "read")] as [any Error] {
+            let error = #expect(throws: StoreError.self) { try files.requireInvalidBytes(cause) }
+            #expect(error?.isDamage == false)
+        }
+        try File(path: files.path + "/headers.zst", flags: O_WRONLY).writeAll([0, 0, 0, 0], at: 0)
+        #expect(try !files.matches(blob) && !files.headersAreWholeArchive())
+        let error = #expect(throws: StoreError.self) { try files.eachEntry { _ in } }
+        #expect(error?.isDamage == true)
+    }
 }

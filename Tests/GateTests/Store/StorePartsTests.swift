@@ -26,6 +26,12 @@ import Testing
         #expect(try directory.imageDigests() == [digest])
     }
 
+    @Test func unfinishedFilesThatCannotBeListedMayExist() throws {
+        #expect(directory.unfinished.isEmpty)
+        try StoreFiles.writeNew(directory.unfinished.directory, [])
+        #expect(!directory.unfinished.isEmpty)
+    }
+
     @Test func aStartRemovesWhatWasNotCommitted() throws {
         let staged = try StoreFiles.stage(directory.layer(digest).path)
         try directory.prepare(needsMarks: false)

@@ -66,14 +66,16 @@ struct Verification {
     /// bytes, so their images are tainted.
     private func requireGuards(of key: ResidencyMap.Key) {
         do throws(StoreError) {
-            for digest in try MountTable(store.directory).images {
-                let image = try blobs.load(digest)
+            for image in store.images.loadable(among: try MountTable(store.directory).images) {
                 guard image.blobs.contains(where: { $0.key == key }) else { continue }
                 do throws(StoreError) {
                     try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
                         try mounts.prove(image, bootstrap)
                     }
-                } catch { taints.set(digest, "its reads cannot be intercepted, and part of it is damaged on disk") }
+                } catch {
+                    ToleratedErrors.note("a mount of a damaged blob failed its test", error)
+                    taints.set(image.digest, "its reads cannot be intercepted, and part of it is damaged on disk")
+                }
             }
         } catch { log.log(.error, "mounts of a damaged blob not tried", ["error": "\(error)"]) }
     }
@@ -81,9 +83,9 @@ struct Verification {
     /// Taints the mounted images that rely on the layer of a blob.
     func taintImages(of open: OpenBlob, _ reason: String) {
         do throws(StoreError) {
-            for digest in try MountTable(store.directory).images
-            where try blobs.load(digest).layers.contains(where: { $0.key == open.blob.key }) {
-                taints.set(digest, reason)
+            for image in store.images.loadable(among: try MountTable(store.directory).images)
+            where image.layers.contains(where: { $0.key == open.blob.key }) {
+                taints.set(image.digest, reason)
             }
         } catch { log.log(.error, "images not tainted", ["error": "\(error)"]) }
     }

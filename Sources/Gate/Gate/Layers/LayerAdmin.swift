@@ -132,7 +132,8 @@ final class LayerAdmin: Sendable {
         let draft: any Draft = try self.draft(layer)
         removeDraft(layer)
         let index: ChunkIndex = try draft.finish()
-        if index.file != nil, let stored: Blob = try? images.store.layers.blob(of: layer) {
+        if index.file != nil, images.store.layers.isUsable(layer), let stored = try images.store.layers.blob(of: layer)
+        {
             try reconcile(images.blobs.open(stored), with: index)
         }
         // A removal that is under way would take a layer that no image names yet.
@@ -219,7 +220,8 @@ final class LayerAdmin: Sendable {
     }
 
     private func take(_ layer: Digest, _ files: [File]) throws(StoreError) {
-        if (try? images.store.layers.layer(layer)) != nil {
+        // An indexer's word must not replace a layer that is only unreadable.
+        if try images.store.layers.contains(layer) {
             images.remover.newLayers.note(layer)
             throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }

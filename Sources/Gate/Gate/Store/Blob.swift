@@ -123,7 +123,8 @@ final class Blob: Sendable {
         var missing = 0
         var at: UInt64 = 0
         // A disk that does not answer gives errors to readers, not zeros, so the map stays as it is.
-        while at < boundaries.rawSize, let hole = try? data.nextHole(from: at) {
+        while at < boundaries.rawSize, let hole = tolerating("cannot check for holes", { try data.nextHole(from: at) })
+        {
             for chunk in boundaries.chunks(covering: hole) where bits[chunk / 8] >> UInt8(chunk % 8) & 1 == 1 {
                 bits[chunk / 8] &= ~(1 << UInt8(chunk % 8))
                 missing += 1
@@ -168,7 +169,9 @@ final class Blob: Sendable {
     }
 
     /// Whether the file at `path`, which a mount opens, is the one that this process writes and checks.
-    var isInPlace: Bool { (try? FileIdentity(path: path)) == inode }
+    var isInPlace: Bool {
+        tolerating("cannot inspect a blob", mayBeMissing: true) { try FileIdentity(path: path) } == inode
+    }
 
     /// The backing file covers whole EROFS blocks.
     static func backingSize(_ rawSize: UInt64) -> UInt64 {
@@ -325,8 +328,10 @@ final class Blob: Sendable {
     /// Stores a resident chunk together with an equal one of a blob; returns whether it has. Both must be durable: the
     /// source is read from the disk, so that a copy that is damaged there does not replace a good one.
     func share(_ number: Int, with source: Blob, chunk: Int) -> Bool {
-        guard file == nil, source.file == nil, isDurable(number), let own = try? entry(number),
-            let other = try? source.entry(chunk), own.digest == other.digest, own.size == other.size,
+        guard file == nil, source.file == nil, isDurable(number),
+            let own = tolerating("cannot read a chunk index", { try entry(number) }),
+            let other = tolerating("cannot read a chunk index", { try source.entry(chunk) }),
+            own.digest == other.digest, own.size == other.size,
             source.dropCacheIfDurable(other.range)
         else { return false }
         defer { _ = source.dropCacheIfDurable(other.range) }

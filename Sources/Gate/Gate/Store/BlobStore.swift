@@ -113,7 +113,10 @@ final class BlobStore: Sendable {
                 let known = try blob(key)
                 try Self.complete(known, index, from: source + "/data")
                 return known
-            } catch { guard error.isDamage, try !live.isInUse(key) else { throw error } }
+            } catch {
+                guard error.isDamage, try !live.isInUse(key) else { throw error }
+                ToleratedErrors.note("damaged blob is replaced", error)
+            }
         }
         try attempt("add blob \(key.blob)") { () throws(SystemError) in
             let temporary: String = try StoreFiles.stage(path)
@@ -150,6 +153,7 @@ final class BlobStore: Sendable {
             do throws(StoreError) { return try blob(key).boundaries.rawSize } catch {
                 // A damaged blob starts over below, unless it is in use.
                 guard error.isDamage, try !live.isInUse(key) else { throw error }
+                ToleratedErrors.note("damaged blob is replaced", error)
             }
         }
         let temporary = try attempt("add blob \(key.blob)") { () throws(SystemError) in try StoreFiles.stage(path) }

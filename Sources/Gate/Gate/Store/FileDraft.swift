@@ -46,7 +46,7 @@ final class FileDraft: Draft, @unchecked Sendable {
         }
     }
 
-    deinit { try? Directory.removeFlat(path) }
+    deinit { tolerating("cannot remove a draft", mayBeMissing: true) { try Directory.removeFlat(path) } }
 
     /// Continues the file at `kept`, or else leaves its own data there. Returns the bytes that further calls have to hash.
     func resume(_ kept: String, in directory: String, buffer: UnsafeMutableRawBufferPointer) throws(StoreError)
@@ -77,13 +77,17 @@ final class FileDraft: Draft, @unchecked Sendable {
 
     /// Returns the bytes that can be continued.
     private func adopt(_ kept: String) throws(SystemError) -> UInt64 {
-        guard let old = try? File(path: kept, flags: O_RDWR | O_NOFOLLOW), try old.status().st_nlink == 1 else {
+        // An unreadable file is given up, since it would otherwise fail every attempt.
+        let old = tolerating("cannot resume an unfinished file", mayBeMissing: true) {
+            try File(path: kept, flags: O_RDWR | O_NOFOLLOW)
+        }
+        guard let old, try old.status().st_nlink == 1 else {
             unlink(kept)
             guard link(path + "/data", kept) == 0 else { throw SystemError(errno, "link", kept) }
             return 0
         }
         // What is hashed must be what the disk has, and not a page whose write has failed (law 19).
-        try? old.dataSync()
+        tolerating("cannot sync an unfinished file") { try old.dataSync() }
         old.dropCache()
         // A power cut may have left holes.
         let whole: UInt64 = min(content.size, try old.size())

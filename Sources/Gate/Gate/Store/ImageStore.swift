@@ -23,6 +23,11 @@ struct ImageStore {
             isOrdinary: parts != nil, isModel: parts?.isOfModel == true)
     }
 
+    /// An image that cannot be loaded never hides the others (invariant I5).
+    func loadable(among digests: [Digest]) -> [StoredImage] {
+        digests.compactMap { digest in tolerating("cannot load an image") { try image(digest) } }
+    }
+
     /// A file's digest is no secret, so naming it must not give an image its bytes. chunkd checks access only for the
     /// files of models.
     static func refuseFiles(among blobs: [Blob], in image: Digest) throws(StoreError) {

@@ -12,7 +12,10 @@ final class KeptImages: Sendable {
 
     init(_ directory: StoreDirectory) {
         path = directory.root + "/kept"
-        images = Mutex(try? StoreFiles.digests(in: try? File(path: path, flags: O_RDONLY | O_NOFOLLOW)))
+        let stored: Set<Digest>? = tolerating("cannot read the list of kept images", mayBeMissing: true) { [path] in
+            try StoreFiles.digests(in: File(path: path, flags: O_RDONLY | O_NOFOLLOW))
+        }
+        images = Mutex(stored)
     }
 
     func mayRemove(_ image: Digest) -> Bool { images.withLock { $0?.contains(image) == false } }
@@ -20,6 +23,9 @@ final class KeptImages: Sendable {
     func replace(with new: Set<Digest>) {
         guard images.withLock({ exchange(&$0, with: new) }) != new else { return }
         // An outdated list would let the next process remove a pinned image.
-        if (try? Directory.replaceFile(path, new.flatMap { Array("\($0.hex)\n".utf8) })) == nil { unlink(path) }
+        do throws(SystemError) { try Directory.replaceFile(path, new.flatMap { Array("\($0.hex)\n".utf8) }) } catch {
+            ToleratedErrors.note("cannot save the list of kept images", error)
+            unlink(path)
+        }
     }
 }

@@ -62,7 +62,7 @@ final class LayerDraft: Draft, @unchecked Sendable {
         }
     }
 
-    deinit { try? Directory.removeFlat(path) }
+    deinit { tolerating("cannot remove a draft", mayBeMissing: true) { try Directory.removeFlat(path) } }
 
     /// Takes the next bytes of the archive. The caller's memory must not change meanwhile.
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError) {

@@ -35,7 +35,8 @@ struct LayerFiles {
     /// The digest of a layer's chunk index; nil for a layer without data.
     func indexDigest() throws(StoreError) -> Digest? {
         let bytes = try attempt("layer \(layer)") { () throws(SystemError) in
-            try StoreFiles.read(path + "/index", limit: 64)
+            // One byte more than a digest has, so that a longer file counts as damaged.
+            try File(path: path + "/index", flags: O_RDONLY | O_NOFOLLOW).bytes(at: 0, count: 65)
         }
         let index = Digest(hex: String(decoding: bytes, as: UTF8.self))
         guard index != nil || bytes.isEmpty else {
@@ -51,9 +52,24 @@ struct LayerFiles {
                 try parser.read(headers: piece) { entry throws(LayerError) in try take(entry) }
             }
             try parser.checkEnd()
-        } catch let error as StoreError { throw error } catch let error as LayerError {
+        } catch let error as LayerError {
             throw StoreError(.invalidLayer, "layer \(layer): \(error.message)", errno: EINVAL)
-        } catch { throw StoreError(.digestMismatch, "layer \(layer): \(error)", errno: EIO) }
+        } catch {
+            try requireInvalidBytes(error)
+            throw StoreError(.digestMismatch, "layer \(layer): \(error)", errno: EIO)
+        }
+    }
+
+    /// Throws unless an error shows that the layer's bytes are invalid. Any other, such as a lack of memory, must not
+    /// have a layer replaced or its indexer distrusted.
+    func requireInvalidBytes(_ error: any Error) throws(StoreError) {
+        switch error {
+        case is LayerError: return
+        case let error as ZstandardError where ![.busy, .library].contains(error.code): return
+        case let error as StoreError: throw error
+        case let error as SystemError: throw StoreError(error, "read layer \(layer)")
+        default: throw StoreError(.system, "read layer \(layer): \(error)", errno: EIO)
+        }
     }
 
     /// Decompresses the headers of a layer.
@@ -65,9 +81,10 @@ struct LayerFiles {
 
     func headersAreWholeArchive() throws(StoreError) -> Bool {
         var archive = SHA256()
-        do { try eachHeader { archive.update($0) } } catch let error as StoreError {
-            throw error
-        } catch { return false }
+        do { try eachHeader { archive.update($0) } } catch {
+            try requireInvalidBytes(error)
+            return false
+        }
         return archive.finalize() == layer
     }
 
@@ -101,9 +118,10 @@ struct LayerFiles {
                 parser.pass(section.count)
             }
             try reader.skip(to: blob.boundaries.rawSize)
-        } catch let error as StoreError { throw error } catch let error as SystemError {
-            throw StoreError(error, "read layer \(layer)")
-        } catch { return false }
+        } catch {
+            try requireInvalidBytes(error)
+            return false
+        }
         return archive.finalize() == layer && reader.fits
     }
 }

@@ -9,9 +9,21 @@ struct LayerStore {
     let trust: LayerTrust
     let blobs: BlobStore
 
+    /// False for a layer that is missing or damaged. Throws if that cannot be found out.
+    func contains(_ layer: Digest) throws(StoreError) -> Bool {
+        do throws(StoreError) { _ = try self.layer(layer) } catch {
+            guard error.isDamage else { throw error }
+            return false
+        }
+        return true
+    }
+
+    /// False also for an unreadable layer, which a verified download may replace.
+    func isUsable(_ layer: Digest) -> Bool { tolerating("cannot read a stored layer") { try contains(layer) } ?? false }
+
     /// Begins to write a layer. Throws EEXIST when the gate has it.
     func begin(_ layer: Digest) throws(StoreError) -> LayerDraft {
-        if (try? self.layer(layer)) != nil {
+        if isUsable(layer) {
             throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
         return try LayerDraft(layer, path: directory.layer(layer).staged.path)
@@ -19,7 +31,7 @@ struct LayerStore {
 
     /// Begins to write a file. Throws EEXIST when the gate has it, unless `again`.
     func begin(_ file: FileContent, again: Bool) throws(StoreError) -> FileDraft {
-        if !again, (try? layer(file.layerID)) != nil {
+        if !again, isUsable(file.layerID) {
             throw StoreError(.busy, "file \(file.digest) is already on this node", errno: EEXIST)
         }
         return try FileDraft(file, path: directory.layer(file.layerID).staged.path)

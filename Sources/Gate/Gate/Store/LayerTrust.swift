@@ -31,12 +31,18 @@ final class LayerTrust: Sendable {
     /// Whether a blob is the data of such a layer. Any image may name the archive's digest with another chunk index, and
     /// that blob says nothing about the indexer. If the layer's record cannot be read, the blob may be the layer's.
     func isVouched(blob key: ResidencyMap.Key) -> Bool {
-        isVouched(key.blob) && ((try? directory.layer(key.blob).indexDigest()) ?? key.index) == key.index
+        guard isVouched(key.blob) else { return false }
+        let index: Digest? = tolerating("cannot read a stored layer", expecting: [ENOENT]) {
+            try directory.layer(key.blob).indexDigest()
+        }
+        return (index ?? key.index) == key.index
     }
 
     /// The indexer that vouches for a layer; nil when the layer is proven.
     func indexer(of layer: Digest) -> String? {
-        let bytes = try? StoreFiles.read(voucherPath(layer), limit: 4096)
+        let bytes = tolerating("cannot read a layer's attestation", mayBeMissing: true) {
+            try StoreFiles.read(voucherPath(layer), limit: 4096)
+        }
         return bytes.map { String(decoding: $0, as: UTF8.self) }
     }
 
@@ -87,12 +93,18 @@ final class LayerTrust: Sendable {
         do throws(SystemError) {
             let file = try File(path: authorities, flags: O_RDONLY | O_NONBLOCK)
             return DistrustedKeys(pem: try file.contents(limit: Self.maxAuthorities))
-        } catch { return error.errno == ENOENT ? DistrustedKeys(pem: []) : .unknown }
+        } catch {
+            if error.errno == ENOENT { return DistrustedKeys(pem: []) }
+            ToleratedErrors.note("cannot read the distrusted keys", error)
+            return .unknown
+        }
     }
 
     /// The key that signed a layer's voucher. Earlier releases did not record it.
     private func key(of layer: Digest) -> Digest? {
-        let bytes = try? StoreFiles.read(directory.layer(layer).path + "/key", limit: 64)
+        let bytes = tolerating("cannot read a layer's attestation", mayBeMissing: true) {
+            try StoreFiles.read(directory.layer(layer).path + "/key", limit: 64)
+        }
         return bytes.flatMap { Digest(hex: String(decoding: $0, as: UTF8.self)) }
     }
 

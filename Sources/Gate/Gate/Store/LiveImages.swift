@@ -29,12 +29,15 @@ struct LiveImages {
         } catch  where error.errno == ENOENT {
             // The bootstrap is missing, after a power cut or because it was deleted. Then the mount table is asked.
             return Self.isInMountTable(digest)
-        } catch { return true }
+        } catch {
+            ToleratedErrors.note("cannot tell whether an image is in use", error)
+            return true
+        }
     }
 
     /// Whether a mount, or a container's overlay, names the image.
     private static func isInMountTable(_ digest: Digest) -> Bool {
-        guard let entries = try? MountEntry.all() else { return true }
+        guard let entries = tolerating("cannot read the mount table", { try MountEntry.all() }) else { return true }
         // String.contains would link Swift's regex engine, which takes more than 1 MiB of locked memory.
         return entries.contains { strstr($0.source, digest.hex) != nil || strstr($0.superOptions, digest.hex) != nil }
     }
@@ -51,9 +54,11 @@ struct LiveImages {
     /// Whether there is any EROFS file system of ours: on files, which has a backing device `erofs-N`, or on loop
     /// devices.
     private static func hasFileSystems() -> Bool {
-        guard let names = try? Directory.names("/sys/class/bdi") else { return true }
+        guard let names = tolerating("cannot list the backing devices", { try Directory.names("/sys/class/bdi") })
+        else { return true }
         if names.contains(where: { $0.hasPrefix("erofs-") }) { return true }
-        return (try? LoopDevice.all())?.contains { $0.backing.hasSuffix("/bootstrap.erofs") } ?? true
+        let loops = tolerating("cannot list the loop devices") { try LoopDevice.all() }
+        return loops?.contains { $0.backing.hasSuffix("/bootstrap.erofs") } ?? true
     }
 
     /// Whether a blob may be under a living file system: a living image names it, or its manifest cannot be read.

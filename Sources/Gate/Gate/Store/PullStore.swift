@@ -18,9 +18,10 @@ final class PullStore: Sendable {
     /// Reads the files. Each pull counts as pending, since it may have been when the last process ended. A file that a
     /// power cut tore is removed, and chunksnap has the image opened again.
     func load() {
-        for name in (try? Directory.names(directory)) ?? [] {
+        for name in tolerating("cannot list the pulls", { try StoreFiles.names(in: directory) }) ?? [] {
             let path: String = "\(directory)/\(name)"
-            guard let bytes = try? StoreFiles.read(path, limit: Self.maxSize) else { continue }
+            let bytes = tolerating("cannot read a pull") { try StoreFiles.read(path, limit: Self.maxSize) }
+            guard let bytes else { continue }
             if let manifest = Digest(hex: name), let layers = Self.decode(bytes, of: manifest) {
                 begin(manifest, layers)
             } else {

@@ -37,7 +37,9 @@ struct Store {
     func imageCount() throws(StoreError) -> Int { try index.read(\.count) + pulls.table.withLock { $0.count } }
 
     /// The chain ID, if an image is the file system of one layer.
-    func chain(of image: Digest) -> Digest? { try? index.read { $0.parts[image]?.chain } }
+    func chain(of image: Digest) -> Digest? {
+        tolerating("cannot list the images") { try index.read { $0.parts[image]?.chain } }
+    }
 
     /// The digest by which users know an image. For the file system of a layer, that of an image with the layer.
     func name(of image: Digest) -> Digest {
@@ -46,7 +48,9 @@ struct Store {
 
     /// Directories of the blobs that an image names. All blobs when its manifest cannot be read.
     func blobDirectories(of digest: Digest) throws(StoreError) -> [String] {
-        if let named = try? records.manifestDigests(of: digest).blobs { return named.map(StoreDirectory.name) }
+        if let named = tolerating("cannot load an image", { try records.manifestDigests(of: digest).blobs }) {
+            return named.map(StoreDirectory.name)
+        }
         return try directory.names(of: "blobs")
     }
 
@@ -71,20 +75,22 @@ struct Store {
                 error.code, "no blob is removed while image \(image) cannot be read: \(error.message)",
                 errno: error.errno)
         }
-        func blob(of layer: Digest) -> String? {
-            (try? directory.layer(layer).indexDigest()).map { StoreDirectory.name(.init(blob: layer, index: $0)) }
-        }
         let kept: Set<Digest> = kept.subtracting(trust.refused(among: Array(kept)))
         var unnamed: Set<String> = Set(parts.blobs)
         for layer in try index.read({ table in parts.layers.filter { table.byLayer[$0] == nil } })
         where !kept.contains(layer) {
-            if let name: String = blob(of: layer) { unnamed.insert(name) }
+            if let name: String = tolerating("cannot read a stored layer", { try blob(of: layer) }) {
+                unnamed.insert(name)
+            }
             try attempt("remove layer \(layer)") { () throws(SystemError) in
                 try Directory.removeFlat(directory.layer(layer).path)
             }
         }
         unnamed = try index.read { table in unnamed.filter { table.byBlob[$0] == nil } }
-        if !unnamed.isEmpty { unnamed.subtract(kept.compactMap(blob)) }
+        // A kept layer that cannot be read may need any blob.
+        for layer in kept where !unnamed.isEmpty {
+            if let name: String = try blob(of: layer) { unnamed.remove(name) }
+        }
         var removed: [RemovedBlob] = []
         var bytes: UInt64 = 0
         for name in unnamed.sorted() {
@@ -93,6 +99,16 @@ struct Store {
             removed.append(blobs.forget(name))
         }
         return (removed, bytes)
+    }
+
+    /// The directory of a layer's blob; nil if the layer has no data, or is missing or damaged.
+    private func blob(of layer: Digest) throws(StoreError) -> String? {
+        do throws(StoreError) {
+            return try directory.layer(layer).indexDigest().map { StoreDirectory.name(.init(blob: layer, index: $0)) }
+        } catch {
+            guard error.isDamage else { throw error }
+            return nil
+        }
     }
 
     /// Removes images that a power cut tore, which can happen because not all files of an image are synced. They could

@@ -44,9 +44,9 @@ struct StoreDirectory {
         Self.markAsCache(root + "/CACHEDIR.TAG")
         for parent in ["\(root)/blobs", "\(root)/images", "\(root)/layers"] {
             // Leftovers on a disk that is full or read-only stay until the next start. Readers are served all the same.
-            for name in (try? Directory.names(parent)) ?? []
+            for name in tolerating("cannot list leftovers", { try Directory.names(parent) }) ?? []
             where name.hasPrefix(StoreFiles.newPrefix) || name.hasPrefix(StoreFiles.removedPrefix) {
-                try? Directory.removeFlat("\(parent)/\(name)")
+                tolerating("cannot remove a leftover") { try Directory.removeFlat("\(parent)/\(name)") }
             }
         }
     }
@@ -56,7 +56,9 @@ struct StoreDirectory {
     private static func markAsCache(_ path: String) {
         guard !Directory.exists(path) else { return }
         // If the disk cannot be written now, the file is made at the next start.
-        try? Directory.replaceFile(path, Array("Signature: 8a477f597d28d172789f06886806bc55\n".utf8), mode: 0o644)
+        tolerating("cannot write CACHEDIR.TAG") {
+            try Directory.replaceFile(path, Array("Signature: 8a477f597d28d172789f06886806bc55\n".utf8), mode: 0o644)
+        }
     }
 
     private static func checkFormat(_ path: String) throws(StoreError) {

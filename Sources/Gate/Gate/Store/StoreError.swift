@@ -45,6 +45,16 @@ func attempt<Result: ~Copyable>(
     do throws(SystemError) { return try body() } catch { throw StoreError(error, doing()) }
 }
 
+/// Like `try?`, but the error is logged and counted unless its errno is an expected result.
+@discardableResult
+func tolerating<Value>(_ message: StaticString, expecting: [Int32], _ body: () throws -> Value?) -> Value? {
+    do { return try body() } catch {
+        let code: Int32 = (error as? StoreError)?.errno ?? (error as? SystemError)?.errno ?? 0
+        if !expecting.contains(code) { ToleratedErrors.note(message, error) }
+        return nil
+    }
+}
+
 func requireDigest(_ found: Digest, _ expected: Digest, of what: String) throws(StoreError) {
     if found == expected { return }
     throw StoreError(.digestMismatch, "\(what) hashes to \(found), expected \(expected)", errno: EIO)

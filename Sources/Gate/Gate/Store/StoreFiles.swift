@@ -12,9 +12,20 @@ enum StoreFiles {
         try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: limit)
     }
 
+    /// The names in a directory that is created on first use.
+    static func names(in path: String) throws(SystemError) -> [String] {
+        do throws(SystemError) { return try Directory.names(path) } catch {
+            guard error.errno == ENOENT else { throw error }
+            return []
+        }
+    }
+
     /// Parses a list with one hexadecimal digest per line.
     static func digests(in list: File?) throws(StoreError) -> Set<Digest> {
-        guard let bytes = try? list?.contents(limit: Limits.maxManifestSize) else {
+        guard
+            let bytes = tolerating(
+                "cannot read a list of digests", { try list?.contents(limit: Limits.maxManifestSize) })
+        else {
             throw StoreError(.limit, "a list of digests is missing or too long", errno: EINVAL)
         }
         let lines: [ArraySlice<UInt8>] = bytes.split(separator: 0x0A, maxSplits: 1 << 16)
