@@ -43,7 +43,9 @@ enum EngineChoice {
         }
         if hadFiles, !usesFiles { unlink(note) }
         let engine: any Engine = try type(name, needsMarks: !usesFiles).init(context)
-        if usesFiles, Directory.exists(options.stateDirectory + "/gate") { try? Directory.replaceFile(note, []) }
+        if usesFiles, Directory.exists(options.stateDirectory + "/gate") {
+            tolerating("cannot record the engine in use") { try Directory.replaceFile(note, []) }
+        }
         return engine
     }
 
@@ -52,7 +54,9 @@ enum EngineChoice {
         guard Directory.exists(options.stateDirectory + "/gate/FORMAT") else { return false }
         let directory = StoreDirectory(root: options.stateDirectory + "/gate")
         let live = LiveImages(records: ImageRecords(directory), needsMarks: true, hasTree: { _ in false })
-        guard let mounted = try? MountTable(directory).images, let alive = try? live.all() else { return true }
+        guard let mounted = tolerating("cannot read the mount table", { try MountTable(directory).images }),
+            let alive = tolerating("cannot list the images", { try live.all() })
+        else { return true }
         return !mounted.isEmpty || !alive.isEmpty
     }
 

@@ -70,7 +70,7 @@ final class ImageMounts: Sendable {
                 try engine.mount(image, bootstrap: bootstrap)
             } catch { throw StoreError(error, "mount \(image.digest)") }
             do throws(StoreError) { try prove(image, bootstrap, isNew: true) } catch {
-                try? unmountFiles(of: image.digest, lazily: true)  // only the refusal is reported
+                tolerating("cannot remove a refused mount") { try unmountFiles(of: image.digest, lazily: true) }
                 counters.add(.unguardedMounts)
                 log.log(.error, "mount refused", ["image": "\(store.name(of: image.digest))", "error": "\(error)"])
                 throw error
@@ -84,7 +84,8 @@ final class ImageMounts: Sendable {
     private func settle(_ open: OpenBlob) {
         syncer.sync(open)
         guard open.blob.file != nil, open.blob.isVouched, open.blob.isComplete else { return }
-        if (try? store.layers.prove(open.blob)) == true, open.blob.isGraduated { syncer.graduate(open) }
+        let isProven: Bool? = tolerating("cannot verify a model's file") { try store.layers.prove(open.blob) }
+        if isProven == true, open.blob.isGraduated { syncer.graduate(open) }
     }
 
     /// Throws unless reads of absent data through an image's mount come to this process.
@@ -99,7 +100,10 @@ final class ImageMounts: Sendable {
     /// Only for engines without FUSE, since it inspects the mount.
     private func isOnLoopDevices(_ digest: Digest) -> Bool {
         let loopMajor: UInt64 = 7
-        guard let root = try? FileIdentity(path: store.directory.mountPoint(digest)) else { return false }
+        let root = tolerating("cannot inspect a mount", mayBeMissing: true) {
+            try FileIdentity(path: store.directory.mountPoint(digest))
+        }
+        guard let root else { return false }
         return root.device >> 8 & 0xFFF == loopMajor
     }
 
@@ -131,7 +135,8 @@ final class ImageMounts: Sendable {
     /// reads wait for its data, since they may be such a user's.
     func unmountLayer(_ digest: Digest) throws(StoreError) {
         guard try isMounted(digest) else { return }
-        for open in ((try? blobs.load(digest))?.blobs ?? []).map(blobs.open)
+        let image: StoredImage? = tolerating("cannot load an image") { try blobs.load(digest) }
+        for open in (image?.blobs ?? []).map(blobs.open)
         where open.shard.outstanding.contains(where: { $0.blob == open.handle }) {
             throw inUse(digest, "reads are waiting for its data")
         }
@@ -149,12 +154,14 @@ final class ImageMounts: Sendable {
         let target: String = store.directory.mountPoint(digest)
         guard store.live.isAlive(digest), rmdir(target) == 0 else { return false }
         // On a full disk, the next mount creates it.
-        try? Directory.create(target, mode: 0o755)
+        tolerating("cannot create a mount point") { try Directory.create(target, mode: 0o755) }
         return true
     }
 
     /// What keeps an unmounted image alive.
-    func holder(of digest: Digest) -> String { (try? user(of: digest)) ?? Self.unnamedUse }
+    func holder(of digest: Digest) -> String {
+        tolerating("cannot find the users of an image") { try user(of: digest) } ?? Self.unnamedUse
+    }
 
     /// Waits briefly for the end of a file system that was just unmounted. The kernel releases loop devices afterwards.
     func awaitEnd(of digest: Digest) {
@@ -205,13 +212,13 @@ final class ImageMounts: Sendable {
     /// aborted. Loop devices get the new files. Other mounts are made again: containers that stand on the old one get errors until they are started again.
     func revive(isFresh: Bool) {
         // A predecessor may have ended before it let go of a complete blob.
-        for open in blobs.all where !isFresh { try? open.mark.removeIfComplete() }
+        for open in blobs.all where !isFresh { tolerating("mark not removed") { try open.mark.removeIfComplete() } }
         for open in blobs.all where isFresh {
             do throws(SystemError) { try open.mark.renew() } catch {
                 log.log(.error, "a loop device has no file", ["blob": "\(open.blob.key.blob)", "error": "\(error)"])
             }
         }
-        guard let table = try? MountTable(store.directory) else { return }
+        guard let table = tolerating("cannot read the mount table", { try MountTable(store.directory) }) else { return }
         for image in table.images where engine.hasLost(image, mounts: table[image], isFresh: isFresh) { revive(image) }
     }
 
@@ -229,7 +236,7 @@ final class ImageMounts: Sendable {
     func unmountAll() throws(StoreError) {
         let table: MountTable = try MountTable(store.directory)
         // Mounted images are added to those on disk, since a failing disk may not list them.
-        let onDisk = (try? store.directory.imageDigests()) ?? []
+        let onDisk = tolerating("cannot list the images") { try store.directory.imageDigests() } ?? []
         let mounted = table.images
         let guarded = Set(onDisk + mounted).filter { !isComplete($0, table) }
         let users = try users()
@@ -257,7 +264,7 @@ final class ImageMounts: Sendable {
     }
 
     private func isComplete(_ digest: Digest, _ table: MountTable) -> Bool {
-        guard let image = try? blobs.load(digest) else { return false }
+        guard let image = tolerating("cannot load an image", { try blobs.load(digest) }) else { return false }
         return image.blobs.allSatisfy { $0.isGraduated } && engine.isIndependent(image, mounts: table[digest])
     }
 

@@ -69,6 +69,7 @@ struct ImageOpener {
             guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count == 2 else {
                 throw error
             }
+            if error.code != .notFound { ToleratedErrors.note("damaged image is replaced", error) }
         }
         let manifest = try Self.document(files[0], expecting: digest, "manifest")
         let (config, archives, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])

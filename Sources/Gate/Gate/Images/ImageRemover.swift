@@ -41,7 +41,8 @@ struct ImageRemover {
     }
 
     private var storedLayers: [Digest] {
-        ((try? store.directory.names(of: "layers")) ?? []).compactMap { Digest(hex: $0) }
+        let names: [String] = tolerating("cannot list the layers") { try store.directory.names(of: "layers") } ?? []
+        return names.compactMap { Digest(hex: $0) }
     }
 
     /// The rule of every search for layers without an image: downloaded ones stay as long as any unfinished file does,
@@ -58,7 +59,7 @@ struct ImageRemover {
 
     /// Removes those of these blobs and layers that no image names. Returns the bytes freed.
     func removeUnneeded(among parts: ImageIndex.Parts) -> UInt64 {
-        // A torn image would keep all blobs.
+        // A torn image would keep all blobs. The full search also reports an index that cannot be read.
         guard (try? store.index.read(\.unreadable.isEmpty)) == true else { return removeUnneeded() }
         do throws(StoreError) { return try release(try store.removeUnnamed(parts, kept: spared)) } catch {
             log.log(.warning, "blobs stay until the next removal", ["error": "\(error)"])
@@ -84,7 +85,9 @@ struct ImageRemover {
 
     private func release(_ removal: (blobs: [RemovedBlob], bytes: UInt64)) throws(StoreError) -> UInt64 {
         for blob in removal.blobs {
-            if try release(blob), truncates { try? blob.open?.data.truncate(to: 0) }
+            if try release(blob), truncates {
+                tolerating("cannot free the space of a removed blob") { try blob.open?.data.truncate(to: 0) }
+            }
         }
         // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
         for open in blobs.all where open.blob.isVouched && !hasLayer(open.blob.key) {
@@ -97,8 +100,10 @@ struct ImageRemover {
     private func hasLayer(_ key: ResidencyMap.Key) -> Bool {
         let name: String = StoreDirectory.name(key)
         // Most incomplete blobs are those of an image's own layers, which the index knows without the disk.
-        let isNamed: Bool? = try? store.index.read { table in
-            table.byLayer[key.blob]?.first.flatMap { table.parts[$0] }?.blobs.contains(name) == true
+        let isNamed: Bool? = tolerating("cannot list the images") {
+            try store.index.read { table in
+                table.byLayer[key.blob]?.first.flatMap { table.parts[$0] }?.blobs.contains(name) == true
+            }
         }
         return isNamed == true || store.trust.isVouched(blob: key)
     }

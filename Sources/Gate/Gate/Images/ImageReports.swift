@@ -1,5 +1,6 @@
 import ChunkModel
 import Glibc
+import LinuxSystem
 import Synchronization
 
 /// Describes images for chunkd and chunksnap. The caller holds `ImageAdmin.turn`.
@@ -36,7 +37,8 @@ struct ImageReports {
     /// What is known of an image now. One that is gone has no bootstrap and no blobs, and is not mounted.
     func state(of digest: Digest) -> GateProtocol.ImageInfo {
         var known: [Digest: Blob?] = [:]
-        return (try? info(try blobs.load(digest))) ?? info(ofPull: digest, &known)
+        let whole = tolerating("cannot load an image", expecting: [ENOENT]) { try info(try blobs.load(digest)) }
+        return whole ?? info(ofPull: digest, &known)
             ?? .init(manifest: digest, mounted: false, tainted: false, bootstrapSize: 0, path: "", blobs: [])
     }
 
@@ -64,8 +66,10 @@ struct ImageReports {
         let found: [Blob] = layers.map(\.archive).filter { seen.insert($0).inserted }.compactMap { archive in
             if let blob: Blob? = known[archive] { return blob }
             // A damaged layer is left out. It is fetched again when a container needs it.
-            let index: Digest? = try? store.directory.layer(archive).indexDigest()
-            let blob: Blob? = index.flatMap { try? store.blobs.blob(.init(blob: archive, index: $0)) }
+            let blob: Blob? = tolerating("cannot read a stored layer", expecting: [ENOENT]) {
+                guard let index: Digest = try store.directory.layer(archive).indexDigest() else { return nil }
+                return try store.blobs.blob(.init(blob: archive, index: index))
+            }
             known[archive] = .some(blob)
             return blob
         }

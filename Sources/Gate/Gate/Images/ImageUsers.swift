@@ -57,11 +57,8 @@ struct ImageUsers {
         var sights = found.look(through: table, of: nil)
         var seen: Set<Substring> = [Self.key(table)]
         for name in try Directory.names("/proc") {
-            guard let pid = pid_t(name), let file = try? File(path: "/proc/\(pid)/mountinfo", flags: O_RDONLY),
-                let start = try? file.bytes(at: 0, count: 4096), seen.insert(Self.key(start)).inserted,
-                // A process that has ended meanwhile uses nothing.
-                let other = try? readProcFile("/proc/\(pid)/mountinfo")
-            else { continue }
+            guard let pid = pid_t(name), let other = Self.table(of: pid, unless: seen) else { continue }
+            seen.insert(Self.key(other))
             sights += found.look(through: other, of: pid)
         }
         for sight in sights where found.users[sight.image] == nil && !found.isOfAnotherGate(sight) {
@@ -69,6 +66,15 @@ struct ImageUsers {
                 text: sight.place + Self.words(for: sight.pid), mount: sight.mount, pid: sight.pid)
         }
         return found
+    }
+
+    /// Nil also for a process that has ended or is hidden. `LiveImages` protects an image whose user is missed here.
+    private static func table(of pid: pid_t, unless seen: Set<Substring>) -> [UInt8]? {
+        let path = "/proc/\(pid)/mountinfo"
+        return tolerating("cannot read the mounts of a process", expecting: [ENOENT, ESRCH, EINVAL, EACCES, EPERM]) {
+            let start: [UInt8] = try File(path: path, flags: O_RDONLY).bytes(at: 0, count: 4096)
+            return seen.contains(key(start)) ? nil : try readProcFile(path)
+        }
     }
 
     private init(_ directory: StoreDirectory) { (images, links) = (directory.root + "/images", LayerLinks(directory)) }

@@ -73,10 +73,10 @@ enum MountProof {
             else { continue }
             // If the search found no file, there may be none with absent data, or the search was cut short. So the
             // backing file itself is read.
-            let file: File? =
-                if let place { try? File(beneath: root, path: place.path, flags: O_RDONLY) } else {
-                    try? File(path: open.blob.path, flags: O_RDONLY | O_NOFOLLOW)
-                }
+            let file: File? = tolerating("cannot open a file to test a mount") {
+                if let place { return try File(beneath: root, path: place.path, flags: O_RDONLY) }
+                return try File(path: open.blob.path, flags: O_RDONLY | O_NOFOLLOW)
+            }
             var succeeded = false
             let events: Int = open.proof.count(loopOffset: isOnLoopDevices ? absent : nil) {
                 succeeded = readPage(file, at: place?.offset ?? absent)

@@ -44,7 +44,7 @@ struct Pulls {
             known?.contains { $0.chain == chain } == true ? known ?? [] : self.layers(ofWhole: manifest)
         guard let found = layers.first(where: { $0.chain == chain }) else { return nil }
         // Without the file, the next process finds the layers in the whole image again.
-        if layers != known { try? store.pulls.write(manifest, layers) }
+        if layers != known { tolerating("cannot record a pull") { try store.pulls.write(manifest, layers) } }
         changing([manifest]) { store.pulls.begin(manifest, layers) }
         return found.archive
     }
@@ -52,14 +52,18 @@ struct Pulls {
     /// Like `layer`, from any image. It may read them all, which only a snapshot of an earlier release needs.
     func anyLayer(_ chain: Digest) -> Digest? {
         if let other: Digest = table({ $0.manifests(listing: chain).first }) { return layer(chain, of: other) }
-        let images: [Digest] = (try? store.index.read { $0.parts.filter { $0.value.chain == nil }.map(\.key) }) ?? []
+        let images: [Digest] =
+            tolerating("cannot list the images") {
+                try store.index.read { $0.parts.filter { $0.value.chain == nil }.map(\.key) }
+            } ?? []
         for image in images.sorted() { if let found: Digest = layer(chain, of: image) { return found } }
         return nil
     }
 
     private func layers(ofWhole manifest: Digest) -> [PullTable.Layer] {
         // Anyone can compute the layer IDs of a model, and list them in a container image.
-        guard let parts = try? store.records.ordinaryParts(of: manifest), !parts.isOfModel, parts.snapshotChain == nil
+        guard let parts = tolerating("cannot load an image", { try store.records.ordinaryParts(of: manifest) }),
+            !parts.isOfModel, parts.snapshotChain == nil
         else { return [] }
         let archives: [Digest] = parts.layers.map(\.archive)
         return zip(ChainID.all(of: archives), archives).map(PullTable.Layer.init)
@@ -130,10 +134,13 @@ struct Pulls {
     /// Removes a whole image that containerd no longer has, unless chunkd keeps it or something else uses it.
     func discard(_ image: Digest) {
         guard (try? store.records.path(of: image)) != nil else { return }
-        let wasMounted: Bool = (try? opener.mounts.isMounted(image)) == true
-        guard (try? opener.mounts.unmount(image)) != nil, store.kept.mayRemove(image) else { return }
+        let wasMounted: Bool = tolerating("cannot read the mount table") { try opener.mounts.isMounted(image) } == true
+        guard tolerating("cannot unmount an image", expecting: [EBUSY], { try opener.mounts.unmount(image) }) != nil,
+            store.kept.mayRemove(image)
+        else { return }
         if wasMounted { opener.mounts.awaitEnd(of: image) }
-        counters.add(.releasedBytes, (try? remover.remove(image)) ?? 0)
+        let freed: UInt64? = tolerating("cannot remove an image", expecting: [EBUSY]) { try remover.remove(image) }
+        counters.add(.releasedBytes, freed ?? 0)
     }
 
     /// Runs `body`, and tells chunkd of those images whose layers it has changed.

@@ -9,8 +9,10 @@ enum Epoch {
 
     /// The last epoch; 0 when there is none to read.
     static func current(root: String) -> UInt64 {
-        let bytes = (try? File(path: path(root), flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64)) ?? []
-        return UInt64(String(decoding: bytes, as: UTF8.self).prefix { $0.isNumber }) ?? 0
+        let bytes = tolerating("cannot read the epoch", mayBeMissing: true) {
+            try StoreFiles.read(path(root), limit: 64)
+        }
+        return UInt64(String(decoding: bytes ?? [], as: UTF8.self).prefix { $0.isNumber }) ?? 0
     }
 
     /// Writes the next epoch, after a start without kept descriptors. If it cannot be written it still counts for this
@@ -32,7 +34,8 @@ final class Taints: Sendable {
     /// Reads the marks of images that are still in use.
     init(store: Store, counters: GateCounters, log: GateLog) {
         (self.store, self.counters, self.log) = (store, counters, log)
-        let marked = ((try? store.live.all()) ?? []).filter { Directory.exists(Self.marker(store, $0)) }
+        let living: [Digest] = tolerating("cannot list the images") { try store.live.all() } ?? []
+        let marked = living.filter { Directory.exists(Self.marker(store, $0)) }
         images = Mutex(Set(marked))
     }
 

@@ -10,13 +10,15 @@ final class UnsafeMounts: Sendable {
 
     init(store: Store, kernel: KernelVerdict) {
         self.store = store
-        candidates = Mutex(kernel.hasUnsafeFileMounts ? Set((try? store.live.all()) ?? []) : [])
+        candidates = Mutex(
+            kernel.hasUnsafeFileMounts ? Set(tolerating("cannot list the images") { try store.live.all() } ?? []) : [])
     }
 
     /// Forgets images that are gone or mounted in a safe way; returns how many are left.
     func count() -> Int {
         let known: Set<Digest> = candidates.withLock { $0 }
-        guard !known.isEmpty, let table = try? MountTable(store.directory) else { return known.count }
+        guard !known.isEmpty, let table = tolerating("cannot read the mount table", { try MountTable(store.directory) })
+        else { return known.count }
         let safe: Set<Digest> = known.filter { image in
             table[image].contains { $0.isOnLoopDevice || $0.type == MountEntry.treeType } || !store.live.isAlive(image)
         }

@@ -43,7 +43,7 @@ final class BlobMark: Sendable {
             for mark in marks {
                 mark.mounts.withLock { $0 -= 1 }
                 // A mark that stays on a complete blob costs time and no bytes. It goes at the next start.
-                try? mark.removeIfComplete()
+                tolerating("mark not removed") { try mark.removeIfComplete() }
             }
         }
     }

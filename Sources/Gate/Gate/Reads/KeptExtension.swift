@@ -19,9 +19,10 @@ final class KeptExtension: Sendable {
     }
 
     func read() -> ReaderDeadline.Extension? {
-        guard let bytes: [UInt8] = file.withLock({ try? $0?.contents(limit: 16) }), bytes.count == 16 else {
-            return nil
+        let bytes: [UInt8]? = tolerating("cannot read the extended deadline") {
+            try file.withLock { try $0?.contents(limit: 16) }
         }
+        guard let bytes, bytes.count == 16 else { return nil }
         let (at, milliseconds): (UInt64, UInt64) = bytes.withUnsafeBytes {
             ($0.loadUnaligned(as: UInt64.self), $0.loadUnaligned(fromByteOffset: 8, as: UInt64.self))
         }

@@ -119,9 +119,11 @@ final class ImageViews: Sendable {
     }
 
     private func view(ofSnapshot id: UInt64) -> View? {
-        guard let frame = try? StoreFiles.read(directory(of: id) + "/view", limit: GateProtocol.maxFrameSize),
-            case .showSnapshot(id, let stack, let isWritable)? = try? GateProtocol.decodeRequest(frame).request
-        else { return nil }
+        let request: GateProtocol.Request? = tolerating("cannot read the record of a view", mayBeMissing: true) {
+            let frame: [UInt8] = try StoreFiles.read(directory(of: id) + "/view", limit: GateProtocol.maxFrameSize)
+            return try GateProtocol.decodeRequest(frame).request
+        }
+        guard case .showSnapshot(id, let stack, let isWritable)? = request else { return nil }
         return View(id: id, stack: stack, directory: directory(of: id), isWritable: isWritable)
     }
 
@@ -180,7 +182,9 @@ final class ImageViews: Sendable {
     /// A snapshot's view stays while it is bound elsewhere, since the next lookup would mount a second overlay on its
     /// upper directory.
     private func unmountUnused(_ ids: [UInt64], since: Monotonic = .now) {
-        guard !ids.isEmpty, let table = try? MountEntry.all() else { return }
+        guard !ids.isEmpty, let table = tolerating("cannot read the mount table", { try MountEntry.all() }) else {
+            return
+        }
         for id in ids {
             let device: String? = table.first { $0.mountPoint == place(id) }?.device
             let isBound: Bool = table.contains { $0.device == device && !$0.mountPoint.hasSuffix("/views/\(id)/fs") }
@@ -192,7 +196,8 @@ final class ImageViews: Sendable {
     /// before the first request, or when this process is about to end.
     func detachAll() {
         while (try? Mount.unmount(root + "/images", lazily: true)) != nil {}
-        for id in ((try? Directory.names(root)) ?? []).compactMap({ UInt64($0) }) { unmount(id, lazily: true) }
+        let names: [String] = tolerating("cannot list the views") { try StoreFiles.names(in: root) } ?? []
+        for id in names.compactMap({ UInt64($0) }) { unmount(id, lazily: true) }
     }
 
     private func unmount(_ id: UInt64, lazily: Bool, unlessUsedAfter limit: Monotonic? = nil) {
@@ -202,8 +207,8 @@ final class ImageViews: Sendable {
             let lastUse: Monotonic? = state.withLock { $0.mounted.removeValue(forKey: id) }
             if let limit, let lastUse, limit < lastUse { return state.withLock { $0.mounted[id] = lastUse } }
             if Mount.isMountPoint(target) {
-                let done: Void? = try? Thread.aside { () throws(SystemError) in
-                    try Mount.unmount(target, lazily: lazily)
+                let done: Void? = tolerating("cannot unmount a view", expecting: [EBUSY]) {
+                    try Thread.aside { () throws(SystemError) in try Mount.unmount(target, lazily: lazily) }
                 }
                 guard done != nil else { return state.withLock { $0.mounted[id] = lastUse } }
             }

@@ -1,4 +1,5 @@
 import ChunkModel
+import Glibc
 import LinuxSystem
 import Synchronization
 
@@ -67,7 +68,9 @@ final class LayerMounts: Sendable {
     func forget(_ id: UInt64) { mounted.withLock { $0[id] = nil } }
 
     func unmountIdle() {
-        guard mounted.withLock({ $0.count }) > Self.maxIdle, let table = try? MountEntry.all() else { return }
+        guard mounted.withLock({ $0.count }) > Self.maxIdle,
+            let table = tolerating("cannot read the mount table", { try MountEntry.all() })
+        else { return }
         let used: Set<UInt64> = Set(table.flatMap(links.snapshots))
         let expired: Monotonic = .now.subtracting(milliseconds: Self.promiseMilliseconds)
         let surplus: [(key: UInt64, value: Mounted)] = mounted.withLock { mounted in
@@ -78,8 +81,11 @@ final class LayerMounts: Sendable {
             for (id, _) in oldest { mounted[id] = nil }
             return Array(oldest)
         }
-        for (id, layer) in surplus where (try? images.mounts.unmountLayer(layer.image.digest)) == nil {
-            mounted.withLock { $0[id] = layer }
+        for (id, layer) in surplus {
+            let done: Void? = tolerating("cannot unmount an idle layer", expecting: [EBUSY]) {
+                try images.mounts.unmountLayer(layer.image.digest)
+            }
+            if done == nil { mounted.withLock { $0[id] = layer } }
         }
     }
 }

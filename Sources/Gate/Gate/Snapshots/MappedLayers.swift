@@ -18,7 +18,8 @@ final class MappedLayers: Sendable {
 
     init(_ directory: StoreDirectory) {
         (root, links) = (directory.root, LayerLinks(directory))
-        let earlier: [UInt64] = ((try? Directory.names(root + "/mapped")) ?? []).compactMap { UInt64($0) }
+        let names = tolerating("cannot list the mapped layers") { try StoreFiles.names(in: directory.root + "/mapped") }
+        let earlier: [UInt64] = (names ?? []).compactMap { UInt64($0) }
         promised = Mutex(Dictionary(earlier.map { ($0, Monotonic.now) }) { first, _ in first })
     }
 
@@ -85,16 +86,20 @@ final class MappedLayers: Sendable {
     /// What cannot be removed is tried again with the expired ones.
     private func remove(where isOver: (UInt64, Monotonic) -> Bool) {
         promised.withLock { promised in
-            for (id, time) in promised where isOver(id, time) && (try? clear("\(root)/mapped/\(id)")) != nil {
-                promised[id] = nil
+            for (id, time) in promised where isOver(id, time) {
+                let done: Void? = tolerating("cannot remove mapped layers", mayBeMissing: true) {
+                    try clear("\(root)/mapped/\(id)")
+                }
+                if done != nil { promised[id] = nil }
             }
         }
     }
 
     private func clear(_ base: String) throws(SystemError) {
-        let paths: [String] = ["l", "m"].flatMap { kind in
-            ((try? Directory.names("\(base)/\(kind)")) ?? []).map { "\(base)/\(kind)/\($0)" }
+        func entries(_ kind: String) throws(SystemError) -> [String] {
+            try StoreFiles.names(in: "\(base)/\(kind)").map { "\(base)/\(kind)/\($0)" }
         }
+        let paths: [String] = try entries("l") + entries("m")
         if paths.isEmpty, !Directory.exists(base) { return }
         try Thread.aside { () throws(SystemError) in
             for path in paths {

@@ -45,7 +45,9 @@ final class SnapshotLayers: Sendable {
                     continue
                 }
                 // A layer that does not load is repaired when a container needs it.
-                if (try? images.mounts.isMounted(image)) == true { try? mounts.mount(id, image) }
+                tolerating("cannot take over a mounted layer") {
+                    try images.mounts.isMounted(image) ? mounts.mount(id, image) : nil
+                }
             }
             // A power cut or a rollback may have taken the link. chunksnap adds the layer again if it is needed.
             let due: Monotonic = .now.adding(milliseconds: Self.claimMilliseconds)
@@ -108,7 +110,11 @@ final class SnapshotLayers: Sendable {
             let archive: Digest = images.pulls.layer(layer.chain, of: layer.manifest)
                 ?? (layer.isRestored ? images.pulls.anyLayer(layer.chain) : nil)
         else {
-            if layer.isRestored, linked != nil, isThere, (try? isComplete(image)) == true { return }
+            if layer.isRestored, linked != nil, isThere,
+                tolerating("cannot load an image", { try isComplete(image) }) == true
+            {
+                return
+            }
             throw Self.missing(layer.chain)
         }
         if linked == nil {
@@ -163,10 +169,10 @@ final class SnapshotLayers: Sendable {
             do throws(StoreError) { try mounts.mount(id, image) } catch {
                 // A backing file may have been replaced, and then the next try succeeds.
                 images.remover.forgetMisplaced()
-                if (try? mounts.mount(id, image)) != nil { continue }
+                if tolerating("cannot mount a layer", { try mounts.mount(id, image) }) != nil { continue }
                 guard error.isDamage, !store.live.isAlive(image) else { throw error }
                 log.log(.warning, "damaged layer is replaced", ["snapshot": "\(id)", "error": "\(error)"])
-                _ = try? store.images.remove(image)
+                tolerating("cannot remove a damaged layer", expecting: [ENOENT]) { try store.images.remove(image) }
                 damage = error
             }
         }
@@ -202,13 +208,17 @@ final class SnapshotLayers: Sendable {
             if store.live.isAlive(image), (try? store.records.path(of: image)) != nil { return false }
             try images.pulls.remove(image, of: chain)
             return true
-        } catch { return false }
+        } catch {
+            if error.errno != EBUSY { ToleratedErrors.note("cannot remove a layer", error) }
+            return false
+        }
     }
 
     /// The size of a snapshot's layer once it is complete, since containerd asks only once.
     func usage(of id: UInt64) -> GateProtocol.Event? {
         guard let digest: Digest = links.image(of: id) else { return nil }
-        guard let image = try? store.images.image(digest) else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
+        let image = tolerating("cannot load an image", expecting: [ENOENT]) { try store.images.image(digest) }
+        guard let image else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
         let metadata: UInt64 = image.bootstrapSize + skeletons.bytes(of: .layer(id))
         return .snapshotUsage(
             id: id, bytes: image.blobs.reduce(metadata) { $0 + $1.boundaries.rawSize },

@@ -56,7 +56,8 @@ struct Keeper: ~Copyable {
     /// Whether an image is mounted; true also when the mount table cannot be read.
     private var isAnythingMounted: Bool {
         let images = stateDirectory + "/gate/images/"
-        return (try? MountEntry.all())?.contains { $0.mountPoint.hasPrefix(images) } ?? true
+        let mounts: [MountEntry]? = tolerating("keeper: cannot read the mount table") { try MountEntry.all() }
+        return mounts?.contains { $0.mountPoint.hasPrefix(images) } ?? true
     }
 
     private mutating func start() {
@@ -85,6 +86,7 @@ struct Keeper: ~Copyable {
             for signal in ready.signals { take(signal) }
         } catch {
             // The kernel is short of memory. This passes.
+            ToleratedErrors.note("keeper: cannot wait for the worker", error)
             usleep(10_000)
         }
     }
@@ -163,7 +165,10 @@ struct Keeper: ~Copyable {
 
     private mutating func receive() {
         guard let socket = worker?.socket else { return }
-        guard let message = try? socket.receive(limit: KeeperProtocol.maxName + 2, maxDescriptors: 1) else {
+        let message = tolerating("keeper: cannot receive from the worker", expecting: [ECONNRESET, EAGAIN]) {
+            try socket.receive(limit: KeeperProtocol.maxName + 2, maxDescriptors: 1)
+        }
+        guard let message else {
             // The worker closed its end, or sent a message that is not allowed.
             worker?.hangUp()
             return

@@ -42,7 +42,9 @@ struct KeeperDenial {
         let groups = kept.groups
         var denied = 0
         let channels = kept.requestChannels
-        if hasLeftovers, let journal = kept[KeptName.journal], let size = try? journal.size() {
+        if hasLeftovers, let journal = kept[KeptName.journal],
+            let size = tolerating("keeper: cannot read the journal", { try journal.size() })
+        {
             // Every event that was read has a number below the journal's end, recorded or not (docs/internals/kernel.md, law 4).
             for group in groups {
                 for number in 0..<Int32(size / UInt64(Self.slotSize)) where denial.deny(number, in: group) {
@@ -52,7 +54,7 @@ struct KeeperDenial {
             if !channels.isEmpty { denied += RequestDenial.denyTaken(channels, journal: journal) }
             // No event is pending any more. A worker that is starting has reserved the numbers, and finds no reader
             // under them.
-            try? journal.clear()
+            tolerating("keeper: cannot clear the journal") { try journal.clear() }
             hasLeftovers = false
         }
         for group in groups { denied += denial.denyUnread(in: group) }

@@ -114,7 +114,9 @@ struct ServiceManager {
     }
 
     private mutating func notify(_ text: String, _ file: File?) -> Bool {
-        if socket == nil { socket = try? Self.connect(address) }
+        if socket == nil {
+            socket = tolerating("keeper: cannot reach the service manager") { try Self.connect(address) }
+        }
         guard let socket else { return false }
         do throws(SystemError) {
             return try socket.trySend(Array(text.utf8), descriptors: file.map { [$0] } ?? [])
@@ -148,20 +150,27 @@ private struct SlotTable {
     }
 
     func write(_ name: String, _ target: File, in slot: Int) {
-        guard let identity = try? FileIdentity(descriptor: target.descriptor) else { return }
-        let record = Self.bytes(identity.device) + Self.bytes(identity.inode) + Array(name.utf8)
+        guard let identity: [UInt8] = Self.identity(of: target) else { return }
+        let record = identity + Array(name.utf8)
         let rest = [UInt8](repeating: 0, count: Self.recordSize - record.count)
         // Without memory the descriptor has no name, and the next keeper drops it.
-        try? file.writeAll(record + rest, at: UInt64(slot * Self.recordSize))
+        tolerating("keeper: cannot save a descriptor's name") {
+            try file.writeAll(record + rest, at: UInt64(slot * Self.recordSize))
+        }
     }
 
     func name(of target: File, in slot: Int) -> String? {
-        guard let identity = try? FileIdentity(descriptor: target.descriptor),
-            let record = try? file.bytes(at: UInt64(slot * Self.recordSize), count: Self.recordSize),
-            record.starts(with: Self.bytes(identity.device) + Self.bytes(identity.inode))
-        else { return nil }
+        let record = tolerating("keeper: cannot read a descriptor's name") {
+            try file.bytes(at: UInt64(slot * Self.recordSize), count: Self.recordSize)
+        }
+        guard let record, let identity = Self.identity(of: target), record.starts(with: identity) else { return nil }
         let name = record.dropFirst(16).prefix { $0 != 0 }
         return name.isEmpty ? nil : String(decoding: name, as: UTF8.self)
+    }
+
+    private static func identity(of target: File) -> [UInt8]? {
+        tolerating("keeper: cannot identify a descriptor") { try FileIdentity(descriptor: target.descriptor) }
+            .map { bytes($0.device) + bytes($0.inode) }
     }
 
     private static func bytes(_ value: UInt64) -> [UInt8] { withUnsafeBytes(of: value.littleEndian) { Array($0) } }

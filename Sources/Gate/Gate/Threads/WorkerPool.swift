@@ -84,7 +84,10 @@ final class WorkerPool: Sendable {
         state.wakeOne()
         if let newThread {
             // The threads that exist do the job instead.
-            do throws(SystemError) { try startThread(newThread) } catch { state.withLock { $0.threads -= 1 } }
+            do throws(SystemError) { try startThread(newThread) } catch {
+                ToleratedErrors.note("cannot start a thread", error)
+                state.withLock { $0.threads -= 1 }
+            }
         }
         return isQueued
     }

@@ -69,7 +69,7 @@ package final class DeviceFiles: ReaderAnswers {
             let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
             defer { buffer.deallocate() }
             // The start of the file system, and the attributes.
-            for _ in 0..<2 { _ = try? next(into: buffer) }
+            for _ in 0..<2 { tolerating("cannot start the device files") { try next(into: buffer) } }
         }.detach()
         _ = try Thread.aside(with: root) { () throws(SystemError) in
             try FileIdentity(descriptor: root.descriptor)

@@ -147,11 +147,11 @@ package final class FuseChannel: Sendable {
             if withUnsafeBytes(of: header, { pipe.pass($0, file, range, to: requests) }) { return true }
             room.renewPipe()
         }
-        guard count <= room.bytes.count,
-            let found = try? file.readAll(
-                into: UnsafeMutableRawBufferPointer(rebasing: room.bytes[..<count]), at: range.lowerBound),
-            found == count
-        else { return false }
+        guard count <= room.bytes.count else { return false }
+        let found: Int? = tolerating("cannot read a blob") {
+            try file.readAll(into: UnsafeMutableRawBufferPointer(rebasing: room.bytes[..<count]), at: range.lowerBound)
+        }
+        guard found == count else { return false }
         return send(unique, count, of: room)
     }
 

@@ -20,7 +20,12 @@ package struct LinkDirectory: Sendable {
         defer { buffer.deallocate() }
         while true {
             let next: FuseRequest?
-            do throws(SystemError) { next = try FuseChannel.next(of: requests, into: buffer) } catch { return }
+            do throws(SystemError) { next = try FuseChannel.next(of: requests, into: buffer) } catch {
+                if ![ENODEV, ECONNABORTED].contains(error.errno) {
+                    ToleratedErrors.note("cannot serve the views", error)
+                }
+                return
+            }
             guard let request: FuseRequest = next, request.wantsAnswer else { continue }
             do throws(SystemError) {
                 let body: [UInt8] = try Self.answer(request, find)

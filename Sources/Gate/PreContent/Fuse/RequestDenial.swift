@@ -11,9 +11,11 @@ package enum RequestDenial {
     package static func denyTaken(_ channels: [(number: Int, requests: File)], journal: File) -> Int {
         // The kernel sends them again (Linux 6.9), or the journal has their numbers.
         let silent = channels.filter { !FuseChannel.askAgain($0.requests) }
-        guard !silent.isEmpty, let journal = try? AccessJournal(file: journal),
-            let leftovers = try? JournalLeftovers(journal, hasRequests: true)
-        else { return 0 }
+        guard !silent.isEmpty else { return 0 }
+        let leftovers = tolerating("keeper: cannot read the journal") {
+            try JournalLeftovers(AccessJournal(file: journal), hasRequests: true)
+        }
+        guard let leftovers else { return 0 }
         var denied = 0
         for (number, requests) in silent {
             leftovers.refuseUnrecorded(of: number, requests)

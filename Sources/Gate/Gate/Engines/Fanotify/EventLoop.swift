@@ -53,7 +53,8 @@ final class EventLoop: ReaderLoop {
     }
 
     private func record(_ event: Group.Event, now: Monotonic) -> Taken {
-        let taken = Taken(event: event, identity: try? FileIdentity(descriptor: event.descriptor))
+        let file = tolerating("cannot identify the file of a read") { try FileIdentity(descriptor: event.descriptor) }
+        let taken = Taken(event: event, identity: file)
         if let identity = taken.identity {
             journal.record(
                 .init(

@@ -37,7 +37,7 @@ struct FuseServer {
             }
         }
         if context.kernel.hasUnsafeFileMounts { files.noteUnsafeShortReads() }
-        let devices = try? LoopDevice.all()
+        let devices = tolerating("cannot list the loop devices") { try LoopDevice.all() }
         if devices == nil { files.noteLoopDevices() }
         earlierLoopFiles = Set(devices?.map(\.backing) ?? [])
         log = context.log
@@ -138,7 +138,12 @@ extension FuseBased {
         let isComplete: Bool = paths == image.blobs.map(\.path)
         if !isComplete { noteLoopDevices(on: image.blobs) }
         do throws(ErofsMounter.LoopFailure) { try server.erofs.mount(image, loopsOn: paths) } catch {
-            if !isComplete || (try? mountOnDeviceFiles(image)) == nil { try fallback(error) }
+            if !isComplete
+                || tolerating("cannot mount on device files", expecting: [ENOTBLK], { try mountOnDeviceFiles(image) })
+                    == nil
+            {
+                try fallback(error)
+            }
             server.log.log(
                 .warning, "an image is read through chunkgate: no loop devices were available",
                 ["image": "\(image.digest)", "error": "\(error.cause)"])
@@ -162,7 +167,9 @@ extension FuseBased {
     func hasFileSystem(of image: Digest) -> Bool { server.trees.isAlive(image) }
 
     func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool {
-        guard mounts.contains(where: \.isOnLoopDevice), let loops = try? LoopDevice.all() else { return false }
+        guard mounts.contains(where: \.isOnLoopDevice),
+            let loops = tolerating("cannot list the loop devices", { try LoopDevice.all() })
+        else { return false }
         let names = image.blobs.map(\.deviceName)
         return !loops.contains { loop in names.contains { loop.backing == "/" + $0 } }
     }

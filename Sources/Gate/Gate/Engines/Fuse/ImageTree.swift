@@ -52,7 +52,10 @@ final class ImageTree: ReaderAnswers {
             case .bytes(let bytes): channel.answer(request.unique, bytes)
             case .error(let error): channel.refuse(request.unique, error)
             }
-        } catch { channel.refuse(request.unique, EIO) }
+        } catch {
+            ToleratedErrors.note("cannot read a bootstrap", error)
+            channel.refuse(request.unique, EIO)
+        }
         channel.release(held.number)
         return nil
     }
@@ -70,8 +73,9 @@ final class ImageTree: ReaderAnswers {
         // Readers get EIO, as from EROFS. "No space left" would make them look at their own files.
         channel.end(number, verdict == .allow ? .allow : .deny(.io)) { read, buffer in
             let node = TreeAnswer.inode(read.inode, tree)
-            guard let size = try? tree.node(node).size, read.range.count <= buffer.count,
-                let pieces = try? tree.pieces(of: node, in: read.range)
+            guard let size = tolerating("cannot read a bootstrap", { try tree.node(node).size }),
+                read.range.count <= buffer.count,
+                let pieces = tolerating("cannot read a bootstrap", { try tree.pieces(of: node, in: read.range) })
             else { return nil }
             // The kernel asks for whole pages. Fewer bytes are the end of the file.
             let count = Int(max(min(size, read.range.upperBound), read.range.lowerBound) - read.range.lowerBound)
@@ -103,7 +107,10 @@ final class ImageTree: ReaderAnswers {
             room.copyBytes(from: tree.image[start..<start + room.count])
             return true
         }
-        return (try? blob(of: piece)?.data.readAll(into: room, at: piece.deviceOffset)) == room.count
+        let count: Int? = tolerating("cannot read a blob") {
+            try blob(of: piece)?.data.readAll(into: room, at: piece.deviceOffset)
+        }
+        return count == room.count
     }
 
     /// Takes over the requests that an earlier process has taken and not answered. Those that the kernel sends again are
@@ -118,6 +125,7 @@ final class ImageTree: ReaderAnswers {
             } else if let parts = try? parts(of: request.inode, in: request.range), !parts.isEmpty {
                 reads.append(FuseRead((request.descriptor, request.since), parts, thread: request.pid))
             } else {
+                // After an error, the answer meets the same one and reports it.
                 answer(request.descriptor, .allow)
             }
         }

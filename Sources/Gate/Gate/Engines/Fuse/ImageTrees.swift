@@ -58,10 +58,13 @@ final class ImageTrees: ReaderLoop {
             forget(number)
             throw error
         }
-        let device = (try? MountEntry.all())?.last { $0.mountPoint == image.mountPath }?.device ?? ""
+        let mounts: [MountEntry]? = tolerating("cannot read the mount table") { try MountEntry.all() }
+        let device = mounts?.last { $0.mountPoint == image.mountPath }?.device ?? ""
         // With a read-only /sys, reads are slower but their bytes are right.
-        try? File(path: "/sys/class/bdi/\(device)/read_ahead_kb", flags: O_WRONLY)
-            .writeAll(Array("\(readAheadKiB)\n".utf8), at: 0)
+        tolerating("read-ahead not set", expecting: [EROFS]) {
+            try File(path: "/sys/class/bdi/\(device)/read_ahead_kb", flags: O_WRONLY)
+                .writeAll(Array("\(readAheadKiB)\n".utf8), at: 0)
+        }
     }
 
     /// Takes over the file systems of an earlier process. One that cannot be served ends, so that its readers fail and do
@@ -152,7 +155,7 @@ final class ImageTrees: ReaderLoop {
                 forget(number)
                 // After an ordinary unmount, a plain directory is there or nothing, and the mount table need not be read.
                 if !Mount.isMountPoint(mountPath), Self.isPlainOrGone(mountPath) { return }
-                let isMounted = (try? MountEntry.all())?.contains {
+                let isMounted = tolerating("cannot read the mount table") { try MountEntry.all() }?.contains {
                     $0.mountPoint == mountPath && $0.type == MountEntry.treeType
                 }
                 if isMounted == true, !serves(tree.image) { AbortedConnection.replaceWorker(log: log) }
