@@ -52,7 +52,7 @@ struct ConfigCommand {
 
     /// Runs before each start. systemd looks up `ExecStart=` only afterwards, so a reload applies to the same start.
     private func follow(_ paths: Paths) throws {
-        let update = StartCommand.Update(files.unitText(.standard), paths) { files.text($0) }
+        let update = StartCommand.Update(try files.unitText(.standard), paths) { files.text($0) }
         if let text = update.dropIn { try files.update(NodePlatform.standard.commandDropIn, Array(text.utf8)) }
         if update.reloadsSystemd { try Systemd(files).reload() }
     }

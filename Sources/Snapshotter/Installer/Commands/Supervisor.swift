@@ -94,7 +94,7 @@ struct Supervisor {
         let command = machine.releaseFiles.command(["serve-node", machine.files.root])
         try LinuxSystem.Thread.start("serve-node") {
             for attempt in 1... {
-                let status = (try? Program.start(command)).map { Program.reap($0) }
+                let status = tolerating("cannot start chunkctl serve-node") { Program.reap(try Program.start(command)) }
                 InstallLog().say("chunkctl serve-node has ended with status \(status ?? -1): starting it again")
                 usleep(useconds_t(min(attempt * attempt, 150) * 200_000))
             }
@@ -127,7 +127,7 @@ struct Supervisor {
         try LinuxSystem.Thread.start("lease") {
             while true {
                 utimes(files.local(Paths.note("lease")), nil)
-                try? Systemd(files).run(.restart, Units.lease)
+                tolerating("cannot renew the lease") { try Systemd(files).run(.restart, Units.lease) }
                 sleep(UInt32(DesiredState.leavingLeaseSeconds / 4))
             }
         }.detach()

@@ -48,10 +48,14 @@ final class HostMachine: Machine {
     /// Converges while no other installer does: a pod's, the removal and the settler take turns.
     func run() async throws -> Ending {
         // A directory that exists, so that a refused node stays unchanged.
-        let lock = try? Directory.open(files.local("/run/systemd/system"))
+        let lock = try NodeFiles.ifPresent { try Directory.open(files.local("/run/systemd/system")) }
         defer { withExtendedLifetime(lock) {} }
         try await poll(seconds: Self.lockSeconds, "another installer is still at work on this node") {
-            lock.map { (try? $0.lock()) != nil } ?? true
+            do throws(SystemError) { try lock?.lock() } catch {
+                guard error.errno == EWOULDBLOCK else { throw error }
+                return false
+            }
+            return true
         }
         return try await converge(to: desired) { shortfall = $0.shortfall }
     }
@@ -76,7 +80,7 @@ final class HostMachine: Machine {
             node.release = try releaseFiles.release(for: desired.paths, on: files)
         }
         if desired.action == .prepareImage {
-            node.runtime = runtimeObserver.observeFiles()
+            node.runtime = try runtimeObserver.observeFiles()
         } else {
             try await observeRuntime(isOnTrial: node.has(desired.paths.trial))
             node.runtime = runtime
@@ -106,7 +110,8 @@ final class HostMachine: Machine {
         }
         if runtime.hasSnapshotter, !desired.usesSnapshotter, desired.action != .settle {
             // What cannot be known may be in use.
-            runtime.hasSnapshots = (try? await Snapshots(client: client).areInUse()) ?? true
+            runtime.hasSnapshots =
+                await tolerating("cannot list the snapshots") { try await Snapshots(client: client).areInUse() } ?? true
         }
     }
 
@@ -238,7 +243,9 @@ final class HostMachine: Machine {
     private func recordRejection(_ fingerprint: String) {
         let journal = files.journal(of: runtime.platform.unit, lines: 200).filter { !$0.contains("level=info") }
         let text = (journal.suffix(20) + [runtime.adoptionFailure ?? ""]).joined(separator: "\n")
-        try? files.write(desired.paths.rejected, "\(fingerprint)\n\(text)", mode: 0o600)
+        tolerating("cannot record the rejected settings") {
+            try files.write(desired.paths.rejected, "\(fingerprint)\n\(text)", mode: 0o600)
+        }
         log.say("containerd does not work with the new settings:\n\(text)")
     }
 
@@ -307,8 +314,11 @@ final class HostMachine: Machine {
 
     /// The node's own list, and the chart's distrusted keys and CA. The gate reads the file at each use.
     private func trustIndexers() throws {
-        let own = files.read("/etc/chunkd/indexers.pem").map { PEMText($0).bytes } ?? []
-        let chart = [Self.distrustedKeys, Self.indexerAuthority].flatMap { NodeFiles(root: "").read($0) ?? [] }
+        // A list without an unreadable part could lack its distrusted keys.
+        let own = try files.checkedRead("/etc/chunkd/indexers.pem").map { PEMText($0).bytes } ?? []
+        let chart = try [Self.distrustedKeys, Self.indexerAuthority].flatMap {
+            try NodeFiles(root: "").checkedRead($0) ?? []
+        }
         try files.update(desired.paths.indexers, own + chart)
     }
 

@@ -47,14 +47,43 @@ struct NodeFiles: Sendable {
     func exists(_ path: String) -> Bool { Directory.exists(entry(path)) }
     /// `S_IFREG` and so on, behind any links.
     func kind(_ path: String) -> mode_t? { FileMode(path: local(path)).map { $0.mode & S_IFMT } }
-    func names(_ path: String) -> [String] { (try? Directory.names(local(path))) ?? [] }
 
-    /// Nil unless it is a regular file within the limit.
+    /// Nil if a path leads nowhere, or into a process that has ended. Any other error is thrown.
+    static func ifPresent<Value>(_ body: () throws -> Value?) throws -> Value? {
+        do { return try body() } catch {
+            guard let code = (error as? SystemError)?.errno, [ENOENT, ENOTDIR, ELOOP, ESRCH].contains(code) else {
+                throw error
+            }
+            return nil
+        }
+    }
+
+    /// Empty for a missing directory. Throws for an unreadable one.
+    func checkedNames(_ path: String) throws -> [String] {
+        try Self.ifPresent { try Directory.names(local(path)) } ?? []
+    }
+
+    /// Nil unless it is a regular file within the limit. Throws for an unreadable one.
+    func checkedRead(_ path: String, limit: Int = maxBytes) throws -> [UInt8]? {
+        let local: String = local(path)
+        return try Self.ifPresent {
+            guard let mode = FileMode(path: local)?.mode else { throw SystemError(errno, "lstat", path) }
+            guard mode & S_IFMT == S_IFREG else { return nil }
+            let bytes = try File(path: local, flags: O_RDONLY | O_NONBLOCK).readToEnd(limit: limit, path: path)
+            return bytes.count <= limit ? bytes : nil
+        }
+    }
+
+    func checkedText(_ path: String, limit: Int = maxBytes) throws -> String? {
+        try checkedRead(path, limit: limit).map { String(decoding: $0, as: UTF8.self) }
+    }
+
+    /// An unreadable directory is reported, and treated as empty. Use `checkedNames` where that would do harm.
+    func names(_ path: String) -> [String] { tolerating("cannot list a directory") { try checkedNames(path) } ?? [] }
+
+    /// An unreadable file is reported, and treated as missing. Use `checkedRead` where that would do harm.
     func read(_ path: String, limit: Int = maxBytes) -> [UInt8]? {
-        guard kind(path) == S_IFREG,
-            let bytes = try? File(path: local(path), flags: O_RDONLY | O_NONBLOCK).readToEnd(limit: limit)
-        else { return nil }
-        return bytes.count <= limit ? bytes : nil
+        tolerating("cannot read a file") { try checkedRead(path, limit: limit) }
     }
 
     func text(_ path: String, limit: Int = maxBytes) -> String? {

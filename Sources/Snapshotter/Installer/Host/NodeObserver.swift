@@ -23,13 +23,23 @@ struct NodeObserver {
         node.kernel = HostSystem.release
         node.enforcesSELinux = files.text("/sys/fs/selinux/enforce")?.words == ["1"]
         node.directoryProblem = directoryProblem
-        let lease = try? File(path: files.local(Paths.note("lease")), flags: O_RDONLY).modificationSeconds()
-        node.leaseAge = lease.map { Int(WallClock.seconds) - $0 }
+        node.leaseAge = leaseAge
         if files.kind("/bin/sh") == nil { node.defect = "this node has no shell" }
         if desired.action != .prepareImage, files.kind("/run/systemd/system") == nil {
             node.defect = "this node is not run by systemd, which chunkgate needs to outlive its pod"
         }
         return node
+    }
+
+    /// Nil without a lease. An unreadable one counts as renewed, since an expired one has chunkd removed.
+    var leaseAge: Int? {
+        do {
+            let lease = try NodeFiles.ifPresent { try File(path: files.local(Paths.note("lease")), flags: O_RDONLY) }
+            return try lease.map { try Int(WallClock.seconds) - $0.modificationSeconds() }
+        } catch {
+            ToleratedErrors.note("cannot read the lease", error)
+            return 0
+        }
     }
 
     private var closedDirectory: String? {
@@ -90,11 +100,16 @@ struct NodeObserver {
     }
 
     /// The kubelet's own records also cover volumes that are still downloading, or not yet mounted after a reboot.
-    private func hasVolumes(in kubelet: String) -> Bool {
-        files.names(kubelet + "/pods").contains { pod in
+    /// True also when they cannot be read, so that the driver stays.
+    func hasVolumes(in kubelet: String) -> Bool {
+        tolerating("cannot read the kubelet's volumes") { try findsVolume(in: kubelet) } ?? true
+    }
+
+    private func findsVolume(in kubelet: String) throws -> Bool {
+        try files.checkedNames(kubelet + "/pods").contains { pod in
             let volumes = "\(kubelet)/pods/\(pod)/volumes/kubernetes.io~csi"
-            return files.names(volumes).contains {
-                files.text("\(volumes)/\($0)/vol_data.json")?.contains("\"csi.chunkd.dev\"") == true
+            return try files.checkedNames(volumes).contains {
+                try files.checkedText("\(volumes)/\($0)/vol_data.json")?.contains("\"csi.chunkd.dev\"") == true
             }
         }
     }

@@ -1,4 +1,5 @@
 internal import Containerd
+internal import LinuxSystem
 internal import SwiftProtobuf
 
 /// Lists the addresses of the node and of its pods, from which the agent's Hub service takes requests. The runtime knows
@@ -30,13 +31,22 @@ struct PodAddresses: Sendable {
         var found: [String: [String]] = [:]
         for pod in pods.pods where pod.state == 0 {
             found[pod.id] = known[pod.id]
-            // The pod may have been removed meanwhile.
-            guard found[pod.id] == nil,
-                let reply: ListedPodStatus = try? await client.calls.call(
-                    Self.service + "PodSandboxStatus", ListedPodName.with { $0.id = pod.id })
-            else { continue }
+            guard found[pod.id] == nil, let reply: ListedPodStatus = await status(of: pod.id) else { continue }
             found[pod.id] = ([reply.status.network.ip] + reply.status.network.others.map(\.ip)).filter { !$0.isEmpty }
         }
         return found
+    }
+
+    private func status(of pod: String) async -> ListedPodStatus? {
+        do {
+            let request = ListedPodName.with { $0.id = pod }
+            return try await client.calls.call(Self.service + "PodSandboxStatus", request) as ListedPodStatus
+        } catch {
+            // The pod may have been removed meanwhile, or containerd may be restarting.
+            if ![.notFound, .unavailable].contains((error as? RPCError)?.code) {
+                ToleratedErrors.note("cannot read the addresses of a pod", error)
+            }
+            return nil
+        }
     }
 }

@@ -45,7 +45,8 @@ final class ReleaseFiles {
         if gate.status == 0 { release.gateOptions = .given(gate.output.words.joined(separator: " ")) }
         if snapshots.status == 0 { release.snapshotOptions = .given(snapshots.output.words.joined(separator: " ")) }
         if snapshots.status == 1 { release.snapshotOptions = .disabled }
-        release.mirrorOption = (try? chunkctl("watch-options").result(of: "chunkctl")) ?? ""
+        let watch = try chunkctl("watch-options")
+        release.mirrorOption = tolerating("the mirror is not watched") { try watch.result(of: "chunkctl") } ?? ""
         return release
     }
 

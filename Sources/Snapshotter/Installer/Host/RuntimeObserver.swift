@@ -21,8 +21,25 @@ final class RuntimeObserver {
         guard let text else { return nil }
         // containerd 1.7 prints its imports in random order, and a dump's are not needed.
         let stable = kind == "dump" ? text.lines.filter { !$0.hasPrefix("imports = [") }.joined(separator: "\n") : text
-        if parsed[kind]?.text != stable { parsed[kind] = (stable, try? TOML(parsing: stable)) }
+        if parsed[kind]?.text != stable {
+            parsed[kind] = (
+                stable, Self.redacting("cannot parse containerd's configuration") { try TOML(parsing: stable) }
+            )
+        }
         return parsed[kind]?.tree
+    }
+
+    private func configuration(of command: [String]) -> String? {
+        Self.redacting("cannot dump containerd's configuration") { try files.dump(command) }
+    }
+
+    /// Like `tolerating`, for errors that may quote a registry's password from the configuration.
+    private static func redacting<Value>(_ message: StaticString, _ body: () throws -> Value) -> Value? {
+        tolerating(message) {
+            do { return try body() } catch {
+                throw error is SystemError ? error : InstallError("run containerd config dump on the node for details")
+            }
+        }
     }
 
     private func platform() throws -> NodePlatform {
@@ -34,9 +51,9 @@ final class RuntimeObserver {
         } ?? .standard
     }
 
-    private func start(_ platform: NodePlatform) -> Node.Runtime {
+    private func start(_ platform: NodePlatform) throws -> Node.Runtime {
         var runtime = Node.Runtime()
-        let unit = files.unitText(platform)
+        let unit = try files.unitText(platform)
         runtime.platform = platform
         runtime.killsContainers = unit.killsContainers
         runtime.overridesChunkd = unit.overridesChunkd
@@ -56,14 +73,16 @@ final class RuntimeObserver {
     }
 
     /// The containerd that the next boot will start.
-    func observeFiles() -> Node.Runtime {
-        var runtime = start(.standard)
+    func observeFiles() throws -> Node.Runtime {
+        var runtime = try start(.standard)
         guard case .success(.wrapped(let line)) = runtime.launch else { return runtime }
         // Only systemd knows the values of variables.
         let words = String(line.drop { StartCommand.prefixes.contains($0) }.filter { !"\"'".contains($0) }).words
         let command = words.contains { $0.contains("$") } ? Array(words.prefix(1)) : words
-        configure(&runtime, dump: try? files.dump(command), command: command)
-        runtime.release = (try? files.run([command[0], "--version"])).flatMap { ContainerdRelease($0.output) }
+        configure(&runtime, dump: configuration(of: command), command: command)
+        runtime.release = tolerating("cannot read containerd's version") {
+            ContainerdRelease(try files.run([command[0], "--version"]).output)
+        }
         return runtime
     }
 
@@ -72,7 +91,7 @@ final class RuntimeObserver {
     ///   - former: the instance that must have gone.
     ///   - isOnTrial: whether a single failed start counts.
     func observe(after former: String? = nil, isOnTrial: Bool) async throws -> Node.Runtime {
-        let blank = start(try platform())
+        let blank = try start(platform())
         let unit = blank.platform.unit
         let deadline = Monotonic.now.adding(milliseconds: Self.startSeconds * 1000)
         var (runtime, watch, pause) = (blank, StartWatch(isOnTrial: isOnTrial), 10)
@@ -146,7 +165,7 @@ final class RuntimeObserver {
         guard let command = pid.flatMap(containerdCommand) else { return }
         let isDerived = files.text(Paths.applied + "/pid")?.words == ["\(main)"]
         runtime.applied = isDerived ? files.text(Paths.applied + "/settings") : nil
-        let dump = isDerived ? files.text(Paths.applied + "/node.toml") : try? files.dump(command)
+        let dump = isDerived ? files.text(Paths.applied + "/node.toml") : configuration(of: command)
         configure(&runtime, dump: dump, command: command)
     }
 
@@ -181,7 +200,7 @@ final class RuntimeObserver {
         if let embedded = runtime.platform.embedded { identify(&runtime, embedded, pid: process) }
         // The node's configuration allowed only a part of the settings. It may allow all of them by now.
         if !hasFailed, runtime.applied != nil, let command = files.text(Paths.applied + "/command"),
-            let current = tree("current", try? files.dump(command.split(separator: "\0").map(String.init)))
+            let current = tree("current", configuration(of: command.split(separator: "\0").map(String.init)))
         {
             runtime.config = ContainerdConfig(current)
         }
@@ -198,7 +217,7 @@ final class RuntimeObserver {
         runtime.applied = runtime.hasSnapshotter ? files.text(Paths.applied + "/settings") : nil
         let dump =
             runtime.applied == nil
-            ? try? files.dump([program, "-c", config]) : files.text(Paths.applied + "/node.toml")
+            ? configuration(of: [program, "-c", config]) : files.text(Paths.applied + "/node.toml")
         configure(&runtime, dump: dump, command: ["--root", data + "/agent/containerd"])
         runtime.launch = Result { () throws(InstallError) in
             guard let file = tree("file", files.text(config)) else { throw InstallError("cannot read \(config)") }

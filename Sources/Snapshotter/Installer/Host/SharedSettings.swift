@@ -119,8 +119,9 @@ struct SharedSettings {
             let plugins = command.flag("image-credential-provider-bin-dir") ?? embedded?.providerDirectory,
             let kind = files.kind(config)
         else { return }
-        let sources = kind == S_IFDIR ? files.names(config).map { ($0, "\(config)/\($0)") } : [("config.yaml", config)]
-        let contents = Dictionary(uniqueKeysWithValues: sources).compactMapValues { files.read($0) }
+        let sources =
+            try kind == S_IFDIR ? files.checkedNames(config).map { ($0, "\(config)/\($0)") } : [("config.yaml", config)]
+        let contents = try Dictionary(uniqueKeysWithValues: sources).compactMapValues { try files.checkedRead($0) }
         let variables = files.strings(of: kubelet, "environ").filter { $0.contains("=") }.map { "ENV=\($0)" }
         let lines = (["CONFIG=\(config)", "BIN_DIR=\(plugins)"] + variables).filter { $0.lines.count == 1 }
         try files.update(paths.providers, Array(lines.map { $0 + "\n" }.joined().utf8), mode: 0o600)

@@ -9,14 +9,15 @@ extension NodeFiles {
     ]
 
     /// containerd's unit as its files have it, without chunkd's drop-ins.
-    func unitText(_ platform: NodePlatform) -> UnitText {
+    func unitText(_ platform: NodePlatform) throws -> UnitText {
         var dropIns: [String: String] = [:]
         for directory in Self.unitDirectories.reversed().map({ "\($0)/\(platform.unit).d" }) {
-            for name in names(directory) where name.hasSuffix(".conf") && !name.hasPrefix(".") {
-                dropIns[name] = text("\(directory)/\(name)", limit: UnitText.maxBytes)
+            for name in try checkedNames(directory) where name.hasSuffix(".conf") && !name.hasPrefix(".") {
+                dropIns[name] = try checkedText("\(directory)/\(name)", limit: UnitText.maxBytes)
             }
         }
         let unit = Self.unitDirectories.map { "\($0)/\(platform.unit)" }.filter(exists).prefix(1)
-        return UnitText(unit.compactMap { text($0, limit: UnitText.maxBytes) }, dropIns: dropIns, of: platform)
+        let texts: [String] = try unit.compactMap { try checkedText($0, limit: UnitText.maxBytes) }
+        return UnitText(texts, dropIns: dropIns, of: platform)
     }
 }

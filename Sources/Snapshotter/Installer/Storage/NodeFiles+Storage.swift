@@ -10,15 +10,15 @@ extension NodeFiles {
 
     /// Whether a hard link is possible: it crosses neither a bind mount nor a btrfs subvolume.
     func shareMount(_ first: String, _ second: String) -> Bool {
-        func mount(_ path: String) -> String? {
-            guard let file = try? File(naming: nearest(path)) else { return nil }
+        func mount(_ path: String) throws -> String {
+            let file = try File(naming: nearest(path))
             defer { withExtendedLifetime(file) {} }
-            guard let device = try? FileIdentity(descriptor: file.descriptor).device else { return nil }
+            let device = try FileIdentity(descriptor: file.descriptor).device
             // A node image may be built without /proc.
-            let info: [UInt8] = (try? readProcFile("/proc/self/fdinfo/\(file.descriptor)")) ?? []
+            let info: [UInt8] = try Self.ifPresent { try readProcFile("/proc/self/fdinfo/\(file.descriptor)") } ?? []
             return "\(device) " + (String(decoding: info, as: UTF8.self).lines.first { $0.hasPrefix("mnt_id:") } ?? "")
         }
-        return mount(first).map { $0 == mount(second) } ?? false
+        return tolerating("cannot compare two mounts") { try mount(first) == mount(second) } ?? false
     }
 
     func budget(at path: String, minFreePercent: Int, isForLinks: Bool) throws -> DiskBudget {
@@ -47,22 +47,30 @@ extension NodeObserver {
         // The kubelet makes an empty `agent` for the pod of an earlier chart, also on a node that is then refused.
         node.storage.isVacant =
             files.linkTarget(state) == nil && files.shareMount(state + "/agent", state.parentDirectory)
-            && files.names(state).allSatisfy { $0 == "agent" } && files.names(state + "/agent").isEmpty
+            && isUnused(state: state)
         node.storage.lacksGenerations = !NodePart.generationFiles(desired, node).contains(where: files.exists)
         node.storage.isApart = !files.shareMount(state, root)
         node.storage.hasStateInRoot = files.exists("\(root)/\(StatePlacement.name)/gate")
+    }
+
+    /// False for an unreadable directory, since an unused one may be replaced.
+    func isUnused(state: String) -> Bool {
+        tolerating("cannot list the state directory") {
+            try files.checkedNames(state).allSatisfy { $0 == "agent" } && files.checkedNames(state + "/agent").isEmpty
+        } ?? false
     }
 
     /// Whether the directory that the gate has locked is no longer the one at its path.
     func isDisplaced(gate pid: Int, state: String) -> Bool {
         let descriptors: String = files.root + "/proc/\(pid)/fd"
         // The lock is taken early, and thousands of descriptors may follow it.
-        let numbers: [Int] = ((try? Directory.names(descriptors)) ?? []).compactMap { Int($0) }.sorted()
+        let numbers: [Int] = files.names("/proc/\(pid)/fd").compactMap { Int($0) }.sorted()
         let lock: String? = numbers.lazy.map { "\(descriptors)/\($0)" }.first {
             ["gate", "gate (deleted)"].contains(Directory.target(ofLink: $0)?.lastComponent)
         }
         guard let lock, let held = try? FileIdentity(path: lock + "/") else { return false }
         do throws(SystemError) { return try held != FileIdentity(path: files.local(state + "/gate")) } catch {
+            if error.errno != ENOENT { ToleratedErrors.note("cannot inspect the state directory", error) }
             return error.errno == ENOENT
         }
     }

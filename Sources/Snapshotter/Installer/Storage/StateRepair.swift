@@ -51,7 +51,9 @@ final class StateRepair {
             $0[$1] = $1.generationFile(desired, root: runtime.root)
         }
         var entries: [InventoryEntry] = try await inventory(checksData: false)
-        let generations = Generations(paths.compactMapValues { files.text($0, limit: Generations.maxBytes) })
+        // A missing file means that its part of the node was lost. An unreadable one does not.
+        let generations = Generations(
+            try paths.compactMapValues { try files.checkedText($0, limit: Generations.maxBytes) })
         if generations.behind.isEmpty, settled?.instance == runtime.instance, settled?.inventory == entries { return }
         if generations.strandsLayers { entries = try await inventory(checksData: true) }
 
@@ -83,8 +85,11 @@ final class StateRepair {
         if isCleared, !unlisted.isEmpty {
             try lost.keepDamagedLedgers()
             // chunksnap tries again after containerd's next collection.
-            let _: Google_Protobuf_Empty? = try? await snapshotter(seconds: 300)
-                .call("/containerd.services.snapshots.v1.Snapshots/Cleanup", Google_Protobuf_Empty())
+            await tolerating("cannot clean up unlisted snapshots") {
+                try await snapshotter(seconds: 300)
+                    .call("/containerd.services.snapshots.v1.Snapshots/Cleanup", Google_Protobuf_Empty())
+                    as Google_Protobuf_Empty
+            }
         }
         if isLossKnown || removed != NamespaceRepair.Removed() {
             report(generations.findings, removed, lost)
@@ -136,8 +141,10 @@ final class StateRepair {
         log.say("\(subject): \(detail)")
         let path: String = desired.stateDirectory + "/agent/losses"
         // The directory is the agent's, so root follows no link in it.
-        let earlier: [UInt8]? = try? File(path: files.entry(path), flags: O_RDONLY | O_NOFOLLOW | O_NONBLOCK)
-            .contents(limit: 16 << 10)
+        let earlier: [UInt8]? = tolerating("cannot read the earlier losses", mayBeMissing: true) {
+            try File(path: files.entry(path), flags: O_RDONLY | O_NOFOLLOW | O_NONBLOCK)
+                .contents(limit: 16 << 10)
+        }
         do {
             try files.write(path, String(decoding: earlier ?? [], as: UTF8.self) + "\(subject)\t\(detail)\n")
         } catch { log.say("the agent will not report this: \(error)") }
