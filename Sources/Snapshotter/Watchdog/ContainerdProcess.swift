@@ -22,7 +22,11 @@ struct ContainerdProcess {
     mutating func current() throws(SystemError) -> Instance? {
         guard let stamp = FileStamp(path: socket) else { return nil }
         if known?.stamp == stamp { return known }
-        guard let connection = try? StreamListener.connect(path: socket, isBlocking: false) else { return nil }
+        let connection: File
+        do throws(SystemError) { connection = try StreamListener.connect(path: socket, isBlocking: false) } catch {
+            guard [ENOENT, ECONNREFUSED, EAGAIN].contains(error.errno) else { throw error }
+            return nil
+        }
         let pid = try PacketSocket(owning: connection).peer().pid
         // After a step of the clock, one of the two is too late.
         let made = Double(try File(naming: socket).modificationSeconds() + 1)
