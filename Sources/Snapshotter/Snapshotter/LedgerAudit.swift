@@ -1,4 +1,5 @@
 internal import Containerd
+internal import LinuxSystem
 internal import Logging
 
 /// Compares the ledger with chunkgate's directories, either of which may be lost or come from a backup:
@@ -79,14 +80,17 @@ struct LedgerAudit {
         var seals: [UInt64: UInt64] = [:]
         for record in try await records() where record.image == nil && known[record.id] == nil {
             guard record.kind == .committed || SnapshotClient(of: record) != .unpacker else { continue }
-            seals[record.id] = try? await host.seal(of: record.id)
+            do throws(SnapshotError) { seals[record.id] = try await host.seal(of: record.id) } catch {
+                // Most views have no directory.
+                if error.code != .notFound { ToleratedErrors.note("cannot seal a snapshot", error) }
+            }
         }
         if !seals.isEmpty { try await ledger.write { [seals] in try SnapshotLedger.note(seals: seals, $0) } }
     }
 
     func keepSealing() async throws {
         while true {
-            try? await sealRest()
+            await tolerating("cannot record the seals of snapshots") { try await sealRest() }
             try await Task.sleep(for: Self.sealInterval)
         }
     }
@@ -110,7 +114,7 @@ struct LedgerAudit {
     /// One layer that cannot be mounted must not fail the repair of all others. A chunkgate that is away must.
     private func isUsable(_ record: SnapshotRecord) async throws -> Bool {
         for _ in 0..<2 {
-            if let isComplete: Bool = try? await isComplete(record) { return isComplete }
+            do { return try await isComplete(record) } catch { ToleratedErrors.note("cannot check a layer", error) }
             _ = try await host.directories()
         }
         return false

@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import LinuxSystem
 internal import Logging
 
 /// Ties the snapshots of native images to their content: docs/internals/formats/snapshots.md, "Names".
@@ -19,7 +20,9 @@ struct NativeNames: Sendable {
     func checkNew(_ name: String, above ancestors: [SnapshotRecord], _ image: SnapshotRecord.Image) async throws {
         guard try await match([name] + ancestors.map(\.name), image) == .wrong else { return }
         // The image may be mounted for someone else too, and the refusal matters more than the release.
-        if try await !ledger.hasSnapshots(of: image) { try? await host.release(image) }
+        if try await !ledger.hasSnapshots(of: image) {
+            await tolerating("cannot release a mislabelled image") { try await host.release(image) }
+        }
         throw SnapshotError(
             .invalid,
             "image \(image.reference) is mislabelled: rootfs.diff_ids in its config does not match its layers; "

@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import LinuxSystem
 internal import Logging
 internal import Synchronization
 
@@ -136,7 +137,7 @@ package struct SnapshotService: Sendable {
         let id: UInt64 = try await ledger.activeID(key)
         let usage = try await host.usage(of: id)
         // After an error it is sealed later.
-        let seal: UInt64? = try? await host.seal(of: id)
+        let seal: UInt64? = await tolerating("cannot seal a snapshot") { try await host.seal(of: id) }
         try await ledger.commit(
             key, as: name, parent: parent.isEmpty ? nil : parent, labels: labels, usage: usage, seal: seal, at: now())
     }

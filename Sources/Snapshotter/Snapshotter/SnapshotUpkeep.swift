@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import LinuxSystem
 internal import Logging
 internal import Synchronization
 
@@ -83,7 +84,7 @@ struct SnapshotUpkeep {
         state.retry.withLock { retry in
             retry = Task {
                 while (try? await Task.sleep(for: Self.retryInterval)) != nil {
-                    if (try? await restoreLayers()) == true { return }
+                    if await tolerating("cannot restore layers", { try await restoreLayers() }) == true { return }
                 }
             }
         }
@@ -97,7 +98,7 @@ struct SnapshotUpkeep {
         let byName: [String: SnapshotRecord] = Dictionary(all.map { ($0.name, $0) }) { first, _ in first }
         let present: Set<UInt64> = Set(try await host.directories())
         let layers: [SnapshotRecord] = all.filter(\.isLayer)
-        // This protects all their images at once, while the file systems take their time.
+        // This protects all their images at once, while the file systems take their time. The next loop reports errors.
         for image in layers.filter({ !present.contains($0.id) }).compactMap(\.image) {
             try? await host.findLayer(image)
         }
@@ -108,8 +109,12 @@ struct SnapshotUpkeep {
             let stack = LayerStack(records: chain, host: host)
             var failure: SnapshotError?
             do throws(SnapshotError) { try await stack.addFirst(isRestored: true) } catch { failure = error }
-            // containerd may have removed it meanwhile. The caller removes such a layer again.
-            guard let failure, (try? await ledger.record(layer.name)) != nil else { continue }
+            guard let failure else { continue }
+            do { _ = try await ledger.record(layer.name) } catch {
+                // containerd may have removed it meanwhile. The caller removes such a layer again.
+                if (error as? SnapshotError)?.code == .notFound { continue }
+                ToleratedErrors.note("cannot read the record of a layer", error)
+            }
             isDone = isDone && failure.code == .notFound
             logger.warning(
                 "a layer used by containers is not available",

@@ -53,7 +53,7 @@ final class SnapshotterProgram: ServingProgram {
         let now = Log.wallClock
         // A new ledger starts above the directories of a lost one, and no higher: the numbers of all layers must fit into
         // one page of mount options. If the directories cannot be listed, the time is above all of them.
-        let directories: [UInt64]? = try? await node.directories()
+        let directories: [UInt64]? = await tolerating("cannot list the snapshots") { try await node.directories() }
         let firstID: UInt64 = directories.map { ($0.last ?? 0) + 1 } ?? UInt64(now() / 1_000_000)
         let ledger = try SnapshotLedger(path: stateDirectory + "/snapshotter/snapshots.sqlite", firstID: firstID)
         switch ledger.condition {

@@ -17,8 +17,16 @@ extension Activity {
             // The rest costs more, and most looks at a busy node end here.
             guard reasonToWait == nil || downloads.isEmpty else { return }
             for snapshotter in ["overlayfs", "chunkd"] {
-                let active = (try? await client.snapshots(of: snapshotter))?.filter { $0.kind == .active } ?? []
-                snapshots += active.map { item($0.name, $0.createdAt) }
+                do {
+                    let active = try await client.snapshots(of: snapshotter).filter { $0.kind == .active }
+                    snapshots += active.map { item($0.name, $0.createdAt) }
+                } catch {
+                    // A snapshotter may not be registered. A broken one must not prevent the restart that repairs it.
+                    let code: RPCError.Code? = (error as? RPCError)?.code
+                    if code != .invalidArgument, code != .notFound {
+                        ToleratedErrors.note("cannot list snapshots", error)
+                    }
+                }
             }
         }
         containers = try await client.containers().map { item($0.id, $0.createdAt) }

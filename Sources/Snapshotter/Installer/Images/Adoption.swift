@@ -38,7 +38,9 @@ struct Adoption: Sendable {
     func adoptAll(essential: Set<String>, log: InstallLog, prepare: () async throws -> Void) async throws -> [Failure] {
         for pass in 0..<Self.maxPasses - 1 {
             try await prepare()
-            if (try? await adoptListed(essential: essential, log: log))?.isEmpty == true { return [] }
+            do { if try await adoptListed(essential: essential, log: log).isEmpty { return [] } } catch {
+                ToleratedErrors.note("the adoption of images is repeated", error)
+            }
             try await Task.sleep(for: .milliseconds((pass + 1) * (pass + 1) * 300))
         }
         try await prepare()
@@ -61,9 +63,15 @@ struct Adoption: Sendable {
         guard trial.take(needs) != nil else { return needs }
         for layer in needs.keys {
             let key: String = Self.key
-            // A layer that has just been collected keeps its estimate.
-            guard let view = try? await client.prepare(key, parent: layer, in: from, isView: true) else { continue }
-            let size = try? LayerCopy.sizeOfDirectories(files.local(Self.directories(view, option: "lowerdir=")[0]))
+            let view: [WireMount]
+            do { view = try await client.prepare(key, parent: layer, in: from, isView: true) } catch {
+                // The layer keeps its estimate. It may just have been collected.
+                if (error as? RPCError)?.code != .notFound { ToleratedErrors.note("cannot measure a layer", error) }
+                continue
+            }
+            let size: DiskBudget.Amount? = tolerating("cannot measure a layer") {
+                try LayerCopy.sizeOfDirectories(files.local(Self.directories(view, option: "lowerdir=")[0]))
+            }
             if let size { needs[layer] = size }
             try await client.removeSnapshot(key, from: from)
         }

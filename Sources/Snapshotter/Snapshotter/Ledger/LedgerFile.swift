@@ -1,5 +1,6 @@
 internal import Catalogue
 internal import GRDB
+internal import LinuxSystem
 
 /// The ledger's tables, and what makes their rows consistent: docs/internals/formats/snapshots.md, "The ledger".
 enum LedgerFile {
@@ -19,10 +20,12 @@ enum LedgerFile {
             }
             // containerd looks up each layer of a pull by this label. The index is no migration, so that earlier
             // releases still open the file. A full disk has no room for it, and lookups are then only slower.
-            try? database.execute(
-                sql:
-                    "CREATE INDEX IF NOT EXISTS label_of_target ON label (value) WHERE key = '\(SnapshotLedger.targetLabel)'"
-            )
+            tolerating("cannot index the labels of snapshots") {
+                try database.execute(
+                    sql:
+                        "CREATE INDEX IF NOT EXISTS label_of_target ON label (value) WHERE key = '\(SnapshotLedger.targetLabel)'"
+                )
+            }
             // Removals that are not in the file yet. Queries use the view.
             try database.execute(
                 sql: """

@@ -201,6 +201,7 @@ package final class SnapshotLedger: Sendable {
         }
     }
 
+    /// False while the disk is still full.
     private func writeRemovals() async -> Bool { (try? await write { _ in true }) ?? false }
 
     /// Replaces the labels.

@@ -1,5 +1,6 @@
 internal import ChunkModel
 internal import Concurrency
+internal import LinuxSystem
 internal import Logging
 internal import NIOCore
 internal import NIOPosix
@@ -144,7 +145,7 @@ final class PendingLayers: Sendable {
     private func unmark(_ key: PendingTable.Key) async {
         guard state.withLock({ $0.table.phase(of: key) }) == nil else { return }
         // A mark that stays is ignored beside the layer's row, and expires.
-        try? await ledger.forgetPending(key)
+        await tolerating("cannot remove the mark of a pending layer") { try await ledger.forgetPending(key) }
     }
 
     // MARK: - Stat

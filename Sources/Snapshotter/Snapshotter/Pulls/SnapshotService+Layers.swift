@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import LinuxSystem
 internal import Logging
 
 /// The layers that containerd asks for during a pull.
@@ -31,7 +32,7 @@ extension SnapshotService {
             logger.warning(
                 "containerd unpacks a layer that chunkd cannot mount",
                 metadata: ["reference": "\(target.reference)", "layer": "\(target.name)", "error": "\(error)"])
-            if isNew { try? await remove(target.name) }
+            if isNew { await tolerating("cannot remove an unusable layer") { try await remove(target.name) } }
             return false
         }
         counters.count { $0.skippedLayers += 1 }
