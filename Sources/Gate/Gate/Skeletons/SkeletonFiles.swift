@@ -25,11 +25,14 @@ struct SkeletonFiles: Sendable {
 
     private var directory: String { records.directory.root + "/lower" }
 
-    func record(of name: SkeletonName) -> SkeletonRecord? { SkeletonRecord.read(at: "\(directory)/\(name)") }
+    func record(of name: SkeletonName) throws(SystemError) -> SkeletonRecord? {
+        try SkeletonRecord.read(at: "\(directory)/\(name)")
+    }
 
     /// Removes what an earlier process has left unfinished, and lists the rest.
     func sweep() -> [SkeletonName] {
-        let names: [String] = (try? Directory.names(directory)) ?? []
+        let names: [String] =
+            tolerating("cannot list skeletons", mayBeMissing: true) { try Directory.names(directory) } ?? []
         if names.contains(Self.testName) { SkeletonTest.unmount(in: "\(directory)/\(Self.testName)") }
         for name in names where name.hasPrefix(StoreFiles.newPrefix) { try? remove(name) }
         return names.compactMap(SkeletonName.init)
@@ -55,6 +58,7 @@ struct SkeletonFiles: Sendable {
     /// The number of inodes in a bootstrap, from its superblock.
     func inodeCount(of image: Digest) -> UInt64 {
         let offset: UInt64 = 1024 + 16
+        // A build reports the error of a bootstrap that cannot be read.
         var field = ByteReader((try? records.bootstrapFile(image).bytes(at: offset, count: 8)) ?? [])
         return field.integer() ?? 0
     }
@@ -98,11 +102,12 @@ struct SkeletonFiles: Sendable {
     func sync(_ names: [SkeletonName]) throws(SystemError) {
         try Thread.aside { () throws(SystemError) in
             // They are opened first, since one may be replaced during the sync.
-            let found: [(root: File, record: SkeletonRecord)] = names.compactMap { name in
-                guard let root = try? Directory.open("\(directory)/\(name)"), let record = record(of: name) else {
-                    return nil
-                }
-                return (root, record)
+            var found: [(root: File, record: SkeletonRecord)] = []
+            for name in names {
+                do throws(SystemError) {
+                    let root: File = try Directory.open("\(directory)/\(name)")
+                    if let record: SkeletonRecord = try record(of: name) { found.append((root, record)) }
+                } catch { if error.errno != ENOENT { throw error } }
             }
             try found.first?.root.syncFileSystem()
             for (root, var record) in found {

@@ -1,5 +1,6 @@
 import ChunkModel
 import Glibc
+import Glibc
 import LinuxSystem
 
 /// The name of a skeleton's directory in `lower`. It is short, since 127 of them must fit into the options of an overlay.
@@ -43,14 +44,25 @@ struct SkeletonRecord: Sendable {
     var isSynced: Bool { boot.isEmpty }
 
     /// Nil unless there is a record, on the inode that it was written to. A copy of a skeleton may lack attributes.
-    static func read(at path: String) -> SkeletonRecord? {
-        guard let all = try? Directory.attributes(of: Array(path.utf8CString)),
-            let value: [UInt8] = all.first(where: { $0.name.elementsEqual(attribute.utf8) })?.value
-        else { return nil }
+    /// - Throws: if the skeleton may be intact, and so in use.
+    static func read(at path: String) throws(SystemError) -> SkeletonRecord? {
+        let value: [UInt8]?
+        let identity: FileIdentity
+        do throws(SystemError) {
+            value = try Directory.attributes(of: Array(path.utf8CString)).first {
+                $0.name.elementsEqual(attribute.utf8)
+            }?.value
+            identity = try FileIdentity(path: path)
+        } catch {
+            // File systems report damaged metadata with the last two.
+            if [ENOENT, ENOTDIR, EUCLEAN, EBADMSG].contains(error.errno) { return nil }
+            throw error
+        }
+        guard let value else { return nil }
         var reader = ByteReader(value)
         guard let image: Digest = reader.digest(), let bootstrap: Digest = reader.digest(),
             let inode: UInt64 = reader.integer(), let bytes: UInt64 = reader.integer(),
-            let boot = reader.take(reader.remaining), (try? FileIdentity(path: path))?.inode == inode
+            let boot = reader.take(reader.remaining), identity.inode == inode
         else { return nil }
         return SkeletonRecord(image: image, bootstrap: bootstrap, bytes: bytes, boot: Array(boot))
     }

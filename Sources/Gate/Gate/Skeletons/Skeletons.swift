@@ -57,11 +57,16 @@ final class Skeletons: Sendable {
     func load() {
         let links = LayerLinks(store.directory)
         for name in files.sweep() {
+            let found: SkeletonRecord?
+            do throws(SystemError) { found = try files.record(of: name) } catch {
+                ToleratedErrors.note("cannot read a skeleton", error)
+                continue
+            }
             // If its layer is still in the kernel, the disk was not lost since the skeleton was written.
-            guard let record: SkeletonRecord = files.record(of: name),
+            guard let record: SkeletonRecord = found,
                 record.isSynced || (record.boot == files.boot && store.live.isAlive(record.image))
             else {
-                try? files.remove(name)
+                tolerating("cannot remove a skeleton") { try files.remove(name) }
                 continue
             }
             var isNeeded: Bool = Directory.exists(store.directory.image(record.image))
@@ -121,9 +126,13 @@ final class Skeletons: Sendable {
 
     /// Nil unless the skeleton may be used.
     private func record(of name: SkeletonName) -> SkeletonRecord? {
+        tolerating("cannot read a skeleton") { try readRecord(of: name) }
+    }
+
+    private func readRecord(of name: SkeletonName) throws(SystemError) -> SkeletonRecord? {
         // In this order, since a sync changes the record first.
         let known = state.withLock { (source: $0.sources[name], isUnsynced: $0.unsynced[name] != nil) }
-        guard let record: SkeletonRecord = files.record(of: name), record.isSynced || known.isUnsynced else {
+        guard let record: SkeletonRecord = try files.record(of: name), record.isSynced || known.isUnsynced else {
             return nil
         }
         return record.bootstrap == known.source?.bootstrap && record.image == known.source?.image ? record : nil
@@ -171,12 +180,14 @@ final class Skeletons: Sendable {
     }
 
     private func build(_ name: SkeletonName) {
-        guard record(of: name) == nil, let source = state.withLock({ $0.sources[name] }) else { return }
+        guard let source = state.withLock({ $0.sources[name] }) else { return }
         let isWanted: @Sendable () -> Bool = { [state] in
             state.withLock { $0.sources[name] != nil && $0.isSupported != false }
         }
         let began: Monotonic = .now
         do {
+            // A build removes what is there, which containers may be using if it is only unreadable.
+            guard try readRecord(of: name) == nil else { return }
             let run = { [files] in try files.build(name, from: source, isWanted: isWanted) }
             let gaps = try source.bootstrapSize > Self.maxSharedBytes ? largeBuild.withLock { _ in try run() } : run()
             state.withLock { $0.unsynced[name] = .now }
@@ -204,14 +215,15 @@ final class Skeletons: Sendable {
         let ended = Monitor(false)
         afterBuild(of: name) { ended.update { $0 = true } }
         _ = ended.wait(until: Monotonic.now.adding(milliseconds: 5000)) { $0 ? true : nil }
-        guard let image: Digest = files.record(of: name)?.image else { return }
+        let record: SkeletonRecord? = tolerating("cannot read a skeleton") { try files.record(of: name) }
+        guard let image: Digest = record?.image else { return }
         state.withLock { $0.released[name] = image }
         removeIfUnused(name, of: image)
     }
 
     private func removeIfUnused(_ name: SkeletonName, of image: Digest) {
         let isAlive: Bool = Directory.exists(store.directory.image(image)) && store.live.isAlive(image)
-        guard !isAlive, (try? files.remove(name)) != nil else { return }
+        guard !isAlive, tolerating("cannot remove a skeleton", { try files.remove(name) }) != nil else { return }
         state.withLock { state in
             state.released[name] = nil
             state.unsynced[name] = nil
@@ -229,7 +241,7 @@ final class Skeletons: Sendable {
         }
         guard !due.isEmpty else { return }
         pool.add { [self] _ in
-            let isSynced: Bool = (try? files.sync(Array(due.keys))) != nil
+            let isSynced: Bool = tolerating("cannot sync skeletons") { try files.sync(Array(due.keys)) } != nil
             state.withLock { state in
                 state.isSyncing = false
                 for (name, time) in due where state.unsynced[name] == time {
