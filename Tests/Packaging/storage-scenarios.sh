@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
-# The scenarios of check-installer about the node's disks, for the long tier: heals, follows_containerd and spares_small_disk.
+# The scenarios of check-installer about the node's disks, for the long tier: heals, follows_containerd, spares_small_disk and clones.
 
 boots() {
     boot
@@ -97,6 +97,13 @@ CASES
     removes
 }
 
+# shares_data DIRECTORY: its adopted files are hard links or reflinks.
+shares_data() {
+    local path
+    while read -r path; do
+        [[ $(filefrag -v "$path") =~ shared|inline ]] || fail "$path was copied"
+    done < <(find "$1" -type f '(' -name layer-5 -o -name busybox ')' -links 1)
+}
 is_linked() { [ "$(on readlink /var/lib/chunkd)" = "$1/chunkd-state" ] || fail "the state is not in $1"; }
 follows_containerd() {
     # As by a boot script, of which systemd knows nothing.
@@ -107,7 +114,7 @@ follows_containerd() {
     installs
     is_linked /var/lib/containerd
     works 2 "a bind mount"
-    [ -z "$(find "$work/disk/data/chunkd-state" -name layer-5 -links 1)" ] || fail "the layers were copied"
+    shares_data "$work/disk/data/chunkd-state"
     power_off
     rm "$work/disk/chunkd"
     boots
@@ -160,4 +167,45 @@ spares_small_disk() {
     said 'warn *state disk'
     removes
     on umount $small
+}
+
+# mount_root SNAPSHOTTER: mounts a container's root file system at /run/root-SNAPSHOTTER.
+mount_root() {
+    on mkdir "/run/root-$1"
+    ctr snapshots --snapshotter "$1" prepare --target "/run/root-$1" root "$(tops "$1")" | on sh
+}
+link_counts() { on find "/run/root-$1" ! -type d -printf '%P %n\n' | sort; }
+# With reflinks, link counts stay as they were, in a container from before the installation and in a new one.
+clones() {
+    local kind before snapshotter
+    for kind in xfs btrfs; do
+        power_off
+        truncate -s 1G "$work/$kind"
+        "mkfs.$kind" -q "$work/$kind" >/dev/null
+        mount -o loop "$work/$kind" "$work/disk/containerd"
+        boot
+        await is_plain
+        import 1
+        discard
+        mount_root overlayfs
+        before=$(link_counts overlayfs)
+        [[ $before = *'bin/busybox 1'* ]] || fail "$kind: the image is not mounted"
+        installs
+        await has_settled
+        is_linked /var/lib/containerd
+        works 1 $kind
+        shares_data "$work/disk/containerd/chunkd-state"
+        mount_root chunkd
+        for snapshotter in overlayfs chunkd; do
+            [ "$(link_counts $snapshotter)" = "$before" ] || fail "$kind: link counts have changed on $snapshotter"
+            on umount /run/root-$snapshotter
+            ctr snapshots --snapshotter $snapshotter rm root
+        done
+        removes
+        power_off
+        umount "$work/disk/containerd"
+    done
+    boot
+    await is_plain
+    : >"$work/disk/starts"
 }

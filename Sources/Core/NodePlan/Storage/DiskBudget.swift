@@ -12,7 +12,7 @@ package struct DiskBudget: Equatable, Sendable {
     /// The kubelet's default threshold, in percent.
     private static let minFreeInodes: Int = 5
 
-    /// Whether files become hard links, so that only directories take room.
+    /// Whether files become reflinks or hard links, so that their data takes no room.
     package let isForLinks: Bool
     private let keptPercent: Int
     private var left: Amount

@@ -9,7 +9,7 @@ struct Adoption: Sendable {
     let files: NodeFiles
     let from: String
     let to: String
-    /// The room for copies, or for the directories of hard links.
+    /// The room for copies, for the inodes of reflinks, or for the directories of hard links.
     let budget: @Sendable () throws -> DiskBudget
 
     /// The name of the lease, and the start of the names of temporary snapshots.
@@ -33,6 +33,12 @@ struct Adoption: Sendable {
         let layers: [String]
     }
 
+    private struct Needs {
+        let layers: [String: DiskBudget.Amount]
+        /// Whether the amounts include an inode and a block for each file.
+        var coversClones: Bool = false
+    }
+
     /// Adopts all images: first the essential ones, then those of existing containers. Returns what the last pass has left.
     /// - Parameter prepare: runs before each pass. Its error is final.
     func adoptAll(essential: Set<String>, log: InstallLog, prepare: () async throws -> Void) async throws -> [Failure] {
@@ -51,16 +57,16 @@ struct Adoption: Sendable {
     func shortage() async throws -> String? {
         var room: DiskBudget = try budget()
         let needed = try await needs(of: Set(try await unadopted().flatMap(\.layers)), in: room)
-        return room.take(needed)
+        return room.take(needed.layers)
     }
 
     /// At least what each layer takes. Directories are measured only if a block for every file would not fit.
-    private func needs(of layers: Set<String>, in room: DiskBudget) async throws -> [String: DiskBudget.Amount] {
+    private func needs(of layers: Set<String>, in room: DiskBudget) async throws -> Needs {
         var needs: [String: DiskBudget.Amount] = try await sizes(of: layers)
-        guard room.isForLinks else { return needs }
+        guard room.isForLinks else { return Needs(layers: needs) }
         needs = needs.mapValues { .init(bytes: $0.inodes * 4096, inodes: $0.inodes) }
         var trial: DiskBudget = room
-        guard trial.take(needs) != nil else { return needs }
+        guard trial.take(needs) != nil else { return Needs(layers: needs, coversClones: true) }
         for layer in needs.keys {
             let key: String = Self.key
             let view: [WireMount]
@@ -75,7 +81,7 @@ struct Adoption: Sendable {
             if let size { needs[layer] = size }
             try await client.removeSnapshot(key, from: from)
         }
-        return needs
+        return Needs(layers: needs)
     }
 
     private func sizes(of layers: Set<String>) async throws -> [String: DiskBudget.Amount] {
@@ -149,7 +155,7 @@ struct Adoption: Sendable {
         var room: DiskBudget = try budget()
         let needed = try await needs(of: Set(chains.flatMap(\.layers)).subtracting(present), in: room)
         for chain in chains {
-            let sizes: [String: DiskBudget.Amount] = chain.layers.reduce(into: [:]) { $0[$1] = needed[$1] }
+            let sizes: [String: DiskBudget.Amount] = chain.layers.reduce(into: [:]) { $0[$1] = needed.layers[$1] }
             if let reason: String = room.take(sizes) { refused[chain.config] = Shortage(description: reason) }
         }
         let fitting: [Chain] = chains.filter { refused[$0.config] == nil }
@@ -157,7 +163,7 @@ struct Adoption: Sendable {
         let leased = Adoption(
             client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to, budget: budget
         )
-        let layers = Layers(leased, present: present)
+        let layers = Layers(leased, present: present, mayClone: needed.coversClones)
         let errors = await withTaskGroup(of: [String: any Error].self) { group in
             var errors: [String: any Error] = [:]
             for (index, chain) in fitting.enumerated() {
@@ -189,10 +195,10 @@ struct Adoption: Sendable {
         try await client.label(chain.config, StoredImage.snapshotLabel + to, top)
     }
 
-    private func copy(_ layer: String, above parent: String, from source: String) async throws {
+    private func copy(_ layer: String, above parent: String, from source: String, mayClone: Bool) async throws {
         let key = Self.key
         let target = try Self.directories(try await client.prepare(key, parent: parent, in: to), option: "upperdir=")[0]
-        try await LayerCopy.copy(source, to: target, on: files)
+        try await LayerCopy.copy(source, to: target, on: files, mayClone: mayClone)
         // containerd may have unpacked it meanwhile, for a container.
         do { try await client.commit(key, as: layer, in: to) } catch let error as RPCError
             where error.code == .alreadyExists
@@ -214,16 +220,24 @@ struct Adoption: Sendable {
     private actor Layers {
         private let adoption: Adoption
         private let present: Set<String>
+        private let mayClone: Bool
         private var copies: [String: Task<Void, any Error>] = [:]
 
-        init(_ adoption: Adoption, present: Set<String>) { (self.adoption, self.present) = (adoption, present) }
+        init(_ adoption: Adoption, present: Set<String>, mayClone: Bool) {
+            self.adoption = adoption
+            self.present = present
+            self.mayClone = mayClone
+        }
 
         func wasPresent(_ layer: String) -> Bool { present.contains(layer) }
 
         func ensure(_ layer: String, above parent: String, from source: String) async throws {
             guard !present.contains(layer) else { return }
             let copy =
-                copies[layer] ?? Task { [adoption] in try await adoption.copy(layer, above: parent, from: source) }
+                copies[layer]
+                ?? Task { [adoption, mayClone] in
+                    try await adoption.copy(layer, above: parent, from: source, mayClone: mayClone)
+                }
             copies[layer] = copy
             try await copy.value
         }

@@ -5,18 +5,20 @@ internal import NodePlan
 
 /// Fills an empty directory with a layer's files.
 enum LayerCopy {
-    /// Makes hard links, or copies where the directories are on different file systems. The paths are the node's.
-    static func copy(_ source: String, to target: String, on files: NodeFiles) async throws {
+    /// Makes reflinks, else hard links, else copies. The paths are the node's.
+    /// - Parameter mayClone: whether there is room for an inode per file.
+    static func copy(_ source: String, to target: String, on files: NodeFiles, mayClone: Bool) async throws {
         try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
             do {
                 try LinuxSystem.Thread.start("copy") {
-                    continuation.resume(with: Result { try fill(target, from: source, on: files) })
+                    continuation.resume(with: Result { try fill(target, from: source, on: files, mayClone: mayClone) })
                 }.detach()
             } catch { continuation.resume(throwing: error) }
         }
     }
 
-    private static func fill(_ target: String, from source: String, on files: NodeFiles) throws {
+    private static func fill(_ target: String, from source: String, on files: NodeFiles, mayClone: Bool) throws {
+        if mayClone, try LayerClone.fill(target, from: source, on: files) { return }
         do {
             let (from, to) = (try Directory.open(files.local(source)), try Directory.open(files.local(target)))
             var linker = Linker(targets: [to])
