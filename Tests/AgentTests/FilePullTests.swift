@@ -33,21 +33,9 @@ import Testing
         #expect(node.gate.layers.isSuperset(of: jobs.map(\.layer)))
     }
 
-    /// Claims to have a whole file.
-    private struct Holder: FileSupplier {
-        let file: SharedFile
-        let bytes: File
-        let phase = FilePhase.verified
-        let residency: [UInt8] = []
-
-        func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-            .here(bytes, from: file.range(of: number).lowerBound) { _ in }
-        }
-    }
-
     private static func hold(_ job: FilePuller.Job, _ bytes: [UInt8], on node: PullRig) async throws {
         let file = SharedFile(job.file.content, key: job.access.key)
-        await node.cluster.files.join([Holder(file: file, bytes: try File.sealed(name: "file", bytes))])
+        await node.cluster.partTable.join([try FakeFileProvider(file, bytes)])
     }
 
     @Test func coldNodesDivideEachFile() async throws {
@@ -74,14 +62,14 @@ import Testing
             }
             let pieces = node.files.pieces(of: file, from: node.puller.source(image.repository, for: nil, peers: nil))
             func served(_ number: Int, mayFetch: Bool) async throws -> Bool {
-                let answer = await pieces.piece(number, mayFetch: mayFetch, wait: .seconds(60))
+                let answer = await pieces.read(number, mayFetch: mayFetch, wait: .seconds(60))
                 guard case .here(let bytes, let offset, _) = answer else { return false }
                 let expected = Array(image.blobs[1].dropFirst(number << 22).prefix(1 << 22))
                 return SHA256.hash(try bytes.bytes(at: offset, count: expected.count)) == SHA256.hash(expected)
             }
             #expect(try await !served(2, mayFetch: false))
             for number in [2, 1] { #expect(try await served(number, mayFetch: true)) }
-            #expect(scratchFiles() == 1 && pieces.residency == [0b110])
+            #expect(scratchFiles() == 1 && pieces.residency.bits == [0b110])
 
             let gate = node.puller.gate
             try #require(await gate.isBack(within: .seconds(30)))
@@ -126,14 +114,14 @@ import Testing
             #expect(nodes[1].bytes(from: "peer") == 5_000_000 && nodes[1].bytes(from: origin) == 5_000_000)
 
             let (holder, asker) = (nodes[0].cluster.own, nodes[1].cluster.own)
-            let shared = SharedFile(job.file.content, key: job.access.key)
-            var guessed = SharedFile(job.file.content, key: nil).part(0).request(asker: asker, holder: holder)
+            let shared = SharedFile(job.file.content, key: job.access.key).parts
+            var guessed = SharedFile(job.file.content, key: nil).parts.part(0).request(asker: asker, holder: holder)
             guessed.blob = shared.id
             let replayed = shared.part(0).request(asker: holder, holder: asker)
             var beyond = shared.part(1).request(asker: asker, holder: holder)
             beyond.at = 2
             for request in [guessed, replayed, beyond] {
-                if case .absent? = await nodes[0].cluster.files.answer(request, for: asker) { continue }
+                if case .absent? = await nodes[0].cluster.partTable.answer(request, for: asker) { continue }
                 Issue.record("\(request) was not refused")
             }
         }

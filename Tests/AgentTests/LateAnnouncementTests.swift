@@ -19,20 +19,24 @@ import Testing
     init() throws { (cluster, registry) = (try PullTests(), try RegistryFixture.start()) }
 
     /// A download that completes when the test says so, and is busy at the first request for each piece.
-    private final class Download: FileSupplier {
-        let file: SharedFile
+    private final class Download: PartProvider {
+        let parts: PartSet
         let bytes: File
         let isVerified = Atomic(false)
-        let residency: [UInt8] = []
         private let asked: Mutex<Set<Int>> = Mutex([])
 
-        init(_ file: SharedFile, _ bytes: File) { (self.file, self.bytes) = (file, bytes) }
+        init(_ parts: PartSet, _ bytes: File) {
+            self.parts = parts
+            self.bytes = bytes
+        }
 
-        var phase: FilePhase { isVerified.load(ordering: .acquiring) ? .verified : .running }
+        var residency: PartResidency { PartResidency(isVerified.load(ordering: .acquiring) ? .verified : .active) }
 
-        func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+        func handleComplaint(about number: Int, from peer: NodeName) {}
+
+        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
             if asked.withLock({ $0.insert(number).inserted }) { return .coming }
-            return .here(bytes, from: file.range(of: number).lowerBound) { _ in }
+            return .here(bytes, from: UInt64(number) * LayerPieces.size) { _ in }
         }
     }
 
@@ -49,11 +53,11 @@ import Testing
                 FileAccess(secret: nil, repository: image.repository.name))
         }
         let downloads: [Download] = try zip(jobs, image.blobs.dropFirst()).map {
-            Download(SharedFile($0.file.content, key: nil), try File.sealed(name: "file", $1))
+            Download(SharedFile($0.file.content, key: nil).parts, try File.sealed(name: "file", $1))
         }
         try await cluster.with(2, registry) { nodes in
             await nodes[0].holdAnnouncements()
-            await nodes[0].cluster.files.join(downloads)
+            await nodes[0].cluster.partTable.join(downloads)
             for download in downloads { download.isVerified.store(true, ordering: .releasing) }
             try await nodes[1].files.pull(jobs, from: nodes[1].source(image.repository))
             #expect(nodes[1].bytes(from: "registry/\(registry.host)") == 0)
@@ -63,28 +67,30 @@ import Testing
 
     @Test func aJoinLearnsOfAnImageThatWasJustCompleted() async throws {
         let blob = Descriptor(mediaType: "", digest: SHA256.hash([1]), size: 1)
-        let image = WholeImage(SHA256.hash([2]), [blob], key: nil)
+        let image = PartSet(SHA256.hash([2]), [blob], key: nil)
+        let held = Download(image, try File.sealed(name: "blob", [1]))
+        let wanted = Download(image, held.bytes)
         try await cluster.with(5, registry) { nodes in
             await nodes[0].holdAnnouncements()
-            await nodes[0].cluster.wholes.join(image)
-            nodes[0].cluster.wholes.note(whole: blob.digest, isHere: true)
+            await nodes[0].cluster.partTable.join([held])
+            held.isVerified.store(true, ordering: .releasing)
             // A join does not wait long for a slow node, so a busy machine may need another.
             for _ in 0..<5 where record(of: nodes[0], about: image.id, on: nodes[4]) != .complete {
-                nodes[4].cluster.wholes.leave(whole: image.id)
-                await nodes[4].cluster.wholes.join(image)
+                nodes[4].cluster.partTable.remove(image.id, of: wanted)
+                await nodes[4].cluster.partTable.join([wanted])
             }
             #expect(record(of: nodes[0], about: image.id, on: nodes[4]) == .complete)
         }
     }
 
     @Test func aNodeThatHasJustStartedAnswersOnceItHasTakenOverItsContent() async throws {
-        let file = SharedFile(FileList.File(path: "f", size: 1, digest: SHA256.hash([1])).content, key: nil)
+        let file = SharedFile(FileList.File(path: "f", size: 1, digest: SHA256.hash([1])).content, key: nil).parts
         let download = Download(file, try File.sealed(name: "file", [1]))
         try await cluster.with(2, registry) { nodes in
             let (holder, asker) = (nodes[0], nodes[1])
             await holder.holdAnnouncements()
             holder.cluster.beginRestoring()
-            async let joined: Void = asker.cluster.files.join([download])
+            async let joined: Void = asker.cluster.partTable.join([download])
             let isAsked: Bool = await Wait.eventually(.seconds(30)) {
                 holder.cluster.trackers.waitingQueries.load(ordering: .relaxed) > 0
             }

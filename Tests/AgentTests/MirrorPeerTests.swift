@@ -23,17 +23,6 @@ import Testing
 
     init() throws { directory = try TemporaryDirectory(prefix: "chunkd-mirror") }
 
-    /// Gives the same file whatever it is asked for.
-    private struct Liar: WholeSupplier {
-        let file: File
-
-        func verify(_ blob: Descriptor) {}
-
-        func whole(_ blob: Descriptor, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-            .here(file) { _ in }
-        }
-    }
-
     /// Nodes of one cluster, each in its own directory.
     private final class Nodes {
         let registry: RegistryFixture
@@ -171,11 +160,11 @@ import Testing
             #expect(peers.peers.contains { $0.receivedBytes == 1_000_000 && $0.receivedChunkBytes == 0 })
             #expect(ClusterDoctor.checks(peers, denied: nil).contains { $0.name == "peer bytes" && $0.status == .ok })
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
-            let whole = try #require(nodes[0].cluster?.wholes.state.withLock { $0.wholes.values.first })
+            let whole = try #require(nodes[0].cluster?.partTable.providers.first?.parts)
             let (holder, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
             let right = whole.part(1).request(asker: asker, holder: holder)
             func number(_ request: PartRequest, for asker: NodeName) -> Int? {
-                request.number(among: whole.digests, key: whole.key, asker: asker, holder: holder)
+                whole.number(in: request, asker: asker, holder: holder)
             }
             #expect(number(right, for: asker) == 1)
             #expect(number(right, for: try TestAuthority.name("node-2")) == nil)
@@ -195,7 +184,7 @@ import Testing
             let wrong = try File(path: directory.path + "/wrong", flags: O_CREAT | O_RDWR)
             try wrong.writeAll(image.blobs[1], at: 0)
             try wrong.writeAll([image.blobs[1][500] ^ 1], at: 500)
-            nodes[0].cluster?.wholes.wholeSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster?.partTable.answerAll(with: wrong)
             _ = try await nodes[1].manifest(image)
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             #expect(try await nodes[1].blob(1, of: image).body == image.blobs[1])
@@ -216,7 +205,7 @@ import Testing
             // The node has lost all of the other image, so it must not announce it.
             for digest in other.digests { try Command.run("rm", nodes[0].path(digest)) }
             try await nodes.restart(0)
-            #expect(nodes[0].cluster?.wholes.state.withLock { $0.wholes.count } == 1)
+            #expect(nodes[0].cluster?.partTable.providers.count == 1)
             let records = try Directory.names(nodes[0].directory + "/images")
             #expect(records == [image.manifest.hex])
 
@@ -243,14 +232,13 @@ import Testing
             #expect(try await nodes[0].manifest(thief, authorization: MirrorRig.good).head.status == 200)
             #expect(try await nodes[0].blob(0, of: thief, authorization: MirrorRig.good).body == thief.blobs[0])
             try await nodes.restart(0)
-            let shared = nodes[0].cluster?.wholes.state.withLock { Array($0.wholes.values) } ?? []
+            let shared = nodes[0].cluster?.partTable.providers ?? []
             #expect(shared.count == 2)
             for image in shared {
                 // As for a peer that can name the image.
-                let answer = await nodes[0].endpoint.service.whole(
-                    image.blobs[1], of: image.id, mayFetch: false, wait: .zero)
+                let answer = await image.read(1, mayFetch: false, wait: .zero)
                 let isGiven = if case .here = answer { true } else { false }
-                #expect(isGiven == (image.digests[0] == secret.digests[0]))
+                #expect(isGiven == (image.parts.part(0).digest == secret.digests[0]))
             }
         }
     }
@@ -264,7 +252,7 @@ import Testing
         try await with(2, registry, sharing: SharingPolicy(publicImages: [all])) { nodes in
             // Of each image that peers may know, whether its names are keyed.
             func areKeyed() -> [Bool] {
-                nodes[0].cluster?.wholes.state.withLock { $0.wholes.values.map { $0.key != nil } } ?? []
+                nodes[0].cluster?.partTable.providers.map { $0.parts.key != nil } ?? []
             }
             try await nodes[0].pull(image, authorization: MirrorRig.good)
             #expect(areKeyed() == [false])

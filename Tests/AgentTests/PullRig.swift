@@ -196,15 +196,14 @@ final class PullRig: Sendable {
     }
 
     /// Pieces of an image in a file of the test's own.
-    func share(_ image: OrdinaryImage, in file: File) throws -> SharedPull {
+    func share(_ image: OrdinaryImage, key: ManifestKey? = nil, in file: File) throws -> SharedPull {
         let layers = zip(image.digests, image.blobs).dropFirst().map {
             Descriptor(mediaType: MediaTypes.ociLayerTar, digest: $0, size: UInt64($1.count))
         }
         let pieces = try #require(LayerPieces(layers, limit: 1 << 30))
         return SharedPull(
-            WholeImage(image.manifest, pieces, key: nil), pieces, in: file,
-            try SpaceBudget(directory: directory).reserve(0), from: source(image.repository),
-            cluster.wholes)
+            PartSet(image.manifest, pieces, key: key), pieces, in: file,
+            try SpaceBudget(directory: directory).reserve(0), from: source(image.repository))
     }
 
     func source(_ origin: Reference) -> PieceSource { puller.source(origin, for: nil, peers: cluster) }

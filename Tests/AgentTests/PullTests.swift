@@ -96,9 +96,9 @@ import Testing
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [1_000_000, 1_000_001, 1_000_002])
         try await with(2, registry) { nodes in
             func isDownloadingAll(_ node: PullRig) async -> Bool {
-                guard let id = node.cluster.wholes.state.withLock({ $0.wholes.keys.first }) else { return false }
+                guard let pull = node.cluster.partTable.providers.first else { return false }
                 for number in 0..<3 {
-                    guard case .coming = await node.exchange.piece(number, of: id, mayFetch: false, wait: .zero) else {
+                    guard case .coming = await pull.read(number, mayFetch: false, wait: .zero) else {
                         return false
                     }
                 }
@@ -109,7 +109,7 @@ import Testing
             let isAhead = await Wait.eventually(.seconds(20)) { await isDownloadingAll(nodes[0]) }
             async let second: Void = nodes[1].pull(image)
             let hasJoined = await Wait.eventually(.seconds(20)) {
-                nodes[1].cluster.wholes.state.withLock { !$0.wholes.isEmpty }
+                !nodes[1].cluster.partTable.providers.isEmpty
             }
             registry.resume()
             _ = try await (first, second)
@@ -142,20 +142,6 @@ import Testing
         }
     }
 
-    /// Answers each request for a piece with wrong bytes, or not at all.
-    private struct Liar: PieceSupplier {
-        let file: File?
-
-        func withdraw(_ number: Int, of image: WireID) {}
-
-        func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-            if let file { return .here(file) { _ in } }
-            // The request is cancelled when the asker has given up.
-            try? await Task.sleep(for: .seconds(600))
-            return .absent
-        }
-    }
-
     @Test("wrong pieces of a peer cost one more transfer of them, and the peer is not asked for that repository")
     func liar() async throws {
         let registry = try RegistryFixture.start()
@@ -164,7 +150,7 @@ import Testing
         try await with(2, registry) { nodes in
             for image in [image, next] { try await nodes[0].pull(image) }
             let wrong = try File.memory(name: "wrong", size: 4 << 20)
-            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster.partTable.answerAll(with: wrong)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             try await nodes[1].pull(image)
             let taken = nodes[1].bytes(from: "peer")
@@ -172,7 +158,7 @@ import Testing
             nodes[1].exchange.dropUnused()
             try await nodes[1].pull(image)
             #expect(nodes[1].bytes(from: "peer") == taken)
-            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = nodes[0].exchange }
+            nodes[0].cluster.partTable.stopIntercepting()
             try await nodes[1].pull(next)
             #expect(nodes[1].bytes(from: "peer") == 2 * taken, "the peer may have been right about other images")
         }
@@ -193,24 +179,13 @@ import Testing
         }
     }
 
-    /// Gives the first piece alone.
-    private struct Beginning: PieceSupplier {
-        let exchange: LayerExchange
-
-        func withdraw(_ number: Int, of image: WireID) {}
-
-        func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-            number == 0 ? await exchange.piece(0, of: image, mayFetch: false, wait: wait) : .absent
-        }
-    }
-
     @Test("a damaged layer is fetched anew once the registry has been repaired, and no peer is blamed for it")
     func damagedRegistry() async throws {
         let registry = try RegistryFixture.start()
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
-            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Beginning(exchange: nodes[0].exchange) }
+            nodes[0].cluster.partTable.intercept { $1 == 0 ? await $0.read(0, mayFetch: false, wait: .zero) : .absent }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             let hex = image.digests[1].hex
             let data = try File(
@@ -238,7 +213,7 @@ import Testing
             let download = PieceDownload(table: try #require(pull.tables[layer]), store: pull, source: pull.source)
             #expect(SHA256.hash(try await download.bytes(of: 0)) == SHA256.hash(Array(image.blobs[1].prefix(4 << 20))))
             #expect(pull.isLost && pull.size == 0)
-            guard case .absent = await pull.piece(1, mayFetch: true, wait: .zero) else {
+            guard case .absent = await pull.read(1, mayFetch: true, wait: .zero) else {
                 Issue.record("a piece is fetched for peers")
                 return
             }
@@ -281,7 +256,7 @@ import Testing
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image, archive: archive)
             let wrong = try File.memory(name: "wrong", size: 4 << 20)
-            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster.partTable.answerAll(with: wrong)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             try await nodes[1].pull(image, archive: archive)
             // The first piece shows the lie. Some more were on their way.
@@ -306,7 +281,7 @@ import Testing
             try await nodes[0].pull(image, archive: SHA256.hash(bytes))
             let wrong = try File.memory(name: "wrong")
             try wrong.writeAll(Array(repeatElement(member, count: 600).joined()), at: 0)
-            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: wrong) }
+            nodes[0].cluster.partTable.answerAll(with: wrong)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             nodes[1].gate.room.withLock { $0 = megabytesOfRoom << 20 }
             try await nodes[1].pull(image, archive: SHA256.hash(bytes))
@@ -321,7 +296,11 @@ import Testing
         let image = try await OrdinaryImage.push(to: registry, "app", layers: [30_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
-            nodes[0].cluster.wholes.pieceSupplier.withLock { $0 = Liar(file: nil) }
+            nodes[0].cluster.partTable.intercept { _, _ in
+                // The request is cancelled when the asker has given up.
+                try? await Task.sleep(for: .seconds(600))
+                return .absent
+            }
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             if !isThere { await nodes[0].cluster.stop() }
             let (node, source) = (nodes[1], "registry/\(registry.host)")
@@ -343,7 +322,7 @@ import Testing
         try await with(2, registry, credential: login) { nodes in
             try await nodes[0].pull(image, key: ManifestKey(manifest: Array("manifest".utf8)))
             let (holder, asker) = (nodes[0].cluster, nodes[1].cluster.own)
-            let whole = try #require(holder.wholes.state.withLock { $0.wholes.values.first })
+            let whole = try #require(holder.partTable.providers.first?.parts)
             func isGiven(_ request: PartRequest, to asker: NodeName) async -> Bool {
                 if case .found = await holder.responder.part(request, for: asker) { true } else { false }
             }

@@ -41,26 +41,6 @@ import Testing
         var meter: DownloadMeter { DownloadMeter(admit: admit, record: { _, _, _ in }) }
     }
 
-    /// Serves the test's own bytes in place of the node's.
-    private struct Holder: PieceSupplier, WholeSupplier, FileSupplier {
-        let file: SharedFile
-        let bytes: File
-        let phase = FilePhase.verified
-        let residency: [UInt8] = []
-
-        func piece(_ number: Int, mayFetch: Bool, wait: Duration) -> WholeAnswer {
-            .here(bytes, from: file.range(of: number).lowerBound) { _ in }
-        }
-        func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) -> WholeAnswer {
-            .here(bytes, from: file.range(of: number).lowerBound) { _ in }
-        }
-        func whole(_ blob: Descriptor, of image: WireID, mayFetch: Bool, wait: Duration) -> WholeAnswer {
-            .here(bytes) { _ in }
-        }
-        func withdraw(_ number: Int, of image: WireID) {}
-        func verify(_ blob: Descriptor) {}
-    }
-
     /// A node that downloads the only layer of an image in one way.
     private struct Node: Sendable {
         let kind: Kind
@@ -114,15 +94,13 @@ import Testing
 
         /// Makes `asker` take this node for a holder of the layer, and serves `bytes` for it.
         func hold(_ image: OrdinaryImage, as bytes: [UInt8], for asker: Node) async throws {
-            let holder = Holder(
-                file: SharedFile(Self.file(image).content, key: nil), bytes: try File.sealed(name: "copy", bytes))
+            let holder = try FakeFileProvider(SharedFile(Self.file(image).content, key: nil), bytes)
             switch kind {
             case .layer: try await rig.pull(image)
-            case .modelFile: await rig.cluster.files.join([holder])
+            case .modelFile: await rig.cluster.partTable.join([holder])
             case .mirrorBlob: try await mirror.pull(image)
             }
-            rig.cluster.wholes.pieceSupplier.withLock { $0 = holder }
-            rig.cluster.wholes.wholeSupplier.withLock { $0 = holder }
+            rig.cluster.partTable.intercept { holder.read(kind == .mirrorBlob ? 0 : $1, mayFetch: false, wait: .zero) }
             try #require(await PullTests.isKnown(rig, to: asker.rig))
         }
 

@@ -84,8 +84,7 @@ package final class ClusterNode: Sendable {
     package let images: ImageSharing
     package let metadata: MetadataSharing
     package let transfers: PartTransfers
-    package let wholes: WholeSharing
-    package let files: FileSharing
+    package let partTable: PartTable
     package let deltas: DeltaPlans
     package let leads: RolloutLeads
     let view: ClusterView
@@ -155,19 +154,20 @@ package final class ClusterNode: Sendable {
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
         transfers = PartTransfers(view, client: makeClient(), urgentClient: client)
-        wholes = WholeSharing(view, trackers: trackers)
-        files = FileSharing(view, trackers: trackers, blobs: blobs)
+        partTable = PartTable(view, trackers: trackers)
+        let complaints = ChunkComplaints(view: view, blobs: blobs, pipeline: parts.pipeline, gate: parts.gate)
         images = ImageSharing(
-            view, transfers: transfers, trackers: trackers, blobs: blobs, files: files, metadata: metadata,
+            view, transfers: transfers, trackers: trackers, blobs: blobs, partTable: partTable, complaints: complaints,
+            metadata: metadata,
             waiting: waiting)
         responder = PeerResponder(
-            view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, wholes: wholes, files: files,
+            view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, partTable: partTable,
+            complaints: complaints,
             parts: parts)
-        // Weak, because they refer to the trackers.
-        let refresh: @Sendable ([WireID]) -> Void = { [blobs, weak wholes, weak files] ids in
+        // Weak, because it refers to the trackers.
+        let refresh: @Sendable ([WireID]) -> Void = { [blobs, weak partTable] ids in
             blobs.publish(ids)
-            wholes?.publish(ids)
-            files?.publish(ids)
+            partTable?.publish(ids)
         }
         trackers.refresh.withLock { $0 = refresh }
     }
@@ -327,7 +327,7 @@ package final class ClusterNode: Sendable {
 
     private func announce() {
         view.probePeers(with: client)
-        trackers.announce(fetching: blobs.publishChanges().union(wholes.publishChanges()).union(files.publishChanges()))
+        trackers.announce(fetching: blobs.publishChanges().union(partTable.publishChanges()))
     }
 
     private func again(every interval: Duration, _ body: () async -> Void) async {

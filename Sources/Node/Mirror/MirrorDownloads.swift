@@ -126,7 +126,7 @@ extension MirrorService {
         try await addDraft()
         let number: Int? = image?.blobs.firstIndex { $0.digest == blob.digest }
         let peers: LayerPeers = { [cluster = parts.cluster, id = image?.id] timeout, isLastResort in
-            guard let cluster, let id, let number, let part = cluster.wholes.part(number, of: id) else { return nil }
+            guard let cluster, let id, let number, let part = cluster.partTable.part(number, of: id) else { return nil }
             // Clients may be reading the registry's bytes in the first file.
             if isLastResort { try await addDraft() }
             return try await cluster.transfers.fetch(
@@ -146,7 +146,6 @@ extension MirrorService {
         parts.metrics.plainPullBytes.increment(by: blob.size)
         parts.mirrorMetrics.cacheBytes.set(cache.bytes)
         await note(blob.digest, in: reference)
-        parts.cluster?.wholes.note(whole: blob.digest, isHere: true)
         return lease
     }
 
@@ -173,36 +172,5 @@ extension MirrorService {
         parts.logger.warning(
             "the mirror could not fetch a blob; containerd falls back to the registry", metadata: metadata)
         return failure
-    }
-}
-
-// MARK: - For peers
-
-extension MirrorService: WholeSupplier {
-    /// Bytes that were hashed within this time are given to peers without another check, since peers hash them anyway.
-    static let peerTrust = Duration.seconds(600)
-
-    package func whole(_ blob: Descriptor, of id: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-        guard let image = book.withLock({ $0.image(named: id) }) else { return .absent }
-        let isHere = parts.cache.has(blob.digest, size: blob.size) || downloads.running(blob.digest) != nil
-        if isHere, !(await isOf(image.repository, blob.digest, image.access(now: now))) { return .absent }
-        if let lease = await open(blob.digest, size: blob.size, trust: Self.peerTrust) { return here(lease) }
-        var running: MirrorDownloads.Running? = downloads.running(blob.digest)
-        // `mayFetch` is true for a node that rendezvous hashing places below this one. The download uses the access
-        // that pulled the image's manifest here. If it is refused, the peer asks the next node, or the registry.
-        if running == nil, mayFetch, !Task.isCancelled, let access = image.access(now: now) {
-            running = try? download(blob, image, image.repository, access)
-        }
-        guard let running, running.download.blob.size == blob.size else { return .absent }
-        do { return try await running.flight.wait(atMost: wait).map(here) ?? .coming } catch {
-            return error is CancellationError ? .coming : .absent
-        }
-    }
-
-    package func verify(_ blob: Descriptor) async { _ = await open(blob.digest, size: blob.size, trust: .zero) }
-
-    private func here(_ lease: BlobCache.Lease) -> WholeAnswer {
-        let sent = parts.mirrorMetrics.sentToPeers
-        return .here(lease.file) { isSent in if isSent { sent.increment(by: lease.size) } }
     }
 }

@@ -41,10 +41,8 @@ package final class MirrorEndpoint: Sendable {
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
         registry = RegistryClient(configuration: Self.impatient(configuration), observer: metrics.observe)
         let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
-        let cache = try BlobCache(directory: directory, quota: settings.quotaBytes, budget: budget) {
-            [weak cluster] digest in
+        let cache = try BlobCache(directory: directory, quota: settings.quotaBytes, budget: budget) { _ in
             mirrorMetrics.evicted.increment()
-            cluster?.wholes.note(whole: digest, isHere: false)
         }
         let accesses: MirrorAccesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
         // A peer's blob is served only once it is complete, so delaying it would leave containerd without progress.
@@ -55,7 +53,6 @@ package final class MirrorEndpoint: Sendable {
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
                 sharing: sharing, limit: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
                 logger: logger, outages: outages))
-        cluster?.wholes.wholeSupplier.withLock { $0 = service }
         limitRegistries(configuration)
     }
 
@@ -135,7 +132,7 @@ package final class MirrorEndpoint: Sendable {
         reviewing?.cancel()
         await reviewing?.value
         service.pullObserver.withLock { $0 = nil }
-        parts.cluster?.wholes.wholeSupplier.withLock { $0 = nil }
+        service.isStopped.store(true, ordering: .relaxed)
         servedPort.close()
         let server: HTTPServer? = server.withLock { $0.take() }
         await server?.stop()

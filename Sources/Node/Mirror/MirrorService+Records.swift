@@ -54,13 +54,13 @@ extension MirrorService {
         guard let cluster = parts.cluster, blobs.contains(where: { parts.cache.has($0.digest, size: $0.size) }) else {
             return digest
         }
-        let image = whole(digest, blobs, sharing.key)
+        let image = MirrorProvider(digest, blobs, key: sharing.key, of: self)
         let isNew = book.withLock { book in
             guard !book.has(digest) else { return false }
-            _ = book.note(digest, blobs, of: reference.byDigest(digest), id: image.id, by: nil, now: now)
+            _ = book.note(digest, blobs, of: reference.byDigest(digest), id: image.parts.id, by: nil, now: now)
             return true
         }
-        if isNew { cluster.wholes.announce(image) }
+        if isNew { cluster.partTable.add(image) }
         return nil
     }
 
@@ -73,7 +73,7 @@ extension MirrorService {
     }
 
     /// Remembers a shared image over restarts.
-    func remember(_ image: WholeImage, _ manifest: [UInt8], of reference: Reference) async {
+    func remember(_ image: PartSet, _ manifest: [UInt8], of reference: Reference) async {
         // An image that is public only by the settings is not recorded as public, since the settings may be others at
         // the next start.
         let isPublic = image.key == nil && parts.sharing.policy(of: reference.name) == .byCredentials

@@ -43,6 +43,7 @@ final class MirrorService: MirrorResponder {
     let reviewing: Mutex<Task<Void, Never>?> = Mutex(nil)
     /// The answer to a pull's request waits for this.
     let pullObserver: Mutex<PullObserver?> = Mutex(nil)
+    let isStopped = Atomic(false)
     /// Blobs that are being hashed.
     private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
     private let start = ContinuousClock.now
@@ -148,15 +149,18 @@ final class MirrorService: MirrorResponder {
         {
             await Self.isPublic(reference, access, consent)
         }
-        let image: WholeImage? = parts.cluster == nil ? nil : sharing.map { whole(digest, blobs, $0.key) }
-        let forgotten = book.withLock { $0.note(digest, blobs, of: reference, id: image?.id, by: access, now: now) }
+        let image: MirrorProvider? =
+            parts.cluster == nil ? nil : sharing.map { MirrorProvider(digest, blobs, key: $0.key, of: self) }
+        let forgotten = book.withLock {
+            $0.note(digest, blobs, of: reference, id: image?.parts.id, by: access, now: now)
+        }
         for old in forgotten {
-            if let id = old.id { parts.cluster?.wholes.leave(whole: id) }
+            if let id = old.id { parts.cluster?.partTable.remove(id, of: parts.cache) }
             await forget(old.manifest)
         }
         guard let image else { return }
-        await remember(image, found.bytes, of: reference)
-        await parts.cluster?.wholes.join(image)
+        await remember(image.parts, found.bytes, of: reference)
+        await parts.cluster?.partTable.join([image])
     }
 
     /// Config and layers, each digest once.
@@ -167,13 +171,6 @@ final class MirrorService: MirrorResponder {
             blobs.append(blob)
         }
         return blobs
-    }
-
-    /// The image in the form that peers may know, with a note of each blob that is here.
-    func whole(_ digest: Digest, _ blobs: [Descriptor], _ key: ManifestKey?) -> WholeImage {
-        var image = WholeImage(digest, blobs, key: key)
-        for blob in blobs where parts.cache.has(blob.digest, size: blob.size) { image.note(blob.digest, isHere: true) }
-        return image
     }
 
     private static func isPublic(_ reference: Reference, _ access: MirrorAccess, _ consent: Consent) async -> Bool {

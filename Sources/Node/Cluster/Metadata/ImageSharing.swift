@@ -20,16 +20,22 @@ package final class ImageSharing: Sendable {
     private let transfers: PartTransfers
     private let trackers: Trackers
     private let blobs: SharedBlobs
-    private let files: FileSharing
+    private let partTable: PartTable
+    private let complaints: ChunkComplaints
     private let metadata: MetadataSharing
     private let waiting: WaitingRoom
 
     init(
-        _ view: ClusterView, transfers: PartTransfers, trackers: Trackers, blobs: SharedBlobs, files: FileSharing,
+        _ view: ClusterView, transfers: PartTransfers, trackers: Trackers, blobs: SharedBlobs, partTable: PartTable,
+        complaints: ChunkComplaints,
         metadata: MetadataSharing, waiting: WaitingRoom
     ) {
         (self.view, self.transfers, self.trackers) = (view, transfers, trackers)
-        (self.blobs, self.files, self.metadata, self.waiting) = (blobs, files, metadata, waiting)
+        self.blobs = blobs
+        self.partTable = partTable
+        self.complaints = complaints
+        self.metadata = metadata
+        self.waiting = waiting
     }
 
     /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
@@ -92,7 +98,11 @@ package final class ImageSharing: Sendable {
             guard let shared = images.all[image] else { return }
             for (blob, (id, key)) in zip(blobs, zip(shared.blobs, shared.blobKeys)) {
                 self.blobs.table.withLock { $0.share(blob.key, as: id, key: key, layout: blob.layout) }
-                if let content = blob.layout.index.file { files.noteStored(SharedFile(content, key: key), as: id) }
+                if let content = blob.layout.index.file {
+                    partTable.add(
+                        StoredFileProvider(
+                            file: SharedFile(content, key: key), blob: id, blobs: self.blobs, complaints: complaints))
+                }
             }
             shareLayers(of: shared)
         }

@@ -5,7 +5,6 @@ import ChunkResolution
 import ControlAPI
 import Fetching
 import Gossip
-import Logging
 import PeerNetwork
 import Synchronization
 import Telemetry
@@ -19,8 +18,8 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     private let waiting: WaitingRoom
     private let images: ImageSharing
     private let metadata: MetadataSharing
-    private let wholes: WholeSharing
-    private let files: FileSharing
+    private let partTable: PartTable
+    private let complaints: ChunkComplaints
     private let parts: ClusterNode.Dependencies
     private let reporter: Mutex<WeakReporter> = Mutex(WeakReporter())
 
@@ -29,10 +28,13 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
 
     init(
         _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing, metadata: MetadataSharing,
-        wholes: WholeSharing, files: FileSharing, parts: ClusterNode.Dependencies
+        partTable: PartTable, complaints: ChunkComplaints, parts: ClusterNode.Dependencies
     ) {
         (self.view, self.blobs, self.waiting, self.parts) = (view, blobs, waiting, parts)
-        (self.images, self.metadata, self.wholes, self.files) = (images, metadata, wholes, files)
+        self.images = images
+        self.metadata = metadata
+        self.partTable = partTable
+        self.complaints = complaints
     }
 
     func chunks(_ request: ChunkRequest, for peer: NodeName) async -> ChunkAnswer {
@@ -66,8 +68,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     func part(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
         var isLeaving: Bool { blobs.table.withLock { $0.isLeaving } }
         guard !isLeaving else { return .refused(.leaving) }
-        if let answer = await files.answer(request, for: peer) { return answer }
-        if let answer = await wholes.answer(request, for: peer) { return answer }
+        if let answer = await partTable.answer(request, for: peer) { return answer }
         if let answer = await metadata.answer(request, for: peer) { return answer }
         let answer: ChunkAnswer = await images.answer(request, for: peer)
         return isLeaving ? .refused(.leaving) : answer
@@ -148,23 +149,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
             else { return nil }
             return key
         }
-        await wholes.check(complaint, from: peer)
-        let suspect =
-            key.map { (blob: $0, chunks: complaint.at...complaint.at) } ?? files.chunks(in: complaint, from: peer)
-        guard let (key, chunks) = suspect, let handle = await parts.pipeline.handle(of: key),
-            let checked = try? await parts.gate.verify(handle, first: chunks.lowerBound, count: chunks.count)
-        else { return }
-        let (isDamaged, chunk) = (!checked.bad.isEmpty, checked.bad.first ?? chunks.lowerBound)
-        view.metrics.events.note(
-            .complaint, "\(peer)",
-            "chunk \(chunk) of \(key.blob) is " + (isDamaged ? "damaged on this disk" : "intact on this node"))
-        view.logger.warning(
-            isDamaged
-                ? "a peer's report is confirmed: a chunk on disk is damaged"
-                : "a peer reported a chunk that is intact on this node",
-            metadata: ["peer": "\(peer)", "blob": "\(key.blob)", "chunk": "\(chunk)"])
-        guard isDamaged else { return }
-        blobs.table.withLock { for chunk in checked.bad { $0.swarms[key]?.clear(chunk) } }
-        for chunk in await parts.pipeline.repair(key, checked.bad) { blobs.end(chunk, of: key, isResident: true) }
+        await partTable.check(complaint, from: peer)
+        if let key { await complaints.check(complaint.at...complaint.at, of: key, from: peer) }
     }
 }

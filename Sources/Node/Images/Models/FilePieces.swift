@@ -6,11 +6,22 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
+/// The phases of a download.
+enum FilePhase: Comparable, Sendable {
+    case abandoned
+    /// It waits for other files, and fetches only the pieces that peers request.
+    case queued
+    case running
+    /// It is verified, and its pull ended at this time.
+    case released(ContinuousClock.Instant)
+    case verified
+}
+
 /// Keeps the pieces of a model's file for peers while it is downloaded. Thread-safe.
 ///
 /// A piece stays in memory until the gate has appended it to its draft, from which peers are served afterwards. Only
 /// pieces that peers request before this node needs them go to a scratch file.
-final class FilePieces: FileSupplier, PieceStore {
+final class FilePieces: PartProvider, PieceStore {
     private struct State {
         var phase: FilePhase = .queued
         var users: Int = 1
@@ -19,6 +30,9 @@ final class FilePieces: FileSupplier, PieceStore {
 
         var isActive: Bool { phase == .queued || phase == .running }
     }
+
+    /// Limit of the time between the end of a pull and the opening of its model, in which its downloads still serve.
+    private static let handoverTime: Duration = .seconds(10)
 
     let file: SharedFile
     let source: PieceSource
@@ -67,8 +81,8 @@ final class FilePieces: FileSupplier, PieceStore {
     let isLost: Bool = false
     let waitsForPeers: Bool = true
     func noteLatePiece() {}
-    func part(_ number: Int, of blob: Digest) -> PeerPart? { file.part(number) }
-    /// `FileSharing` reads `residency`.
+    func part(_ number: Int, of blob: Digest) -> PeerPart? { parts.part(number) }
+    /// `PartTable` reads `residency`.
     func note(_ number: Int, of blob: Digest, isHere: Bool) {}
 
     func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place? {
@@ -92,13 +106,25 @@ final class FilePieces: FileSupplier, PieceStore {
 
     // MARK: - For peers
 
-    var residency: [UInt8] {
-        var bits: [UInt8] = Array(repeating: 0, count: (table.count + 7) / 8)
-        for piece in table.held.keys { bits[piece / 8] |= 1 << UInt8(piece % 8) }
-        return bits
+    var parts: PartSet { file.parts }
+
+    var residency: PartResidency {
+        let phase: FilePhase = phase
+        switch phase {
+        case .abandoned: return PartResidency(.gone)
+        case .verified: return PartResidency(.verified)
+        case .released(let time): return PartResidency(.now > time + Self.handoverTime ? .gone : .released)
+        case .queued, .running:
+            var residency = PartResidency(phase == .queued ? .queued : .active, count: table.count)
+            for piece in table.held.keys { residency.note(piece, isHere: true) }
+            return residency
+        }
     }
 
-    func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+    /// The gate verifies the file when its download ends.
+    func handleComplaint(about number: Int, from peer: NodeName) {}
+
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
         let mayRelay: Bool = state.withLock { $0.isActive && !$0.isScratchFull }
         return await download.answer(number, mayFetch: mayFetch, wait: wait, relays: mayRelay ? relays : nil)
     }

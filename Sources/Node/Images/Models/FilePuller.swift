@@ -101,7 +101,7 @@ final class FilePuller: Sendable {
             ($0, pieces(of: SharedFile($0.file.content, key: $0.access.key), from: source))
         }
         defer { for (_, download) in queue { download.release() } }
-        await source.peers?.files.join(queue.map { $0.1 })
+        await source.peers?.partTable.join(queue.map { $0.1 })
         let total: UInt64 = jobs.reduce(0) { $0 + $1.file.size }
         let finished: Monitor<Set<Digest>> = Monitor([])
         let reporter: Task<Void, any Error> = Task {

@@ -51,29 +51,49 @@ package final class KeptLayers: Sendable {
         }
         guard isDue else { return }
         work.post { [self] in
-            let stamp = FileStamp(path: listPath)
-            if stamp != state.withLock({ $0.list }) {
-                state.withLock { $0.list = stamp }
-                announce(listed())
-            }
-            for (id, layer) in state.withLock({ $0.layers }) where access(path(layer.digest), R_OK) != 0 {
-                withdraw(id)
-            }
+            scan()
             state.withLock { $0.nextScan = .now + Self.scanInterval }
+        }
+    }
+
+    /// It blocks.
+    func scan() {
+        let stamp = FileStamp(path: listPath)
+        if stamp != state.withLock({ $0.list }), let list = readList() {
+            state.withLock { $0.list = stamp }
+            announce(listed(in: list))
+        }
+        for (id, layer) in state.withLock({ $0.layers }) where access(path(layer.digest), R_OK) != 0 { withdraw(id) }
+    }
+
+    /// Nil if it cannot be read, so that the layers stay shared and the next scan tries again.
+    private func readList() -> [UInt8]? {
+        do throws(SystemError) {
+            return try File(path: listPath, flags: O_RDONLY).contents(limit: Self.maxListBytes)
+        } catch {
+            if error.errno == ENOENT { return [] }
+            ToleratedErrors.note("cannot read the list of containerd's images", error)
+            return nil
         }
     }
 
     private func path(_ blob: Digest) -> String { "\(directory)/\(blob.hex)" }
 
+    /// Nil if containerd has discarded the blob, or it cannot be read.
+    private func withBlob<Value>(_ digest: Digest, _ body: (File) throws -> Value?) -> Value? {
+        tolerating("cannot read a blob that containerd kept", mayBeMissing: true) {
+            try body(try File(path: path(digest), flags: O_RDONLY))
+        }
+    }
+
     private func document(_ digest: Digest, limit: Int) -> [UInt8]? {
-        (try? File(path: path(digest), flags: O_RDONLY).contents(limit: limit)).flatMap {
+        withBlob(digest) { try $0.contents(limit: limit) }.flatMap {
             SHA256.hash($0) == digest ? $0 : nil
         }
     }
 
     /// The repositories that list each layer.
-    private func listed() -> [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])] {
-        let bytes: [UInt8] = (try? File(path: listPath, flags: O_RDONLY).contents(limit: Self.maxListBytes)) ?? []
+    private func listed(in bytes: [UInt8]) -> [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])] {
         var found: [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])] = [:]
         for line in String(decoding: bytes, as: UTF8.self).split(separator: "\n") {
             let words: [Substring] = line.split(separator: " ")
@@ -90,26 +110,28 @@ package final class KeptLayers: Sendable {
         return found
     }
 
+    private func sample(of layer: Descriptor) -> [UInt8]? {
+        let range: Range<UInt64> = LayerKey.sampleRange(ofSize: layer.size)
+        return withBlob(layer.digest) {
+            try $0.size() == layer.size ? $0.bytes(at: range.lowerBound, count: range.count) : nil
+        }
+    }
+
     private func announce(_ listed: [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])]) {
         var layers: [WireID: Descriptor] = [:]
         for (layer, origins) in listed.values where layers.count < Self.maxLayers {
             // Nothing shows which of several registries has served a layer, and which only lists it.
             guard Set(origins.map(\.registry)).count == 1, origins.allSatisfy({ policy.sharesLayers(of: $0.name) }),
-                let file = try? File(path: path(layer.descriptor.digest), flags: O_RDONLY),
-                (try? file.size()) == layer.descriptor.size,
-                case let range = LayerKey.sampleRange(ofSize: layer.descriptor.size),
-                let sample = try? file.bytes(at: range.lowerBound, count: range.count),
+                let sample = sample(of: layer.descriptor),
                 let pieces = LayerPieces([layer.descriptor], limit: LayerExchange.maxUnitBytes)
             else { continue }
             let key = LayerKey(host: origins[0].registry, layer, sample: sample)
-            var image = WholeImage(key.name, pieces, key: key.key)
-            image.isOfLayer = true
-            image.noteComplete()
-            layers[image.id] = layer.descriptor
-            cluster.wholes.announce(image)
+            let parts = PartSet(key.name, pieces, key: key.key, isOfLayer: true)
+            layers[parts.id] = layer.descriptor
+            cluster.partTable.add(Provider(parts: parts, layer: layer.descriptor, store: self))
         }
         let old: [WireID: Descriptor] = state.withLock { exchange(&$0.layers, with: layers) }
-        for id in old.keys where layers[id] == nil { cluster.wholes.leave(whole: id) }
+        for id in old.keys where layers[id] == nil { cluster.partTable.remove(id, of: self) }
         guard !listed.isEmpty else { return }
         logger.info(
             "layers that containerd kept are shared",
@@ -118,17 +140,25 @@ package final class KeptLayers: Sendable {
 
     // MARK: - For peers
 
-    func has(_ id: WireID) -> Bool { state.withLock { $0.layers[id] != nil } }
+    private struct Provider: PartProvider {
+        let parts: PartSet
+        let layer: Descriptor
+        let store: KeptLayers
 
-    func piece(_ number: Int, of id: WireID) async -> WholeAnswer {
-        guard let layer = state.withLock({ $0.layers[id] }),
-            let file = await work.run({ [self] in try? File(path: path(layer.digest), flags: O_RDONLY) })
-        else { return .absent }
-        return .here(file, from: LayerPieces.range(of: number, in: layer.size).lowerBound) { _ in }
+        var owner: AnyObject { store }
+        var residency: PartResidency { PartResidency(.stored) }
+
+        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+            guard let file = await store.work.run({ store.withBlob(layer.digest) { $0 } }) else { return .absent }
+            return .here(file, from: LayerPieces.range(of: number, in: layer.size).lowerBound) { _ in }
+        }
+
+        func handleComplaint(about number: Int, from peer: NodeName) { store.withdraw(parts.id) }
     }
 
     /// Stops serving a layer that is gone, or of which a peer found a piece wrong.
-    func withdraw(_ id: WireID) {
-        if state.withLock({ $0.layers.removeValue(forKey: id) }) != nil { cluster.wholes.leave(whole: id) }
+    private func withdraw(_ id: WireID) {
+        state.withLock { $0.layers[id] = nil }
+        cluster.partTable.remove(id, of: self)
     }
 }

@@ -12,7 +12,7 @@ import Synchronization
 
 /// The compressed layers that this node pulls whole, and those that it pulled a while ago, for its peers:
 /// docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
-package final class LayerExchange: PieceSupplier {
+package final class LayerExchange: Sendable {
     /// Layers whose pieces peers find under one id: a single one with its key, or all of an image.
     struct Unit {
         /// The name of the layer's key, or the manifest's digest.
@@ -53,7 +53,6 @@ package final class LayerExchange: PieceSupplier {
         self.budget = budget
         self.logger = logger
         self.keepsAll = keepsAll
-        cluster.wholes.pieceSupplier.withLock { $0 = self }
     }
 
     /// Tells peers that this node pulls these layers. Returns once others that pull them are known. The caller ends each
@@ -75,7 +74,7 @@ package final class LayerExchange: PieceSupplier {
                 logger.warning("a layer is pulled without peers", metadata: ["error": "\(error)"])
             }
         }
-        if reason == nil { await cluster.wholes.join(found.compactMap { $0?.image }) }
+        if reason == nil { await cluster.partTable.join(found.compactMap { $0 }) }
         return (found, reason)
     }
 
@@ -102,12 +101,11 @@ package final class LayerExchange: PieceSupplier {
             (try budget.reserve(size), try File.scratch(in: budget.directory))
         }
         guard let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else { return nil }
-        var image = WholeImage(unit.name, pieces, key: unit.key)
-        image.isOfLayer = unit.isOfLayer
+        let parts = PartSet(unit.name, pieces, key: unit.key, isOfLayer: unit.isOfLayer)
         defer { dropExpired() }
         return use(
-            image.id, for: unit.missing,
-            orElse: SharedPull(image, pieces, in: file, reservation, from: source, cluster.wholes))
+            parts.id, for: unit.missing,
+            orElse: SharedPull(parts, pieces, in: file, reservation, from: source))
     }
 
     /// The verified pieces of a layer from this repository, which are then kept for longer; nil when they are gone.
@@ -142,7 +140,7 @@ package final class LayerExchange: PieceSupplier {
             for id in dropped.keys { pulls[id] = nil }
             return dropped
         }
-        for id in dropped.keys where kept?.has(id) != true { cluster.wholes.leave(whole: id) }
+        for (id, pull) in dropped { cluster.partTable.remove(id, of: pull) }
         return !dropped.isEmpty
     }
 
@@ -151,17 +149,5 @@ package final class LayerExchange: PieceSupplier {
         let uses: [ContinuousClock.Instant] = pulls.withLock { $0.values.compactMap(\.unusedSince) }.sorted()
         let lastSurplus: ContinuousClock.Instant? = uses.dropLast(Self.maxKept).last
         _ = drop { since in since + Self.keptFor <= .now || lastSurplus.map { since <= $0 } == true }
-    }
-
-    // MARK: - For peers
-
-    package func piece(_ number: Int, of image: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
-        if let kept, kept.has(image) { return await kept.piece(number, of: image) }
-        return await pulls.withLock { $0[image] }?.piece(number, mayFetch: mayFetch, wait: wait) ?? .absent
-    }
-
-    package func withdraw(_ number: Int, of image: WireID) {
-        kept?.withdraw(image)
-        pulls.withLock { $0[image] }?.withdraw(number)
     }
 }

@@ -8,8 +8,9 @@ import Synchronization
 
 /// Keeps a compressed layer, or all of one image, in a file, for peers and the indexer: docs/internals/formats/lazy.md, "Full
 /// pulls among peers". Thread-safe.
-final class SharedPull: PieceStore {
+final class SharedPull: PieceStore, PartProvider {
     private struct State {
+        var residency: PartResidency
         /// Layers that this node needs. It fetches no others for peers.
         var wanted: Set<Digest> = []
         var latePieces: Int = 0
@@ -21,7 +22,7 @@ final class SharedPull: PieceStore {
     /// Number of late pieces after which the registry is asked first, since a pod waits for the image.
     private static let maxLatePieces: Int = 2
 
-    let image: WholeImage
+    let parts: PartSet
     /// The repository, with the digest of the manifest, from which pieces are fetched for peers.
     let source: PieceSource
     let tables: [Digest: PieceTable]
@@ -29,17 +30,20 @@ final class SharedPull: PieceStore {
     /// All pieces, one after the other.
     private let file: File
     private let reservation: SpaceBudget.Reservation
-    private let wholes: WholeSharing
     /// Pieces that are being fetched only for peers: 48 MiB of memory.
     private let relays = SharedAllowance(12)
-    private let state: Mutex<State> = Mutex(State())
+    private let state: Mutex<State>
 
     init(
-        _ image: WholeImage, _ pieces: LayerPieces, in file: File, _ reservation: SpaceBudget.Reservation,
-        from source: PieceSource, _ wholes: WholeSharing
+        _ parts: PartSet, _ pieces: LayerPieces, in file: File, _ reservation: SpaceBudget.Reservation,
+        from source: PieceSource
     ) {
         self.reservation = reservation
-        (self.image, self.pieces, self.file, self.source, self.wholes) = (image, pieces, file, source, wholes)
+        self.parts = parts
+        self.pieces = pieces
+        self.file = file
+        self.source = source
+        state = Mutex(State(residency: PartResidency(.active, count: parts.count)))
         tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
     }
 
@@ -51,7 +55,7 @@ final class SharedPull: PieceStore {
     }
 
     /// Whether a peer is known to have all pieces.
-    var isCompleteOnPeer: Bool { source.peers?.knowsCompleteCopy(of: image.id) == true }
+    var isCompleteOnPeer: Bool { source.peers?.knowsCompleteCopy(of: parts.id) == true }
 
     /// Bytes that are still to be written.
     var unwritten: UInt64 {
@@ -98,10 +102,10 @@ final class SharedPull: PieceStore {
     var waitsForPeers: Bool { state.withLock { $0.latePieces < Self.maxLatePieces } }
     func noteLatePiece() { state.withLock { $0.latePieces += 1 } }
 
-    func part(_ number: Int, of blob: Digest) -> PeerPart? { pieces.number(number, of: blob).map(image.part) }
+    func part(_ number: Int, of blob: Digest) -> PeerPart? { pieces.number(number, of: blob).map(parts.part) }
 
     func note(_ number: Int, of blob: Digest, isHere: Bool) {
-        if let number = pieces.number(number, of: blob) { wholes.note(piece: number, of: image.id, isHere: isHere) }
+        if let number = pieces.number(number, of: blob) { state.withLock { $0.residency.note(number, isHere: isHere) } }
     }
 
     func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place? {
@@ -116,7 +120,7 @@ final class SharedPull: PieceStore {
             // The pull goes on without the file, and needs its space. At worst, that is free once the pull has ended.
             let wasLost: Bool = state.withLock { exchange(&$0.isLost, with: true) }
             reservation.release()
-            if !wasLost { wholes.leave(whole: image.id) }
+            if !wasLost { source.peers?.partTable.remove(parts.id, of: self) }
             try? await source.work.run { [file] in try file.truncate(to: 0) }
             return nil
         }
@@ -124,8 +128,10 @@ final class SharedPull: PieceStore {
 
     // MARK: - For peers
 
+    var residency: PartResidency { state.withLock { $0.isLost ? PartResidency(.gone) : $0.residency } }
+
     /// `number` counts the pieces of the whole image.
-    func piece(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
         let piece: LayerPieces.Piece = pieces.all[number]
         guard let table = tables[piece.layer] else { return .absent }
         let isWanted: Bool = state.withLock { $0.wanted.contains(piece.layer) }
@@ -136,9 +142,9 @@ final class SharedPull: PieceStore {
     }
 
     /// Stops serving a piece that a peer found wrong. A layer that is still being pulled gets its own verdict.
-    func withdraw(_ number: Int) {
+    func handleComplaint(about number: Int, from peer: NodeName) {
         let piece: LayerPieces.Piece = pieces.all[number]
         guard has(piece.layer), tables[piece.layer]?.move(piece.number, from: file, to: nil) == true else { return }
-        wholes.note(piece: number, of: image.id, isHere: false)
+        state.withLock { $0.residency.note(number, isHere: false) }
     }
 }

@@ -133,7 +133,7 @@ package struct FleetSimulation {
         for layer in image {
             let downloading: [Node] = chosen.filter { !$0.layers.contains(layer) && !findsHolder(of: layer, $0) }
             for node in downloading { node.note(layer.piecesID, .registered, now: now) }
-            // As in `WholeSharing.join`, each asks again after a pause.
+            // As in `PartTable.join`, each asks again after a pause.
             for _ in 0..<2 {
                 for node in downloading { seek(layer.piecesID, node) }
                 settle()

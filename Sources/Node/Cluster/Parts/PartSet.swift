@@ -1,0 +1,86 @@
+import ChunkModel
+import ChunkResolution
+import Integrity
+import OCISpec
+import PeerNetwork
+
+/// The numbered blobs or pieces that peers find under one wire ID. A value.
+///
+/// The content index treats a set like a blob of chunks. So one record says which parts a node has, and the
+/// rendezvous names another node for each of them.
+package struct PartSet: Sendable {
+    enum Kind { case imageBlobs, imagePieces, layerPieces, filePieces }
+
+    private enum Contents {
+        case listed([Descriptor], digests: [Digest?])
+        /// A file can have too many pieces to list.
+        case file(layer: Digest, size: UInt64)
+    }
+
+    /// Number of fetch trees per file. Only their roots contact the origin, which bounds the requests that count
+    /// toward the Hub's rate limit, whatever the cluster's size.
+    private static let treesPerFile: Int = 16
+    /// Time for one piece of a file from all peers. It includes the wait for a connection behind the other pieces.
+    private static let filePieceTime: Duration = .seconds(60)
+
+    package let id: WireID
+    /// The key for the names of its parts; nil if they are public.
+    package let key: ManifestKey?
+    let kind: Kind
+    private let contents: Contents
+
+    /// The config and layers of an image in the manifest's order, each digest once.
+    package init(_ manifest: Digest, _ blobs: [Descriptor], key: ManifestKey?) {
+        id = .wholeImage(manifest, key: key)
+        self.key = key
+        kind = .imageBlobs
+        contents = .listed(blobs, digests: blobs.map(\.digest))
+    }
+
+    /// The pieces of an image's layers, or of a single layer under its own key.
+    package init(_ name: Digest, _ pieces: LayerPieces, key: ManifestKey?, isOfLayer: Bool = false) {
+        let descriptors: [Descriptor] = pieces.descriptors
+        id = .layers(name, key: key)
+        self.key = key
+        kind = isOfLayer ? .layerPieces : .imagePieces
+        contents = .listed(descriptors, digests: descriptors.map(\.digest))
+    }
+
+    init(file layer: Digest, size: UInt64, key: ManifestKey?) {
+        id = .layers(layer, key: key)
+        self.key = key
+        kind = .filePieces
+        contents = .file(layer: layer, size: size)
+    }
+
+    package var count: Int {
+        switch contents {
+        case .listed(let parts, _): parts.count
+        case .file(_, let size): LayerPieces.count(in: size)
+        }
+    }
+
+    package func part(_ number: Int) -> PeerPart {
+        switch contents {
+        case .listed(let parts, _):
+            PeerPart(
+                kind: kind == .imageBlobs ? .blob : .piece, id: id, number: number, count: count, key: key,
+                digest: parts[number].digest, size: parts[number].size)
+        case .file(let layer, let size):
+            PeerPart(
+                kind: .piece, id: id, number: number, count: count, key: key,
+                digest: WireID.piece(UInt32(number), of: layer),
+                size: UInt64(LayerPieces.range(of: number, in: size).count),
+                tree: UInt64(number % Self.treesPerFile), timeLimit: Self.filePieceTime)
+        }
+    }
+
+    /// The part that a request names; nil if the name is not valid between these two nodes.
+    func number(in asked: PartRequest, asker: NodeName, holder: NodeName) -> Int? {
+        if case .listed(_, let digests) = contents {
+            return asked.number(among: digests, key: key, asker: asker, holder: holder)
+        }
+        guard let piece = asked.at, (0..<count).contains(piece) else { return nil }
+        return part(piece).request(asker: asker, holder: holder).part == asked.part ? piece : nil
+    }
+}

@@ -1,0 +1,47 @@
+import ChunkModel
+import LinuxSystem
+import Synchronization
+
+@testable import Cluster
+
+/// Claims to have a whole file.
+final class FakeFileProvider: PartProvider {
+    let parts: PartSet
+    let residency: PartResidency
+    private let bytes: File
+
+    init(_ file: SharedFile, _ bytes: [UInt8], state: PartResidency.State = .verified) throws {
+        parts = file.parts
+        residency = PartResidency(state)
+        self.bytes = try File.sealed(name: "file", bytes)
+    }
+
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) -> WholeAnswer {
+        .here(bytes, from: UInt64(number) * LayerPieces.size) { _ in }
+    }
+    func handleComplaint(about number: Int, from peer: NodeName) {}
+}
+
+extension PartTable {
+    typealias Read = @Sendable (_ real: any PartProvider, _ number: Int) async -> WholeAnswer
+
+    private struct Interceptor: PartProvider {
+        let real: any PartProvider
+        let answer: Read
+
+        var parts: PartSet { real.parts }
+        var owner: AnyObject { real.owner }
+        var residency: PartResidency { real.residency }
+        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer { await answer(real, number) }
+        func handleComplaint(about number: Int, from peer: NodeName) {}
+    }
+
+    var providers: [any PartProvider] { entries.withLock { $0.values.flatMap { $0.providers } } }
+
+    /// Answers in place of the present providers, and ignores complaints.
+    func intercept(_ read: @escaping Read) { for real in providers { add(Interceptor(real: real, answer: read)) } }
+
+    func answerAll(with file: File) { intercept { _, _ in .here(file) { _ in } } }
+
+    func stopIntercepting() { for case let fake as Interceptor in providers { add(fake.real) } }
+}
