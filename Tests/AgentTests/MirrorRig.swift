@@ -18,6 +18,7 @@ import Testing
 @testable import Cluster
 @testable import Concurrency
 @testable import Fetching
+@testable import Images
 @testable import Mirror
 @testable import RegistryClient
 
@@ -121,7 +122,8 @@ final class MirrorRig: Sendable {
         settings.usesNodeCredentials = usesNodeCredentials
         endpoint = try MirrorEndpoint(
             settings, directory: directory, registry: configuration, cluster: node ?? cluster, sharing: sharing,
-            metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger, limit: limit)
+            metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
+            slots: DownloadEngine(hasWaitingReaders: { false }).mirrorSlot, limit: limit)
         await endpoint.run()
     }
 

@@ -26,6 +26,18 @@ struct DownloadQueueTests {
         #expect(queue.priority(of: last, atLeast: .preheat) == .preheat)
     }
 
+    @Test(arguments: [true, false]) func theMirrorAndPullsNeverWaitForEachOther(isMirrorFirst: Bool) throws {
+        var queue = DownloadQueue()
+        func pull() { for number in 0..<20 { queue.add(Self.download(number, .demand, origin: number)) } }
+        let surplus = try #require(Digest(hex: String(repeating: "f", count: 64)))
+        if !isMirrorFirst { pull() }
+        let begun: [Digest] = ([Self.layers[0]] + Self.layers + [surplus]).filter { queue.beginMirroring($0) }
+        if isMirrorFirst { pull() }
+        #expect(begun == Self.layers && queue.running.count == 16 && queue.delaysPreheating)
+        for blob in begun { queue.endMirroring(blob) }
+        #expect(!queue.delaysPreheating)
+    }
+
     @Test func aFreeSlotGoesToTheOldestOfTheMostUrgent() {
         var queue = DownloadQueue()
         for number in 0..<16 { queue.add(Self.download(number, .demand, origin: number)) }

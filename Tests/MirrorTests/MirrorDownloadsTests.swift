@@ -12,7 +12,7 @@ import Testing
     private let cache: BlobCache
     private let bytes = BlobCacheTests.bytes(1)
     private let blob: Descriptor
-    private let downloads = MirrorDownloads()
+    private let downloads = MirrorDownloads { _ in {} }
 
     init() throws {
         rig = try BlobCacheTests.Rig()
@@ -51,6 +51,17 @@ import Testing
         try await running.awaitUse(by: "other", patience: .seconds(60))
         #expect(try await running.bytes(from: blob.size - 1).end == blob.size)
         #expect(downloads.running(blob.digest) == nil)
+    }
+
+    @Test func aDownloadNeedsASlotAndFreesItAfterAFailure() async throws {
+        #expect(throws: MirrorDownloads.Refusal.self) {
+            try MirrorDownloads { _ in nil }.join(blob, of: "app") { _ in throw MirrorDownload.Failure.registry }
+        }
+        let freed = Monitor(0)
+        let downloads = MirrorDownloads { _ in { freed.withLock { $0 += 1 } } }
+        let running = try downloads.join(blob, of: "app") { _ in throw MirrorDownload.Failure.registry }
+        await #expect(throws: MirrorDownload.Failure.registry) { try await running.bytes(from: 0) }
+        #expect(freed.withLock { $0 } == 1)
     }
 
     @Test("what a peer wrote is never served if the download fails, and the blob is not tried again at once")

@@ -164,7 +164,7 @@ package final class AgentRuntime: Sendable {
                 outages: publicManifests.map {
                     MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
                 },
-                limit: { [pipeline] in try await pipeline.pay($0) }) : nil
+                slots: puller.mirrorSlots, limit: { [pipeline] in try await pipeline.pay($0) }) : nil
         images = ImageService(
             parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,

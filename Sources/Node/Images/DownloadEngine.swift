@@ -37,6 +37,12 @@ final class DownloadEngine: Sendable {
         try await body()
     }
 
+    /// Takes a slot for a download of the mirror, without waiting. Returns the call that frees it; nil if there is none.
+    func mirrorSlot(for blob: Digest) -> (@Sendable () -> Void)? {
+        guard state.withLock({ $0.beginMirroring(blob) }) else { return nil }
+        return { self.update { $0.endMirroring(blob) } }
+    }
+
     /// Waits until a piece may be requested, and returns the priority that its layer has then.
     func admitPiece(of layer: Digest, at own: DownloadPriority) async throws -> DownloadPriority {
         let deadline: ContinuousClock.Instant = .now + maxDelay
@@ -52,4 +58,9 @@ final class DownloadEngine: Sendable {
         state.withLock { change(&$0) }
         changes.wake()
     }
+}
+
+extension LayerPuller {
+    /// The mirror's access to the node's queue.
+    package var mirrorSlots: @Sendable (Digest) -> (@Sendable () -> Void)? { engine.mirrorSlot }
 }

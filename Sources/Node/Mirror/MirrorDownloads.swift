@@ -10,6 +10,9 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
+/// Asks the node's `DownloadQueue` for a slot. Returns the call that frees it; nil if the download is refused.
+package typealias MirrorSlots = @Sendable (_ blob: Digest) -> (@Sendable () -> Void)?
+
 /// The blobs that are being downloaded, each only once, and those that have just failed. Thread-safe.
 final class MirrorDownloads: Sendable {
     /// The reason why no download was started, or why it failed.
@@ -54,9 +57,6 @@ final class MirrorDownloads: Sendable {
         }
     }
 
-    /// Limit of downloads at once. Eight pulls need 24, since containerd fetches three layers of each at a time. The
-    /// rest is for peers.
-    static let maxRunning: Int = 64
     /// Time for which a failed blob is not tried again. Until then, the registry serves clients better.
     private static let failedFor: Duration = .seconds(30)
     private static let maxFailures: Int = 1024
@@ -64,6 +64,9 @@ final class MirrorDownloads: Sendable {
     private let flights: SingleFlight<MirrorDownload, BlobCache.Lease> = SingleFlight()
     /// When each failed blob may be tried again. Its lock also makes looking for a download and starting it one step.
     private let failures: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
+    private let slots: MirrorSlots
+
+    init(slots: @escaping MirrorSlots) { self.slots = slots }
 
     func running(_ digest: Digest) -> Running? {
         flights.running.first { $0.key.blob.digest == digest }.map { Running(download: $0.key, flight: $0.value) }
@@ -81,10 +84,13 @@ final class MirrorDownloads: Sendable {
                 return running
             }
             if let until = failures[blob.digest], .now < until { throw .outcome(.failed) }
-            guard flights.running.count < Self.maxRunning else { throw .outcome(.busy) }
+            guard let freeSlot = slots(blob.digest) else { throw .outcome(.busy) }
             let download: MirrorDownload = MirrorDownload(blob, repository: repository)
             let (flight, _) = flights.begin(download) { [self] in
-                defer { download.end() }
+                defer {
+                    download.end()
+                    freeSlot()
+                }
                 do { return try await fetch(download) } catch {
                     noteFailure(of: blob.digest)
                     throw error

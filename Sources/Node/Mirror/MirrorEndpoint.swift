@@ -35,7 +35,7 @@ package final class MirrorEndpoint: Sendable {
         registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
         mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil,
-        limit: @escaping @Sendable (Int) async throws -> Void
+        slots: @escaping MirrorSlots, limit: @escaping @Sendable (Int) async throws -> Void
     ) throws {
         self.settings = settings
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
@@ -51,7 +51,7 @@ package final class MirrorEndpoint: Sendable {
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
-                sharing: sharing, limit: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
+                sharing: sharing, slots: slots, limit: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
                 logger: logger, outages: outages))
         limitRegistries(configuration)
     }

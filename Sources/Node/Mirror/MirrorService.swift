@@ -23,6 +23,7 @@ final class MirrorService: MirrorResponder {
         let disk: WorkQueue
         let cluster: ClusterNode?
         let sharing: SharingPolicy
+        let slots: MirrorSlots
         let limit: DownloadMeter
         let metrics: AgentMetrics
         let mirrorMetrics: MirrorMetrics
@@ -34,7 +35,7 @@ final class MirrorService: MirrorResponder {
     /// The part of `parts.registries` that callers may name.
     let served: Mutex<Set<String>> = Mutex([])
     let book = Mutex(MirrorBook())
-    let downloads: MirrorDownloads = MirrorDownloads()
+    let downloads: MirrorDownloads
     /// Notes on manifests, for the container images that chunksnap asks for.
     let manifests = ManifestNotes()
     /// Takes in the images of an earlier process. Requests wait for it.
@@ -50,6 +51,7 @@ final class MirrorService: MirrorResponder {
 
     init(_ parts: Dependencies) {
         self.parts = parts
+        downloads = MirrorDownloads(slots: parts.slots)
         parts.mirrorMetrics.cacheBytes.set(parts.cache.bytes)
     }
 

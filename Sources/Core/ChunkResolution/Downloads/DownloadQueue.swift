@@ -1,7 +1,7 @@
 import ChunkModel
 
 /// Decides which full downloads of layers and model files run, and at which priority. A running download has a slot,
-/// which stands for one of the gate's drafts. Pure value.
+/// which stands for one of the gate's drafts. The mirror writes to its own cache, so it has separate slots. Pure value.
 package struct DownloadQueue: Sendable {
     package struct Download: Sendable {
         /// Its name in the gate.
@@ -39,12 +39,16 @@ package struct DownloadQueue: Sendable {
     private static let backgroundSlots: Int = 10
     /// A slow origin must not stop the others.
     private static let slotsPerOrigin: (reserved: Int, unreserved: Int) = (12, 8)
+    /// Eight pulls need 24, since containerd fetches three layers of each at a time. The rest is for peers.
+    private static let mirrorSlots: Int = 64
 
     package private(set) var running: [Download] = []
     /// The oldest first.
     package private(set) var waiting: [Download] = []
     /// By layer: the priority of each pull that needs it.
     private var waiters: [Digest: [DownloadPriority]] = [:]
+    /// The blobs that the mirror is downloading. A pod waits for each, on this node or on a peer.
+    private var mirrored: Set<Digest> = []
 
     package init() {}
 
@@ -85,6 +89,16 @@ package struct DownloadQueue: Sendable {
         dispatch()
     }
 
+    /// Starts a download of the mirror, or refuses it. It is never queued: a pull that has a slot may be waiting for it,
+    /// and after a refusal containerd uses the registry.
+    package mutating func beginMirroring(_ blob: Digest) -> Bool {
+        mirrored.count < Self.mirrorSlots && mirrored.insert(blob).inserted
+    }
+
+    package mutating func endMirroring(_ blob: Digest) {
+        guard mirrored.remove(blob) != nil else { preconditionFailure("a download of the mirror ends twice") }
+    }
+
     // MARK: - Queries
 
     /// The layer's download, once it has a slot.
@@ -95,7 +109,9 @@ package struct DownloadQueue: Sendable {
     }
 
     /// Whether a pull runs to which preheating yields.
-    package var delaysPreheating: Bool { waiters.values.contains { $0.contains { $0 > .preheat } } }
+    package var delaysPreheating: Bool {
+        !mirrored.isEmpty || waiters.values.contains { $0.contains { $0 > .preheat } }
+    }
 
     /// Whether a pull should join the layer's download, since its lazy index would fetch the same bytes again.
     /// Another blob or another registry may be slow on purpose, so no pull with an index waits for those.
