@@ -5,6 +5,7 @@ import HTTPTransfer
 import Integrity
 import LinuxSystem
 import OCISpec
+import PeerNetwork
 import Synchronization
 import Telemetry
 import TestSupport
@@ -133,6 +134,31 @@ import Testing
                 }
             } catch { Issue.record(error) }
             for each in [peer, node] { try await each.mirror.stop() }
+        }
+    }
+
+    @Test func aWaiterRaisesTheRankOfPieces() async throws {
+        let registry = try RegistryFixture.start()
+        let layer = SHA256.hash([1])
+        try await PullTests().with(1, registry) { rigs in
+            let rig: PullRig = rigs[0]
+            let source = PieceSource(
+                origin: try Reference(registry: registry.host, repository: "app"), fetcher: LayerFetcher(rig.registry),
+                peers: nil, engine: rig.puller.engine, priority: .preheat, stalls: rig.puller.stalls,
+                work: rig.puller.work)
+            let table = PieceTable(Descriptor(mediaType: "", digest: layer, size: 1))
+            let part: PeerPart = PartSet(file: layer, size: 1, key: nil).part(0)
+            func rank() -> PeerRank {
+                part.request(
+                    asker: rig.cluster.own, holder: rig.cluster.own, isBackground: table.isBackground(0, for: source)
+                ).rank
+            }
+            table.noteDownload(of: layer)
+            try await source.engine.pulling([layer], at: .demand) { #expect(rank() == .ahead) }
+            #expect(rank() == .background)
+            _ = await PieceDownload(table: table, store: nil, source: source).answer(
+                0, mayFetch: true, wait: .zero, relays: nil)
+            #expect(rank() == .ahead)
         }
     }
 

@@ -33,10 +33,10 @@ package struct PeerPart: Sendable {
     /// Replaces the caller's time limit, and lets one request use all of it.
     var timeLimit: Duration?
 
-    func request(asker: NodeName, holder: NodeName) -> PartRequest {
+    func request(asker: NodeName, holder: NodeName, isBackground: Bool = false) -> PartRequest {
         PartRequest(
             part: .name(of: digest, key: key, asker: asker, holder: holder), at: number, blob: id,
-            rank: kind.isRelayed ? .ahead : .demand)
+            rank: isBackground ? .background : kind.isRelayed ? .ahead : .demand)
     }
 }
 
@@ -57,13 +57,15 @@ package final class PartTransfers: Sendable {
     }
 
     /// Fetches a part to the start of a file, and verifies it unless it is a piece.
+    /// - Parameter isBackground: whether no pod waits for the part. It is evaluated for each request.
     /// - Returns: the peer that sent it; nil if none did, and the file's contents are of no use.
     package func fetch(
-        _ part: PeerPart, of repository: String, into file: File, within timeout: Duration, isLastResort: Bool
+        _ part: PeerPart, of repository: String, into file: File, within timeout: Duration, isLastResort: Bool,
+        isBackground: () -> Bool = { false }
     ) async throws(SystemError) -> NodeName? {
         try await search(
             for: part, of: repository, in: isLastResort ? .last : .first, within: timeout, isLastResort: isLastResort
-        ) { try await attempt(part, $0, $1, into: file, within: $2) }
+        ) { try await attempt(part, $0, $1, into: file, within: $2, isBackground: isBackground()) }
     }
 
     /// Asks one peer after the other, until `attempt` returns nil instead of an outcome. Returns that peer.
@@ -115,7 +117,8 @@ package final class PartTransfers: Sendable {
 
     /// Sends one request. Returns nil when the part is in the file, and otherwise the outcome for the search.
     private func attempt(
-        _ part: PeerPart, _ asked: PeerSearch.Request, _ peer: PeerEndpoint, into file: File, within time: Duration
+        _ part: PeerPart, _ asked: PeerSearch.Request, _ peer: PeerEndpoint, into file: File, within time: Duration,
+        isBackground: Bool
     ) async throws -> PeerSearch.Outcome? {
         let writer = SinkWriter(isHashing: part.kind != .piece)
         let begun: Duration = view.now
@@ -123,7 +126,7 @@ package final class PartTransfers: Sendable {
         let result: ChunkFetchResult
         do {
             result = try await withPeerTimeout(time, peer.name) { [self] in
-                var request: PartRequest = part.request(asker: view.own, holder: peer.name)
+                var request: PartRequest = part.request(asker: view.own, holder: peer.name, isBackground: isBackground)
                 (request.fetch, request.wait) = (asked.fetch, asked.wait)
                 // A parent asks its children before it responds. If both kinds of request shared their connections, two
                 // nodes could each wait for a request that is queued behind their own.
@@ -135,7 +138,8 @@ package final class PartTransfers: Sendable {
                 }
             }
         } catch let error as PeerError where error.code == .timeout && part.kind == .piece && !asked.fetch {
-            if isArriving.load(ordering: .relaxed) { noteIfSlow(peer.name) }
+            // A background piece may only have yielded to other uploads.
+            if !isBackground, isArriving.load(ordering: .relaxed) { noteIfSlow(peer.name) }
             throw error
         }
         if part.kind == .piece {

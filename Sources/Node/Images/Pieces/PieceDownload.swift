@@ -79,7 +79,8 @@ struct PieceDownload: Sendable {
         of layer: Digest, from first: Int = 0, guaranteed: Int, extra: SharedAllowance,
         _ load: @escaping @Sendable (Int) async throws -> Value
     ) -> OrderedDownload<Value> {
-        OrderedDownload(
+        table.noteDownload(of: layer)
+        return OrderedDownload(
             count: table.count, first: first, guaranteed: guaranteed, extra: extra,
             admit: { try await source.admit(UInt64(table.range(of: $0).count), of: layer) },
             fetch: { try await resuming($0, load) })
@@ -186,11 +187,12 @@ struct PieceDownload: Sendable {
 
     // MARK: - For peers
 
-    /// Answers a peer's request. `mayFetch` and `wait` are those of `WholeSupplier`.
+    /// Answers a peer's request. `mayFetch` and `wait` are those of `PartProvider`.
     /// - Parameter relays: bounds the pieces that are fetched only for peers; nil if none may be.
     func answer(_ number: Int, mayFetch: Bool, wait: Duration, relays: SharedAllowance?) async -> WholeAnswer {
         let end: ContinuousClock.Instant = .now + wait
         var hasWaited: Bool = false
+        if mayFetch { table.noteRelayed(number) }
         while true {
             // These are read before the piece is looked up, since its fetch may end in between.
             var flight: Flight? = table.flights.running[number]
@@ -251,7 +253,8 @@ struct PieceDownload: Sendable {
         {
             let start: ContinuousClock.Instant = .now
             let peer: NodeName? = try await source.peers?.transfers.fetch(
-                part, of: source.origin.name, into: buffer, within: timeout, isLastResort: isLastResort)
+                part, of: source.origin.name, into: buffer, within: timeout, isLastResort: isLastResort,
+                isBackground: { table.isBackground(attempt.number, for: source) })
             if let peer { return peer }
             if .now - start >= timeout { store.noteLatePiece() }
         }

@@ -41,6 +41,10 @@ final class PieceTable: Sendable {
         var lent: Set<Int> = []
         var spareBuffers: [File] = []
         var isConfirmed: Bool = false
+        /// The blob's name in the download queue.
+        var layer: Digest?
+        /// Pieces that this node's children have asked it to fetch. Their pods may be waiting.
+        var relayed: Set<Int> = []
     }
 
     private static let maxSpareBuffers: Int = 2
@@ -60,6 +64,16 @@ final class PieceTable: Sendable {
     var placesFromPeers: [Int: Place] { state.withLock { state in state.held.filter { state.senders[$0.key] != nil } } }
     func isRequested(_ number: Int) -> Bool { state.withLock { number < $0.requested } }
     func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin.contains(number) } }
+
+    // MARK: - Priority
+
+    func noteDownload(of layer: Digest) { state.withLock { $0.layer = layer } }
+    func noteRelayed(_ number: Int) { state.withLock { _ = $0.relayed.insert(number) } }
+
+    /// Whether neither a pod nor a peer waits for the piece at this moment.
+    func isBackground(_ number: Int, for source: PieceSource) -> Bool {
+        state.withLock { $0.relayed.contains(number) ? nil : $0.layer }.map(source.isBackground) ?? false
+    }
 
     // MARK: - Using pieces
 
