@@ -1,4 +1,5 @@
 import AgentTelemetry
+import Concurrency
 import Glibc
 import LinuxSystem
 import Logging
@@ -18,8 +19,8 @@ package final class ServedPort: Sendable {
         var failure: String?
     }
 
-    /// Pauses between attempts. They double from the first to the last.
-    private static let pauses = (first: Duration.seconds(1), last: Duration.seconds(30))
+    /// Pauses between attempts.
+    private static let pauses = Backoff(first: .seconds(1), limit: .seconds(30))
 
     let name: Name
     private let address: AgentSettings.ListenAddress
@@ -49,16 +50,15 @@ package final class ServedPort: Sendable {
         let first = await attempt(start)
         let task = Task { [self] in
             var channel = first
-            var pause = Self.pauses.first
+            var pauses = Self.pauses
             while !Task.isCancelled {
                 if let open = channel {
                     // The channel closes with its server, or when accept(2) fails for good.
                     _ = try? await open.closeFuture.get()
                     metrics.serving.listening[name.rawValue].set(0)
-                    pause = Self.pauses.first
+                    pauses = Self.pauses
                 }
-                guard (try? await Task.sleep(for: pause)) != nil else { return }
-                pause = min(pause * 2, Self.pauses.last)
+                guard (try? await Task.sleep(for: pauses.next())) != nil else { return }
                 channel = await attempt(start)
             }
         }

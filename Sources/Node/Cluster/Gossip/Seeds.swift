@@ -1,3 +1,4 @@
+import Concurrency
 import PeerNetwork
 
 /// A problem with a seed, which keeps this node from finding others through it.
@@ -21,9 +22,8 @@ struct SeedProblem: Equatable, Sendable {
 struct Seeds {
     /// Pause between two look-ups while other nodes are known.
     static let joinedPause = Duration.seconds(300)
-    /// Pauses between look-ups while no other node is known. They double from the first to the longest.
-    static let firstPause = Duration.seconds(1)
-    static let longestPause = Duration.seconds(30)
+    /// Pauses between look-ups while no other node is known.
+    private static let pauses = Backoff(first: .seconds(1), limit: .seconds(30))
 
     private struct Name {
         var addresses: [String] = []
@@ -79,7 +79,7 @@ struct Seeds {
             guard let name = names[seed] else { return nil }
             guard let asked = name.asked else { return (.zero, seed) }
             let pause =
-                isJoined ? Self.joinedPause : min(Self.longestPause, Self.firstPause * (1 << min(name.attempts, 5)))
+                isJoined ? Self.joinedPause : Self.pauses.delay(afterFailures: name.attempts + 1)
             return now - asked >= pause ? (asked, seed) : nil
         }
         return due.min { $0.0 < $1.0 }?.1

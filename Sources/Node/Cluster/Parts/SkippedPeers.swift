@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 
 /// The peers that are not asked for whole blobs and pieces. A value.
 ///
@@ -17,13 +18,17 @@ struct SkippedPeers {
 
     private struct Record {
         var failures: Int = 0
-        /// It doubles each time. A pull can take an hour, so a peer that has restarted must get another chance.
-        var nextPause: Duration = .seconds(15)
+        /// The position of its last pause in `pauses`.
+        var step: Int = 0
         var backoffEnd: Duration = .zero
         var distrustEnd: Duration = .zero
         var lastFault: Duration = .zero
     }
 
+    /// A pull can take an hour, so a peer that has restarted must get another chance.
+    private static let pauses = Backoff(first: .seconds(15), limit: .seconds(86_400))
+    /// A slow peer is skipped for at least two minutes.
+    private static let firstSlowStep: Int = 4
     private static let maxFailures: Int = 3
     /// How long a peer is skipped after wrong bytes, and how long any record outlives its effect.
     private static let memory: Duration = .seconds(600)
@@ -49,8 +54,9 @@ struct SkippedPeers {
             guard now >= record.backoffEnd else { return }
             record.failures += 1
             guard fault == .stalled || record.failures >= Self.maxFailures else { return }
-            let pause: Duration = max(record.nextPause, fault == .failed ? .zero : .seconds(120))
-            (record.failures, record.backoffEnd, record.nextPause) = (0, now + pause, pause * 2)
+            record.step = max(record.step + 1, fault == .failed ? 1 : Self.firstSlowStep)
+            record.failures = 0
+            record.backoffEnd = now + Self.pauses.delay(afterFailures: record.step)
         }
     }
 
