@@ -220,6 +220,17 @@ import Testing
         }
     }
 
+    @Test func aPublicManifestThatCannotBeOpenedIsNotDeleted() async throws {
+        try await with(1, try RegistryFixture.start()) { nodes in
+            let path: String = nodes[0].directory + "/manifests"
+            let name: String = SHA256.hash([1]).hex
+            let manifests = try PublicManifests(nodes[0].cluster, directory: path, policy: SharingPolicy())
+            try #require(mknod(path + "/" + name, S_IFSOCK | 0o600, 0) == 0)
+            #expect(throws: SystemError.self) { try manifests.restore(name) }
+            #expect(try Directory.names(path) == [name])
+        }
+    }
+
     @Test("a piece that does not come in time is an error")
     func slowRegistry() async throws {
         let registry = try RegistryFixture.start()

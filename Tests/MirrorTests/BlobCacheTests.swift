@@ -42,6 +42,18 @@ import Testing
         try cache.open(digest, size: UInt64(size), trust: trust)?.file.contents(limit: size)
     }
 
+    @Test func aBlobThatCannotBeOpenedIsNotTakenForDamaged() throws {
+        let rig = try Rig()
+        let cache = try rig.open(quota: 1 << 20)
+        let digest = try Self.put(Self.bytes(1), in: cache)
+        try Directory.rename(cache.path(digest), to: rig.path + "/aside")
+        // Not even root can open a socket.
+        try #require(mknod(cache.path(digest), S_IFSOCK | 0o600, 0) == 0)
+        #expect(try Self.read(digest, 1024, cache) == nil)
+        try Directory.rename(rig.path + "/aside", to: cache.path(digest))
+        #expect(try Self.read(digest, 1024, cache) == Self.bytes(1))
+    }
+
     @Test("for free space, the least recently used blobs go, unless they are being sent or were just used")
     func shrinks() throws {
         let rig = try Rig()

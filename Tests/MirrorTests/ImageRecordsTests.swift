@@ -28,6 +28,14 @@ import Testing
         #expect(found.sorted { $0.name < $1.name } == kept)
     }
 
+    @Test func aRecordThatCannotBeOpenedIsNotDeleted() throws {
+        let records = try ImageRecords(directory: path)
+        let name: String = SHA256.hash([1]).hex
+        try #require(mknod(path + "/" + name, S_IFSOCK | 0o600, 0) == 0)
+        #expect(try records.load(limit: 10) == [])
+        #expect(try Directory.names(path) == [name])
+    }
+
     @Test("the latest are kept, up to the limit")
     func limit() throws {
         let records = try ImageRecords(directory: path)

@@ -12,9 +12,10 @@ extension BlobCache {
 
     /// Whether a repository is known to have the blob.
     package func isKnown(_ digest: Digest, in repository: String) -> Bool {
-        guard let file = try? File(path: placesPath(digest), flags: O_RDONLY | O_NOFOLLOW),
-            let bytes = try? file.contents(limit: Self.maxPlaces)
-        else { return false }
+        let bytes: [UInt8]? = tolerating("cannot read the repositories of a mirrored blob", mayBeMissing: true) {
+            try File(path: placesPath(digest), flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxPlaces)
+        }
+        guard let bytes else { return false }
         // A line without an end was not written whole.
         return bytes.split(separator: 0x0A, omittingEmptySubsequences: false).dropLast()
             .contains { $0.elementsEqual(repository.utf8) }

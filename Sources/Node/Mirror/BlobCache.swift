@@ -70,12 +70,11 @@ package final class BlobCache: Sendable {
     private func takeIn() throws(SystemError) {
         var found: [(digest: Digest, size: UInt64, time: Int)] = []
         for name in try Directory.names(directory + "/blobs") {
-            guard let digest = Digest(hex: name),
-                // A file that is gone or unreadable is ignored.
-                let file = try? File(path: "\(directory)/blobs/\(name)", flags: O_RDONLY | O_NOFOLLOW),
-                let size = try? file.size(), let time = try? file.modificationSeconds()
-            else { continue }
-            found.append((digest, size, time))
+            guard let digest = Digest(hex: name) else { continue }
+            tolerating("cannot read a blob of the mirror", mayBeMissing: true) {
+                let file = try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW)
+                return found.append((digest, try file.size(), try file.modificationSeconds()))
+            }
         }
         found.sort { ($0.time, $0.digest) < ($1.time, $1.digest) }
         state.withLock { state in
@@ -140,9 +139,10 @@ package final class BlobCache: Sendable {
         }
         guard let (entry, isTouched) = found else { return nil }
         let end: @Sendable () -> Void = { [weak self] in self?.release(digest) }
-        guard let file = try? File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) else {
+        let file: File
+        do throws(SystemError) { file = try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) } catch {
             end()
-            remove(digest)
+            noteUnreadable(digest, error)
             return nil
         }
         let lease = Lease(file: file, size: size, end: end)
@@ -156,7 +156,12 @@ package final class BlobCache: Sendable {
         }
         if !isRight {
             state.withLock { $0.hashedBytes += size }
-            guard Self.hash(file, size) == digest else {
+            let found: Digest?
+            do throws(SystemError) { found = try Self.hash(file, size) } catch {
+                noteUnreadable(digest, error)
+                return nil
+            }
+            guard found == digest else {
                 remove(digest)
                 return nil
             }
@@ -170,6 +175,12 @@ package final class BlobCache: Sendable {
         return lease
     }
 
+    /// Removes the blob only if its file is lost. A lack of descriptors or memory says nothing about it.
+    private func noteUnreadable(_ digest: Digest, _ error: SystemError) {
+        if error.errno != ENOENT { ToleratedErrors.note("cannot read a blob of the mirror", error) }
+        if [ENOENT, ELOOP, EISDIR, EIO, EBADMSG, EUCLEAN].contains(error.errno) { remove(digest) }
+    }
+
     private func release(_ digest: Digest) {
         state.withLock { state in
             state.entries[digest]?.leases -= 1
@@ -177,15 +188,15 @@ package final class BlobCache: Sendable {
         }
     }
 
-    private static func hash(_ file: File, _ size: UInt64) -> Digest? {
-        guard (try? file.size()) == size else { return nil }
+    private static func hash(_ file: File, _ size: UInt64) throws(SystemError) -> Digest? {
+        guard try file.size() == size else { return nil }
         var hasher = SHA256()
         var done: UInt64 = 0
         let piece = UnsafeMutableRawBufferPointer.allocate(byteCount: pieceBytes, alignment: 16)
         defer { piece.deallocate() }
         while done < size {
-            // An unreadable file counts as damaged.
-            guard let count = try? file.readAll(into: piece, at: done), count > 0 else { return nil }
+            let count: Int = try file.readAll(into: piece, at: done)
+            guard count > 0 else { return nil }
             hasher.update(UnsafeRawBufferPointer(rebasing: piece[..<count]))
             done += UInt64(count)
         }

@@ -37,15 +37,17 @@ package struct ImageRecords: Sendable {
     package func remove(_ manifest: Digest) { unlink(path(manifest)) }
 
     /// Reads the records that an earlier process left: the latest `limit` of them, oldest first. Deletes everything
-    /// else there. The manifests match the digests in the files' names; nothing more is known of them.
+    /// else that it can read. The manifests match the digests in the files' names; nothing more is known of them.
     package func load(limit: Int) throws(SystemError) -> [Record] {
         var found: [(record: Record, name: String, time: Int)] = []
         for name in try Directory.names(directory) {
-            if let (record, time) = read(name) {
-                found.append((record, name, time))
-            } else {
-                unlink("\(directory)/\(name)")
-            }
+            do throws(SystemError) {
+                if let (record, time) = try read(name) {
+                    found.append((record, name, time))
+                } else {
+                    unlink("\(directory)/\(name)")
+                }
+            } catch { ToleratedErrors.note("cannot read an image record of the mirror", error) }
         }
         found.sort { ($0.time, $0.name) < ($1.time, $1.name) }
         for old in found.dropLast(limit) { unlink("\(directory)/\(old.name)") }
@@ -53,13 +55,14 @@ package struct ImageRecords: Sendable {
     }
 
     /// Reads a record. Nil for a file that was not written to its end, or was damaged on disk.
-    private func read(_ name: String) -> (Record, time: Int)? {
-        guard let digest = Digest(hex: name),
-            let file = try? File(path: "\(directory)/\(name)", flags: O_RDONLY | O_NOFOLLOW),
-            let time = try? file.modificationSeconds(),
-            let bytes = try? file.contents(limit: Limits.maxManifestSize + Self.maxLine),
-            let end = bytes.prefix(Self.maxLine).firstIndex(of: 0x0A)
-        else { return nil }
+    private func read(_ name: String) throws(SystemError) -> (Record, time: Int)? {
+        guard let digest = Digest(hex: name) else { return nil }
+        let file = try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW)
+        let limit: Int = Limits.maxManifestSize + Self.maxLine
+        guard try file.size() <= limit else { return nil }
+        let time: Int = try file.modificationSeconds()
+        let bytes: [UInt8] = try file.contents(limit: limit)
+        guard let end = bytes.prefix(Self.maxLine).firstIndex(of: 0x0A) else { return nil }
         let manifest = Array(bytes[(end + 1)...])
         guard SHA256.hash(manifest) == digest else { return nil }
         let words = String(decoding: bytes[..<end], as: UTF8.self).split(

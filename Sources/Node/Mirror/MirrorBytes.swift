@@ -29,7 +29,9 @@ final class MirrorBytes: MirrorBody {
         guard let (file, there) = await place(from), from < there else { return nil }
         let count = Int(min(Self.sliceBytes, min(there, end) - from))
         // If the file cannot be read, the connection is cut, and the client goes on at the registry.
-        let read = await disk.run { try? file.bytes(at: from, count: count) }
+        let read = await disk.run {
+            tolerating("cannot read a blob of the mirror") { try file.bytes(at: from, count: count) }
+        }
         guard let bytes = read, !bytes.isEmpty else { return nil }
         offset.withLock { $0 += UInt64(bytes.count) }
         return ByteBuffer(bytes: bytes)

@@ -1,6 +1,7 @@
 import ChunkModel
 import Concurrency
 import HTTPTransfer
+import LinuxSystem
 import NIOCore
 import OCISpec
 import RegistryClient
@@ -29,13 +30,15 @@ final class RelayedBlob: MirrorBody {
         control = registry.makeControl()
         download = Task { [pipe, control] in
             // After a failure the body is short, and the client sees its connection close.
-            _ = try? await registry.blobRange(digest, of: repository, range: range, priority: .bulk, control: control) {
-                piece in
-                defer { pipe.changed.wake() }
-                return pipe.state.withLock { state in
-                    guard state.bytes.readableBytes < Self.maxWaiting else { return .pause }
-                    state.bytes.writeBytes(piece)
-                    return .continue
+            await tolerating("the mirror cannot relay a blob") {
+                try await registry.blobRange(digest, of: repository, range: range, priority: .bulk, control: control) {
+                    piece in
+                    defer { pipe.changed.wake() }
+                    return pipe.state.withLock { state in
+                        guard state.bytes.readableBytes < Self.maxWaiting else { return .pause }
+                        state.bytes.writeBytes(piece)
+                        return .continue
+                    }
                 }
             }
             pipe.state.withLock { $0.isEnded = true }

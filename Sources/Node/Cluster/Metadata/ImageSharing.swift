@@ -132,11 +132,15 @@ package final class ImageSharing: Sendable {
     /// Fetches a part of an image from a peer and verifies it. Returns a memory file that is not sealed. Nil when no
     /// peer gave the part, or the image is not shared.
     package func fetchPart(_ digest: Digest, size: UInt64, of image: Digest, isLastResort: Bool) async -> File? {
-        guard size > 0, let shared = images.withLock({ $0.all[image] }), let part = shared.part(digest, size: size),
-            let file = try? File.memory(name: "part"),
-            (try? await transfers.fetch(
-                part, of: shared.repository, into: file, within: PeerSearch.forever, isLastResort: isLastResort)) != nil
+        guard size > 0, let shared = images.withLock({ $0.all[image] }), let part = shared.part(digest, size: size)
         else { return nil }
+        let file: File? = await tolerating("cannot buffer a peer's image metadata") {
+            let file = try File.memory(name: "part")
+            let sender: NodeName? = try await transfers.fetch(
+                part, of: shared.repository, into: file, within: PeerSearch.forever, isLastResort: isLastResort)
+            return sender == nil ? nil : file
+        }
+        guard let file else { return nil }
         view.metrics.imageParts["peer"].increment(by: size)
         return file
     }

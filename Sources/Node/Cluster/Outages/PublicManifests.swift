@@ -35,14 +35,23 @@ package final class PublicManifests: Sendable {
         (self.policy, self.directory, tagAge) = (policy, directory, cluster.parts.settings.tagFallback)
         try Directory.create(directory, mode: 0o700)
         disk.post { [self] in
-            for entry in (try? Directory.names(directory)) ?? [] {
-                if let record = Digest(hex: entry).flatMap(read) {
-                    announce(record)
-                } else if Digest(hex: entry).flatMap(readUnconfirmed) == nil {
-                    unlink("\(directory)/\(entry)")
-                }
+            for entry in entries() {
+                tolerating("cannot read a public manifest", mayBeMissing: true) { try restore(entry) }
             }
         }
+    }
+
+    private func entries() -> [String] {
+        tolerating("cannot list the public manifests") { try Directory.names(directory) } ?? []
+    }
+
+    /// Deletes the file if it is damaged or has expired. One that cannot be read stays.
+    func restore(_ entry: String) throws {
+        if let name = Digest(hex: entry) {
+            if let record = try load(name, version: 2) { return announce(record) }
+            if try load(name, version: 1) != nil { return }
+        }
+        unlink("\(directory)/\(entry)")
     }
 
     package var resolvesTags: Bool { tagAge > .zero }
@@ -50,7 +59,7 @@ package final class PublicManifests: Sendable {
     /// Takes over the records of 0.3.0, which took another mirror's answer for the registry's. Each is unused until its
     /// registry has confirmed it.
     package func reviewEarlierRecords(with registry: RegistryClient) async {
-        let names: [String] = await disk.run { [directory] in (try? Directory.names(directory)) ?? [] }
+        let names: [String] = await disk.run { [self] in entries() }
         var clients: [String: RegistryClient] = [:]
         for name in names.compactMap({ Digest(hex: $0) }) where !Task.isCancelled {
             guard let record = await disk.run({ [self] in readUnconfirmed(name) }),
@@ -90,10 +99,10 @@ package final class PublicManifests: Sendable {
             // A record that cannot be written is left to other nodes.
             let temporary: String = "\(path).\(UInt64.random(in: 0...UInt64.max))"
             defer { unlink(temporary) }
-            guard
-                (try? File(path: temporary, flags: O_WRONLY | O_CREAT | O_EXCL).writeAll(record.encoded, at: 0)) != nil,
-                (try? Directory.rename(temporary, to: path)) != nil
-            else { return }
+            do {
+                try File(path: temporary, flags: O_WRONLY | O_CREAT | O_EXCL).writeAll(record.encoded, at: 0)
+                try Directory.rename(temporary, to: path)
+            } catch { return ToleratedErrors.note("cannot store a public manifest", error) }
             announce(record)
         }
     }
@@ -119,7 +128,9 @@ package final class PublicManifests: Sendable {
         let name: Digest = Self.name(reference)
         metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { [weak self] _ in
             await self?.disk.run { [weak self] in
-                self?.read(name).flatMap { try? File.sealed(name: "manifest", $0.encoded) }
+                self?.read(name).flatMap { record in
+                    tolerating("cannot serve a public manifest") { try File.sealed(name: "manifest", record.encoded) }
+                }
             } ?? nil
         }
         return name
@@ -209,12 +220,16 @@ package final class PublicManifests: Sendable {
     private func read(_ name: Digest) -> ManifestRecord? { read(name, version: 2) }
     private func readUnconfirmed(_ name: Digest) -> ManifestRecord? { read(name, version: 1) }
 
-    /// Nil unless the record is whole and current. It blocks.
     private func read(_ name: Digest, version: Int) -> ManifestRecord? {
-        guard
-            let bytes = try? File(path: path(name), flags: O_RDONLY | O_NOFOLLOW).contents(
-                limit: ManifestRecord.maxBytes),
-            let record = ManifestRecord(decoding: bytes), Self.name(record.reference, version: version) == name,
+        tolerating("cannot read a public manifest", mayBeMissing: true) { try load(name, version: version) }
+    }
+
+    /// Nil unless the record is whole and current. It blocks.
+    private func load(_ name: Digest, version: Int) throws -> ManifestRecord? {
+        let file = try File(path: path(name), flags: O_RDONLY | O_NOFOLLOW)
+        guard try file.size() <= ManifestRecord.maxBytes else { return nil }
+        let bytes: [UInt8] = try file.contents(limit: ManifestRecord.maxBytes)
+        guard let record = ManifestRecord(decoding: bytes), Self.name(record.reference, version: version) == name,
             isCurrent(record),
             (try? Reference(record.reference))?.digest.map({ $0 == SHA256.hash(record.body) }) ?? true
         else { return nil }

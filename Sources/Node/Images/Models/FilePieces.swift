@@ -1,6 +1,7 @@
 import ChunkModel
 import Cluster
 import Concurrency
+import Glibc
 import LinuxSystem
 import OCISpec
 import RegistryClient
@@ -89,6 +90,10 @@ final class FilePieces: PartProvider, PieceStore {
         guard !isRequested, state.withLock({ $0.isActive }) else { return nil }
         do { return try await source.work.run { try self.spill(number, from: buffer) } } catch {
             state.withLock { $0.isScratchFull = true }
+            // The disk budget refuses optional data with ENOSPC.
+            if (error as? SystemError)?.errno != ENOSPC {
+                ToleratedErrors.note("cannot keep a file's piece for peers", error)
+            }
             return nil
         }
     }

@@ -121,6 +121,7 @@ final class SharedPull: PieceStore, PartProvider {
             let wasLost: Bool = state.withLock { exchange(&$0.isLost, with: true) }
             reservation.release()
             if !wasLost { source.peers?.partTable.remove(parts.id, of: self) }
+            if !wasLost { ToleratedErrors.note("cannot keep a layer's pieces for peers", error) }
             try? await source.work.run { [file] in try file.truncate(to: 0) }
             return nil
         }
