@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import HTTPTransfer
 import Integrity
 import OCISpec
@@ -79,14 +80,14 @@ extension RegistryClient {
     /// Asks for a blob at growing intervals, and at least once. False when that fails too.
     private func hasArrived(_ digest: Digest, in reference: Reference, within limit: Duration) async -> Bool {
         let end: ContinuousClock.Instant = .now + limit
-        var pause: Duration = configuration.retry.baseDelay
+        var backoff: Backoff = configuration.retry.backoff
         while true {
             guard let call = try? await pushCall(reference, .head, "blobs/\(digest)"),
                 let answer = try? await document(call, attempts: 1, limit: 0, expected: [200, 404])
             else { return false }
             if answer.status == 200 { return true }
+            let pause: Duration = backoff.next()
             guard ContinuousClock.now + pause < end, (try? await Task.sleep(for: pause)) != nil else { return false }
-            pause = min(pause * 2, configuration.retry.maxDelay)
         }
     }
 

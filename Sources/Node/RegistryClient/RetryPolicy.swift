@@ -1,3 +1,5 @@
+import Concurrency
+
 /// The rules for sending a request again. Pure values: time, randomness and outcomes are arguments.
 package struct RetryPolicy: Sendable, Equatable {
     /// Limit of requests per operation and host, the first included.
@@ -16,11 +18,12 @@ package struct RetryPolicy: Sendable, Equatable {
     /// How long an open circuit fails fast before one request may probe the host.
     package var circuitOpenTime: Duration = .seconds(5)
 
+    var backoff: Backoff { Backoff(first: baseDelay, limit: maxDelay) }
+
     /// The wait before attempt `attempt` (2 is the first retry): exponential, capped, with jitter over its upper half
     /// so that clients that failed together do not return together. `random` is any 64 random bits.
     package func delay(beforeAttempt attempt: Int, retryAfter: Duration?, random: UInt64) -> Duration {
-        let doublings = min(max(attempt - 2, 0), 20)
-        let ceiling = min(baseDelay * (1 << doublings), maxDelay)
+        let ceiling: Duration = backoff.delay(afterFailures: attempt - 1, random: 0)
         let jittered = ceiling / 2 + ceiling / 2 * (Double(random >> 11) / Double(1 << 53))
         guard let retryAfter else { return jittered }
         return max(min(retryAfter, maxRetryAfter), jittered)
@@ -114,7 +117,10 @@ package struct HostHealth: Sendable {
     package mutating func failed(now: Duration, isMirror: Bool = false, blob: String? = nil) -> Bool {
         failures += 1
         noteTried(blob)
-        let pause = isMirror ? policy.circuitOpenTime * (1 << min(failures - 1, 4)) : policy.circuitOpenTime
+        let pause: Duration = Backoff(
+            first: policy.circuitOpenTime, limit: policy.circuitOpenTime * (isMirror ? 16 : 1)
+        )
+        .delay(afterFailures: failures, random: 0)
         switch circuit {
         case .open: return false
         case .probing:

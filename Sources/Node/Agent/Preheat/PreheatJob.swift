@@ -1,4 +1,5 @@
 import ChunkModel
+import Concurrency
 import ControlAPI
 
 /// The state and the schedule of one image that is selected for this node. A value; times are on a monotonic clock.
@@ -56,9 +57,11 @@ struct PreheatJob {
     /// - Parameter jitter: from 0 to 1. It shortens the pause by up to a quarter.
     mutating func fail(_ message: String, now: Duration, unixSeconds: Double, jitter: Double) {
         let limit: Duration = isWithinLayer ? Self.maxCostlyPause : Self.maxPause
-        let doublings: Int = 1 << min(failures, 16)
-        let pause: Duration = min(limit, Self.firstPause * doublings) * (1 - jitter / 4)
-        (failures, retry, isWithinLayer) = (failures + 1, now + pause, false)
+        failures += 1
+        let pause: Duration = Backoff(first: Self.firstPause, limit: limit, jitter: 0.25)
+            .delay(afterFailures: failures, random: jitter)
+        retry = now + pause
+        isWithinLayer = false
         if status.state != .ready { status.state = .failed }
         status.error = String(message.prefix(Self.maxErrorLength))
         status.retryUnixSeconds = unixSeconds + pause / Duration.seconds(1)
