@@ -24,11 +24,13 @@ extension RegistryClient {
     /// thread: `.stop` ends the read without an error; after `.pause` the control's `resume()` offers the same bytes
     /// again. `bypassingCaches` asks the registry itself, past mirrors, remembered redirects and HTTP caches. It is for
     /// a retry after wrong bytes. `waitsForCache` keeps trying while a pull-through cache fetches the blob, or the
-    /// Hub's rate limit lasts; a caller with retries and other sources of its own turns it off.
+    /// Hub's rate limit lasts; a caller with retries and other sources of its own turns it off. Unless
+    /// `isAwaited`, and at `prefetch` priority, a temporary copy is optional data.
     package func blobRange(
         _ digest: Digest, of reference: Reference, range: Range<UInt64>, totalSize: UInt64? = nil,
         priority: TransferPriority = .onDemand, control: TransferControl? = nil, bypassingCaches: Bool = false,
-        waitsForCache: Bool = true, sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+        waitsForCache: Bool = true, isAwaited: Bool = true,
+        sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     ) async throws(RegistryError) -> RangeResult {
         guard range.upperBound <= totalSize ?? UInt64(Int64.max) else {
             throw RegistryError(
@@ -38,9 +40,10 @@ extension RegistryClient {
         if let client = try exclusiveClient(for: reference) {
             return try await client.blobRange(
                 digest, of: reference, range: range, totalSize: totalSize, priority: priority, control: control,
-                bypassingCaches: bypassingCaches, waitsForCache: waitsForCache, sink: sink)
+                bypassingCaches: bypassingCaches, waitsForCache: waitsForCache, isAwaited: isAwaited, sink: sink)
         }
-        let progress = RangeProgress(RangeReader(wanted: range, totalSize: totalSize), sink: sink)
+        let progress = RangeProgress(
+            RangeReader(wanted: range, totalSize: totalSize), isAwaited: isAwaited && priority != .prefetch, sink: sink)
         if reference.isHub {
             return try await hubRange(
                 digest, of: reference, progress, priority: priority, control: control,
@@ -89,6 +92,8 @@ extension RegistryClient {
         _ call: RegistryCall, _ target: BlobTarget, _ progress: RangeProgress, attempts: Int
     ) async throws(RegistryError) -> RangeResult {
         var call = call
+        var target = target
+        target.isAwaited = progress.isAwaited
         var attempt = 1
         var exchanges = 0
         for _ in 0..<Self.maxResponses {
@@ -207,12 +212,17 @@ final class RangeProgress: Sendable {
         var refusal: RegistryError?
     }
 
+    let isAwaited: Bool
     private let state: Mutex<State>
     private let next: @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     private let isStopped = Mutex(false)
 
-    init(_ reader: RangeReader, sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision) {
+    init(
+        _ reader: RangeReader, isAwaited: Bool = true,
+        sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+    ) {
         state = Mutex(State(reader: reader))
+        self.isAwaited = isAwaited
         next = sink
     }
 

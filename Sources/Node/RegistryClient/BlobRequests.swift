@@ -1,6 +1,7 @@
 import Concurrency
 import HTTPTransfer
 import LinuxSystem
+import OCISpec
 import Synchronization
 
 /// The answer to one request for a blob.
@@ -17,6 +18,8 @@ struct BlobTarget: Sendable {
     /// The blob's size if a whole response is worth keeping; nil otherwise.
     let spooledSize: UInt64?
     let bypassesCaches: Bool
+    /// Whether a reader or a pod waits for the bytes.
+    var isAwaited: Bool = true
 }
 
 /// One request whose response may go to a spool. Thread-safe.
@@ -26,6 +29,8 @@ private final class PendingRequest: Sendable {
         /// Whether this response fills the spool.
         var isWriting: Bool = false
         var isOver: Bool = false
+        /// Whether the blob needs a copy for which there is no room.
+        var isRefused: Bool = false
     }
 
     let state: Mutex<State> = Mutex(State())
@@ -42,7 +47,7 @@ extension RegistryClient {
 
     /// Drops the temporary copies of blobs that are not in use, because their disk space is needed. False when there
     /// are none.
-    /// - Parameter onlyOptional: keeps those that the next read would have to download again in full.
+    /// - Parameter onlyOptional: keeps those that a waiting reader depends on.
     package func dropTemporaryCopies(onlyOptional: Bool = false) -> Bool {
         spools?.dropIdle(onlyOptional: onlyOptional) ?? false
     }
@@ -71,7 +76,9 @@ extension RegistryClient {
                 blobsChanged.wake()
             }
         }
-        if let spool = spools?.find(target.key, for: wanted, bypassingCaches: target.bypassesCaches) {
+        if let spool = spools?.find(
+            target.key, for: wanted, bypassingCaches: target.bypassesCaches, isAwaited: target.isAwaited)
+        {
             return .spool(spool)
         }
         var timed: RegistryCall = call
@@ -94,7 +101,13 @@ extension RegistryClient {
                 if head.status == 200, call.range != nil, let size = target.spooledSize,
                     (head.contentLength ?? size) == size
                 {
-                    begun = spools?.begin(target.key, size: size, bypassedCaches: target.bypassesCaches)
+                    begun = spools?.begin(
+                        target.key, size: size, bypassedCaches: target.bypassesCaches, isAwaited: target.isAwaited)
+                    // Each further range would download the blob's beginning again, only to fail at 4 GiB.
+                    if begun == nil, spools?.needsCopy(size) == true, !target.isAwaited {
+                        pending.state.withLock { $0.isRefused = true }
+                        return .stop
+                    }
                 }
                 if call.range != nil {
                     let isPrompt: Bool = ContinuousClock.now < prompt
@@ -130,6 +143,11 @@ extension RegistryClient {
         // Only a cancelled caller gets here before the request has ended.
         task.cancel()
         let result: CallResult = try await task.value.get()
+        if pending.state.withLock({ $0.isRefused }) {
+            let message = "the registry ignores Range, and a copy of the blob would take the disk below quota.minFree"
+            throw CallFailure(
+                error: RegistryError(.localFile, message), origin: call.endpoint.origin, isRetriable: false)
+        }
         return pending.state.withLock { $0.spool }.map { .spool($0) } ?? .response(result)
     }
 
@@ -152,7 +170,8 @@ extension RegistryClient {
         patient.usesNewConnection = true
         // Readers have moved on from a mirror, so they would not use its copy.
         let size: UInt64? = call.range == nil || call.endpoint.isMirror ? nil : target.spooledSize
-        let warmed: BlobTarget = BlobTarget(key: target.key, spooledSize: size, bypassesCaches: target.bypassesCaches)
+        let warmed: BlobTarget = BlobTarget(
+            key: target.key, spooledSize: size, bypassesCaches: target.bypassesCaches, isAwaited: target.isAwaited)
         Task { [patient] in
             let started: ContinuousClock.Instant = .now
             let sink: TransferSink = TransferSink(

@@ -15,12 +15,16 @@ final class BlobSpool: Sendable {
         var lastUse: ContinuousClock.Instant = .now
         /// Whether new readers no longer find it.
         var isRetired: Bool = false
+        /// Whether a waiting reader has depended on it.
+        var wasRequired: Bool = false
     }
 
     /// Bytes that a reader gets at a time, as from libcurl.
     private static let pieceSize: UInt64 = UInt64(TransferRequest.BufferSize.blob.rawValue)
     /// Time for which an unused copy is kept: once all of it has been read, and otherwise.
     private static let (spentLifetime, idleLifetime): (Duration, Duration) = (.seconds(30), .seconds(900))
+    /// Time for which a required copy may stay below `quota.minFree` without being read.
+    private static let requiredLifetime: Duration = .seconds(120)
 
     let size: UInt64
     /// Whether it was requested past mirrors and caches.
@@ -51,6 +55,12 @@ final class BlobSpool: Sendable {
     func isExpired(now: ContinuousClock.Instant) -> Bool {
         guard let idleSince else { return false }
         return now - idleSince >= (hasServed(0..<size) ? Self.spentLifetime : Self.idleLifetime)
+    }
+
+    func noteRequired() { state.withLock { $0.wasRequired = true } }
+
+    func isRequired(now: ContinuousClock.Instant) -> Bool {
+        state.withLock { $0.wasRequired && now - $0.lastUse < Self.requiredLifetime }
     }
 
     func hasServed(_ range: Range<UInt64>) -> Bool { state.withLock { RangeSet(range).isSubset(of: $0.served) } }
@@ -114,7 +124,9 @@ final class BlobSpool: Sendable {
         guard !Task.isCancelled else { throw .cancellation }
         guard written > range.lowerBound else { throw failure ?? .cancellation }
         let count: Int = Int(min(min(written, range.upperBound) - range.lowerBound, Self.pieceSize))
-        let bytes: [UInt8]? = await onOwnThread { [file] in try? file.bytes(at: range.lowerBound, count: count) }
+        let bytes: [UInt8]? = await onOwnThread { [file] in
+            tolerating("cannot read a temporary copy") { try file.bytes(at: range.lowerBound, count: count) }
+        }
         guard let bytes, bytes.count == count else {
             let error: RegistryError = RegistryError(.localFile, "the temporary copy of a blob cannot be read")
             state.withLock { $0.failure = error }

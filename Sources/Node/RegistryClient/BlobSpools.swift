@@ -13,13 +13,18 @@ final class BlobSpools: Sendable {
 
     let budget: SpaceBudget
     private let spools: Mutex<[Key: BlobSpool]> = Mutex([:])
+    private let maxSkipped: UInt64
 
-    init(_ budget: SpaceBudget) { self.budget = budget }
+    init(_ budget: SpaceBudget, maxSkipped: UInt64 = RangeReader.maxSkipped) {
+        self.budget = budget
+        self.maxSkipped = maxSkipped
+    }
 
     /// The copy from which a range can be read. A read that bypasses caches follows wrong bytes, so it discards a copy
     /// that they may have come from.
-    func find(_ key: Key, for range: Range<UInt64>, bypassingCaches: Bool) -> BlobSpool? {
+    func find(_ key: Key, for range: Range<UInt64>, bypassingCaches: Bool, isAwaited: Bool) -> BlobSpool? {
         guard let spool = spools.withLock({ $0[key] }) else { return nil }
+        if isAwaited, needsCopy(spool.size) { spool.noteRequired() }
         let isSuspect: Bool = bypassingCaches && (!spool.bypassedCaches || spool.hasServed(range))
         guard spool.failure != nil || isSuspect || range.upperBound > spool.size else { return spool }
         remove { $0 === spool }
@@ -27,14 +32,19 @@ final class BlobSpools: Sendable {
     }
 
     /// The copy for a response that begins now, and whether the response has to fill it. Nil when there is no room.
-    func begin(_ key: Key, size: UInt64, bypassedCaches: Bool) -> (spool: BlobSpool, isNew: Bool)? {
+    func begin(_ key: Key, size: UInt64, bypassedCaches: Bool, isAwaited: Bool) -> (spool: BlobSpool, isNew: Bool)? {
+        let isRequired: Bool = isAwaited && needsCopy(size)
         if let spool = spools.withLock({ $0[key] }), spool.failure == nil, spool.size == size,
             spool.bypassedCaches || !bypassedCaches
         {
+            if isRequired { spool.noteRequired() }
             return (spool, false)
         }
-        guard let reservation = reserve(size), let file = try? File.scratch(in: budget.directory) else { return nil }
+        guard let reservation = reserve(size, isRequired: isRequired), let file: File = budget.scratchFile() else {
+            return nil
+        }
         let spool = BlobSpool(file, size: size, bypassedCaches: bypassedCaches, reservation: reservation)
+        if isRequired { spool.noteRequired() }
         spools.withLock { $0.updateValue(spool, forKey: key) }?.retire()
         Task { [weak self, weak spool] in
             while spool != nil, self != nil {
@@ -47,24 +57,23 @@ final class BlobSpools: Sendable {
 
     /// Drops the copies that are not in use. False when there are none.
     func dropIdle(onlyOptional: Bool) -> Bool {
-        remove { $0.idleSince != nil && !(onlyOptional && Self.isRequired($0.size)) }
+        remove { $0.idleSince != nil && !(onlyOptional && $0.isRequired(now: .now)) }
     }
 
-    /// Whether the end of such a blob cannot be read without a copy.
-    private static func isRequired(_ size: UInt64) -> Bool { size > RangeReader.maxSkipped }
+    /// Whether the end of such a blob cannot be read without a copy. Even that copy is optional unless a reader waits.
+    func needsCopy(_ size: UInt64) -> Bool { size > maxSkipped }
 
     private func dropOldest(onlyOptional: Bool) -> Bool {
         let all: [BlobSpool] = spools.withLock { Array($0.values) }
         let idle: [(ContinuousClock.Instant, BlobSpool)] = all.compactMap { spool in
-            onlyOptional && Self.isRequired(spool.size) ? nil : spool.idleSince.map { ($0, spool) }
+            onlyOptional && spool.isRequired(now: .now) ? nil : spool.idleSince.map { ($0, spool) }
         }
         guard let oldest = idle.min(by: { $0.0 < $1.0 })?.1 else { return false }
         return remove { $0 === oldest }
     }
 
     /// A copy must leave room for the blob's chunks. Idle copies give way to it.
-    private func reserve(_ size: UInt64) -> SpaceBudget.Reservation? {
-        let isRequired: Bool = Self.isRequired(size)
+    private func reserve(_ size: UInt64, isRequired: Bool) -> SpaceBudget.Reservation? {
         repeat {
             if spools.withLock({ $0.count }) < Self.maxSpools,
                 let reservation = try? budget.reserve(size, chunks: size, isRequired: isRequired)
@@ -86,6 +95,11 @@ final class BlobSpools: Sendable {
         for spool in removed.values { spool.retire() }
         return !removed.isEmpty
     }
+}
+
+extension SpaceBudget {
+    /// A file for a copy. Nil after an error, which is counted.
+    func scratchFile() -> File? { tolerating("cannot create a temporary copy") { try File.scratch(in: directory) } }
 }
 
 extension File {

@@ -108,6 +108,11 @@ package struct DownloadQueue: Sendable {
         max(own, waiters[layer]?.max() ?? own)
     }
 
+    /// Whether a pod or a mount waits for a download of this blob.
+    package func isAwaited(blob: Digest) -> Bool {
+        (running + waiting).contains { $0.blob == blob && !priority(of: $0).isBackground }
+    }
+
     /// Whether a pull runs to which preheating yields.
     package var delaysPreheating: Bool {
         !mirrored.isEmpty || waiters.values.contains { $0.contains { $0 > .preheat } }

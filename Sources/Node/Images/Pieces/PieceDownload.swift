@@ -232,6 +232,7 @@ struct PieceDownload: Sendable {
         let sender: NodeName? = try await source.fetcher.fetch(
             table.blob, piece: table.range(of: number), of: source.origin,
             bypassingCaches: attempt.route == .pastCaches,
+            isAwaited: !source.priority.isBackground || source.engine.queue.isAwaited(blob: digest),
             peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
         source.stalls.note(source.origin.name, isFromPeer: sender != nil)
         let memory = PieceTable.Place(file: buffer, offset: nil)

@@ -54,7 +54,7 @@ extension RegistryClient {
         let isWanted: Bool = hub.servesFiles(origin) && !withHealth(origin, nil, { $0.ignoresRange })
         return hub.spans(of: read.key.target).span(with: piece, size: read.size) { range in
             guard isWanted, let reservation = try? budget.reserve(UInt64(range.count)),
-                let file = try? File.scratch(in: budget.directory)
+                let file = budget.scratchFile()
             else { return nil }
             let spool = BlobSpool(
                 file, from: range.lowerBound, size: range.upperBound, bypassedCaches: false, reservation: reservation)

@@ -74,12 +74,12 @@ extension RegistryClient {
     func read(
         _ blob: Descriptor, range: Range<UInt64>? = nil, of reference: Reference,
         priority: TransferPriority = .onDemand, bypassingCaches: Bool = false, pace: BlobPace? = nil,
-        into sink: some BlobSink
+        isAwaited: Bool = true, into sink: some BlobSink
     ) async throws(RegistryError) {
         let writer = SinkWriter(isHashing: range == nil)
         _ = try await blobRange(
             blob.digest, of: reference, range: range ?? 0..<blob.size, totalSize: blob.size, priority: priority,
-            control: pace?.control, bypassingCaches: bypassingCaches
+            control: pace?.control, bypassingCaches: bypassingCaches, isAwaited: isAwaited
         ) { pace?.allows(upTo: writer.count + UInt64($0.count)) == false ? .pause : writer.write($0, to: sink) }
         if let failure = writer.failure { throw RegistryError(.localFile, "\(failure)") }
         guard let found = writer.digest(), found != blob.digest else { return }
@@ -87,6 +87,6 @@ extension RegistryClient {
             throw RegistryError(
                 .digestMismatch, "blob of \(reference.name) hashes to \(found), expected \(blob.digest)")
         }
-        try await read(blob, of: reference, priority: priority, bypassingCaches: true, into: sink)
+        try await read(blob, of: reference, priority: priority, bypassingCaches: true, isAwaited: isAwaited, into: sink)
     }
 }

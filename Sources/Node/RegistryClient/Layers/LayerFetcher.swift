@@ -49,11 +49,12 @@ package struct LayerFetcher: Sendable {
     }
 
     /// Downloads a whole layer and verifies it, or only `piece`, which cannot be verified.
+    /// - Parameter isAwaited: whether a pod waits for the layer.
     /// - Returns: the peer that delivered the bytes; nil if the registry did, and they are in `sink`.
     @discardableResult
     package func fetch(
         _ layer: Descriptor, piece: Range<UInt64>? = nil, of repository: Reference, bypassingCaches: Bool = false,
-        peers: LayerPeers? = nil, into sink: some BlobSink
+        isAwaited: Bool = true, peers: LayerPeers? = nil, into sink: some BlobSink
     ) async throws -> NodeName? {
         let size: UInt64 = piece.map { UInt64($0.count) } ?? layer.size
         let timeout: Duration = piece == nil ? Self.peerTimeout.layer : Self.peerTimeout.piece
@@ -65,14 +66,18 @@ package struct LayerFetcher: Sendable {
         let start: ContinuousClock.Instant = .now
         do {
             if let piece {
-                try await read(piece, of: layer, in: repository, bypassingCaches: bypassingCaches, into: sink)
+                try await read(
+                    piece, of: layer, in: repository, bypassingCaches: bypassingCaches, isAwaited: isAwaited, into: sink
+                )
             } else {
                 let pace: BlobPace? = meter.map { meter in
                     BlobPace(size: size, registry.makeControl()) {
                         try await meter.admit($0, repository.registry)
                     }
                 }
-                try await registry.read(layer, of: repository, bypassingCaches: bypassingCaches, pace: pace, into: sink)
+                try await registry.read(
+                    layer, of: repository, bypassingCaches: bypassingCaches, pace: pace, isAwaited: isAwaited,
+                    into: sink)
             }
         } catch let error as RegistryError {
             // A peer cannot take back wrong bytes that the sink has passed on, nor repair a layer's file. For a piece,
@@ -88,7 +93,7 @@ package struct LayerFetcher: Sendable {
 
     private func read(
         _ piece: Range<UInt64>, of layer: Descriptor, in repository: Reference, bypassingCaches: Bool,
-        into sink: some BlobSink
+        isAwaited: Bool, into sink: some BlobSink
     ) async throws {
         let timeout: Duration = pieceTimeout + (repository.isHub ? HubAccess.patience : .zero)
         let message: String = "\(repository.registry) did not deliver \(piece.count) bytes of a layer within \(timeout)"
@@ -97,7 +102,7 @@ package struct LayerFetcher: Sendable {
             try await withTimeout(timeout, throwing: RegistryError(.unreachable, message)) {
                 try await registry.read(
                     layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches,
-                    into: watched)
+                    isAwaited: isAwaited, into: watched)
             }
         }
         if let silence { try await silence.run(request, to: repository.name) } else { try await request() }
