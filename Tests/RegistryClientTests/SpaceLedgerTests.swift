@@ -68,4 +68,55 @@ import Testing
         reservation = nil
         #expect(budget.unwritten(on: space) == 0)
     }
+
+    private func declaring(_ size: UInt64) -> SpaceLedger {
+        var ledger = SpaceLedger(minFreePercent: 20, claims: [1: .init(credit: SpaceCredit())])
+        ledger.claims[1]?.update { $0.layers = [first: size] }
+        return ledger
+    }
+
+    @Test func aHangingDownloadHoldsNoSpaceUntilItResumes() {
+        var ledger: SpaceLedger = declaring(800)
+        ledger.advance(to: .seconds(29))
+        #expect(shortfall(ledger, .init(copy: 300)) == 800)
+        ledger.advance(to: .seconds(31))
+        #expect(shortfall(ledger, .init(copy: 300)) == 0)
+        #expect(shortfall(ledger, .init(layers: [first: 800])) == 500, "joining it must not bypass the budget")
+        ledger.claims[1]?.update { $0.left = 0.75 }
+        #expect(ledger.unwritten(total: 1000) == 600)
+    }
+
+    @Test func aFalseSizeCountsOnlyAsFarAsBytesArrive() {
+        var ledger: SpaceLedger = declaring(1 << 40)
+        for period in 1...10 {
+            ledger.advance(to: SpaceCredit.period * period + .seconds(1))
+            ledger.claims[1]?.update { $0.left -= 0x1p-20 }
+        }
+        let mebibytes: UInt64 = ledger.unwritten(total: 1 << 41) >> 20
+        #expect((239...240).contains(mebibytes))
+    }
+
+    @Test func admittedDataKeepsItsSpaceBesideAHangingDownloadOfTheSameLayer() {
+        var ledger: SpaceLedger = declaring(100)
+        ledger.claims[2] = .init(layers: [first: 100], copy: 7)
+        ledger.advance(to: .seconds(3600))
+        #expect(ledger.unwritten(total: 1000) == 107)
+    }
+
+    @Test func aNewHydrationDoesNotReviveAStalledOne() {
+        var ledger = SpaceLedger(minFreePercent: 20, hydrationCredit: SpaceCredit())
+        ledger.noteHydration(unwritten: 600)
+        #expect(shortfall(ledger, .init(copy: 300)) == 600)
+        ledger.advance(to: .seconds(31))
+        ledger.noteHydration(unwritten: 800)
+        #expect(shortfall(ledger, .init(copy: 300)) == 200)
+    }
+
+    @Test func preheatingYieldsToAllButItsOwnEstimates() {
+        var ledger = SpaceLedger(minFreePercent: 20, claims: [1: .init(layers: [first: 525], isPreheat: true)])
+        #expect(ledger.shortfall(forPreheating: 175, others: 0, free: 500, total: 1000) == 0)
+        ledger.claims[2] = .init(layers: [second: 40], copy: 2)
+        ledger.hydration = 100
+        #expect(ledger.shortfall(forPreheating: 175, others: 100, free: 500, total: 1000) == 142)
+    }
 }

@@ -121,7 +121,9 @@ actor Preheater {
         let selected: [PreheatSelection.Item] = new.items.filter { $0.isSelected == true }
         // An image that is already cached is held while it waits for its turn.
         for item in selected where ledger.holds[item.name] == nil {
-            let known: Digest? = try? await images.parts.catalogue.manifest(of: item.name)
+            let known: Digest? = await tolerating("cannot look up a preheated image") {
+                try await images.parts.catalogue.manifest(of: item.name)
+            }
             ledger.holds[item.name] = PreheatLedger.Hold(downloading: known ?? item.image.digest)
         }
         selection = new
@@ -252,7 +254,8 @@ actor Preheater {
         collectProgress()
         jobs[name]?.reserve(bytes)
         guard bytes > 0 else { return }
-        try await images.space.makeRoom(forOptional: jobs.values.reduce(0) { $0 + $1.reservedBytes })
+        let others: UInt64 = jobs.reduce(0) { $0 + ($1.key == name ? 0 : $1.value.reservedBytes) }
+        try await images.space.makeRoom(forOptional: bytes, besides: others)
     }
 
     // MARK: - Results

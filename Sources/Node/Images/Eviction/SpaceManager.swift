@@ -118,12 +118,15 @@ package final class SpaceManager {
         // The kubelet would evict pods, which costs more than fetching a recently used image again.
         let isUrgent: Bool = outlook.isScarce && !outlook.isShort && !isPreheat
         guard isUrgent || !isPaused(outlook) else { return }
-        // `keepFree` reports a failure once it matters.
-        try? await evict(outlook, adding: bytes)
+        await tolerating("cannot evict caches") { try await evict(outlook, adding: bytes) }
         guard isUrgent, let left: Outlook = await self.outlook(adding: bytes), left.isScarce else { return }
         let lacking: UInt64 = left.marks.minimum - left.expected
         let freed: UInt64 = await shrinkMirror(lacking, .zero)
-        if freed < lacking { _ = try? await evictor.collect(.bytes(lacking - freed), dryRun: false) }
+        if freed < lacking {
+            await tolerating("cannot evict images") {
+                try await evictor.collect(.bytes(lacking - freed), dryRun: false)
+            }
+        }
     }
 
     /// Waits for another eviction, and sets `isEvicting`. False if that takes too long.
@@ -140,37 +143,42 @@ package final class SpaceManager {
 
     /// Returns the entry of a model's files in `downloads`, which the caller ends.
     /// - Throws: `NoRoom` if optional files do not fit. No image is evicted for those that would not fit anyway.
-    func beginDownload(ofFiles sizes: [Digest: UInt64], isOptional: Bool) async throws -> UInt64 {
-        guard isOptional else { return downloads.begin(sizes) }
+    func beginDownload(ofFiles sizes: [Digest: UInt64], isOptional: Bool, isPreheat: Bool = false) async throws
+        -> UInt64
+    {
+        guard isOptional else { return downloads.begin(sizes, isPreheat: isPreheat) }
         let download: UInt64 = downloads.begin([:])
-        if await admit(sizes, to: download) { return download }
+        // A disk that cannot be measured has no room.
+        let fits: Bool? = await tolerating("cannot make room for a file") { try await admit(sizes, to: download) }
+        if fits == true { return download }
         downloads.end(download)
         try Task.checkCancellation()
         throw NoRoom()
     }
 
-    private func admit(_ sizes: [Digest: UInt64], to download: UInt64) async -> Bool {
-        func lacking() async -> UInt64 {
+    private func admit(_ sizes: [Digest: UInt64], to download: UInt64) async throws -> Bool {
+        func lacking() async throws -> UInt64 {
             // In one step, so that no download ends between the measurement and the decision.
-            let short: UInt64? = try? await parts.disk.run { [downloads] () throws(SystemError) in
+            try await parts.disk.run { [downloads] () throws(SystemError) in
                 downloads.admit(sizes, to: download, on: try FileSystemSpace(at: downloads.directory))
             }
-            return short ?? 0
         }
-        if await lacking() == 0 { return true }
+        if try await lacking() == 0 { return true }
         guard await beginEvicting() else { return false }
         defer { isEvicting = false }
         exchange?.dropUnused(for: Self.leastAge)
-        var short: UInt64 = await lacking()
+        var short: UInt64 = try await lacking()
         if short == 0 { return true }
         short -= min(short, await shrinkMirror(short, Self.leastAge))
-        if short > 0 {
-            // `keepFree` reports a failure once it matters.
-            let unused: [GarbageItem] = (try? await evictor.collect(.free(short), dryRun: true)) ?? []
-            guard unused.reduce(0, { $0 + $1.freedBytes }) >= short else { return false }
-            _ = try? await evictor.collect(.free(short), dryRun: false)
-        }
-        return await lacking() == 0
+        if short > 0 { try await evictImages(ifThatFrees: short) }
+        return try await lacking() == 0
+    }
+
+    /// For optional data, only unused images are evicted, and never what a download can resume from.
+    private func evictImages(ifThatFrees bytes: UInt64) async throws {
+        let unused: [GarbageItem] = try await evictor.collect(.free(bytes), dryRun: true)
+        guard unused.reduce(0, { $0 + $1.freedBytes }) >= bytes else { return }
+        _ = try await evictor.collect(.free(bytes), dryRun: false)
     }
 
     /// Makes room for tar layers, and returns their entry in `downloads`, which the caller ends.
@@ -181,7 +189,7 @@ package final class SpaceManager {
             let factor: UInt64 = layer.compression == .none ? 1 : 3
             sizes[layer.archive] = factor * min(layer.descriptor.size, SpaceLedger.maxSize)
         }
-        let download: UInt64 = downloads.begin(sizes)
+        let download: UInt64 = downloads.begin(sizes, isPreheat: isPreheat)
         // `LayerExchange` reserves the pieces afterwards, if they fit.
         let pieces: UInt64 = layers.reduce(0) { $0 + min($1.descriptor.size, SpaceLedger.maxSize) }
         await prepare(for: isShared ? pieces : 0, isPreheat: isPreheat)
@@ -208,8 +216,7 @@ package final class SpaceManager {
 
     /// Nil if `quota.minFree` is 0, or the disk cannot be measured.
     private func outlook(adding bytes: UInt64 = 0) async -> Outlook? {
-        let hydration: UInt64 = await parts.pipeline.unwritten()
-        downloads.noteHydration(unwritten: hydration)
+        let hydration: UInt64 = downloads.noteHydration(unwritten: await parts.pipeline.unwritten())
         guard quota.minFreePercent > 0, let space: FileSystemSpace = await space(),
             let marks = SpaceMarks(total: space.total, minFreePercent: quota.minFreePercent, cachedBytes: cachedBytes)
         else { return nil }
@@ -244,7 +251,9 @@ package final class SpaceManager {
     /// too, and an incomplete image depends on a registry that may delete it.
     func rationSpace() async {
         guard isSpaceShort else { return tooLarge = [:] }
-        guard let space: FileSystemSpace = await space(), let images = try? await parts.gate.list(), isSpaceShort else {
+        guard let space: FileSystemSpace = await space(),
+            let images = await tolerating("cannot list images", { try await parts.gate.list() }), isSpaceShort
+        else {
             return
         }
         let hydrating: [GateProtocol.ImageInfo] = images.filter { hydrator.jobs[$0.manifest] != nil }
@@ -260,7 +269,11 @@ package final class SpaceManager {
     }
 
     private func space() async -> FileSystemSpace? {
-        try? await parts.disk.run { [directory] () throws(SystemError) in
+        await tolerating("cannot measure the disk") { try await measure() }
+    }
+
+    private func measure() async throws -> FileSystemSpace {
+        try await parts.disk.run { [directory] () throws(SystemError) in
             // Only this part of the state is mounted in the agent's pod.
             try FileSystemSpace(at: directory + "/agent")
         }
@@ -283,14 +296,13 @@ package final class SpaceManager {
 
     /// Makes room for a download that nobody waits for. Throws if it would exceed the quota or use the space that must
     /// stay free. No image is evicted for a download that would not fit anyway.
-    package func makeRoom(forOptional bytes: UInt64) async throws {
-        guard try await shortfall(for: bytes) != nil else { return }
-        _ = await dropLeftovers()
-        guard let short = try await shortfall(for: bytes) else { return }
-        let unused: [GarbageItem] = try await evictor.collect(.free(short.bytes), dryRun: true)
-        let evictable: UInt64 = unused.reduce(0) { $0 + $1.freedBytes }
-        if evictable >= short.bytes { _ = try await evictor.collect(.free(short.bytes), dryRun: false) }
-        guard let left = try await shortfall(for: bytes) else { return }
+    /// - Parameter others: the bytes that other preheated images have yet to write.
+    package func makeRoom(forOptional bytes: UInt64, besides others: UInt64 = 0) async throws {
+        guard try await shortfall(for: bytes, besides: others) != nil else { return }
+        exchange?.dropUnused()
+        guard let short = try await shortfall(for: bytes, besides: others) else { return }
+        try await evictImages(ifThatFrees: short.bytes)
+        guard let left = try await shortfall(for: bytes, besides: others) else { return }
         throw AgentError(
             .state,
             "not enough space in \(directory): \(left.bytes >> 20 + 1) MiB more are needed to keep \(left.setting)")
@@ -320,15 +332,14 @@ package final class SpaceManager {
     }
 
     /// The bytes to free before `bytes` can be written, and the setting that requires it. Nil if they fit.
-    private func shortfall(for bytes: UInt64) async throws -> (bytes: UInt64, setting: String)? {
-        var (disk, cache): (UInt64, UInt64) = (0, 0)
-        if let space: FileSystemSpace = await space() {
-            let wanted: UInt64 = space.total / 100 * UInt64(quota.minFreePercent) + bytes
-            disk = wanted - min(wanted, SpaceRation.room(in: space))
-        }
+    private func shortfall(for bytes: UInt64, besides others: UInt64) async throws -> (bytes: UInt64, setting: String)?
+    {
+        downloads.noteHydration(unwritten: await parts.pipeline.unwritten())
+        let disk: UInt64 = downloads.shortfall(forPreheating: bytes, others: others, on: try await measure())
+        var cache: UInt64 = 0
         if quota.highWaterBytes > 0 {
-            let resident: UInt64 = try await parts.gate.counters()[.residentBytes] ?? 0
-            cache = resident + bytes - min(resident + bytes, quota.highWaterBytes)
+            let wanted: UInt64 = (try await parts.gate.counters()[.residentBytes] ?? 0) + bytes + others
+            cache = wanted - min(wanted, quota.highWaterBytes)
         }
         if disk == 0, cache == 0 { return nil }
         return disk > cache ? (disk, "quota.minFree") : (cache, "quota.highWater")

@@ -94,7 +94,7 @@ struct ModelPuller {
             let downloads: SpaceBudget = images.space.downloads
             let download: UInt64 = try await images.space.beginDownload(
                 ofFiles: needed.reduce(into: [:]) { $0[$1.layer] = files.unwritten([$1]) },
-                isOptional: manifest.request.isStreamed)
+                isOptional: manifest.request.isStreamed, isPreheat: requested.request.isPreheat)
             defer { downloads.end(download) }
             let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
             let source: PieceSource = images.puller.source(

@@ -20,37 +20,54 @@ package final class SpaceBudget: Sendable {
         /// Reserves at least these bytes in all. See `SpaceBudget.reserve`.
         package func grow(to bytes: UInt64, chunks: UInt64 = 0, isRequired: Bool = false) throws(SystemError) {
             let space = try FileSystemSpace(at: budget.directory)
-            let fits: Bool = budget.ledger.withLock { ledger in
+            let fits: Bool = budget.withLedger { ledger in
                 let more = SpaceLedger.Claim(copy: bytes - min(bytes, ledger.claims[id]?.copy ?? 0))
                 let lacking: UInt64 = (isRequired ? ledger.forRequired : ledger)
                     .shortfall(for: more, chunks: chunks, free: space.free, total: space.total)
-                if lacking == 0 { ledger.claims[id]?.copy += more.copy }
-                return lacking == 0
+                guard lacking == 0 else { return false }
+                if !isRequired { ledger.claims[id]?.credit = nil }
+                ledger.claims[id]?.update { $0.copy += more.copy }
+                return true
             }
             guard fits else { throw SystemError(ENOSPC, "reserve space", budget.directory) }
         }
 
         /// Returns bytes that have been written, or never will be. By default, that is all of them.
         package func release(_ bytes: UInt64 = .max) {
-            budget.ledger.withLock { ledger in
-                let held: UInt64 = ledger.claims[id]?.copy ?? 0
-                ledger.claims[id]?.copy = held - min(held, bytes)
+            budget.withLedger { ledger in
+                ledger.claims[id]?.update { $0.copy -= min($0.copy, bytes) }
             }
         }
     }
 
     /// A directory on the disk, which takes temporary files.
     package let directory: String
-    private let ledger = Mutex(SpaceLedger())
+    private let ledger = Mutex(SpaceLedger(hydrationCredit: SpaceCredit()))
+    private let started: ContinuousClock.Instant = .now
     private let lastID: Atomic<UInt64> = Atomic(0)
 
     package init(directory: String) { self.directory = directory }
 
-    package func setMinFree(percent: Int) { ledger.withLock { $0.minFreePercent = percent } }
-    package func noteHydration(unwritten: UInt64) { ledger.withLock { $0.hydration = unwritten } }
+    package func setMinFree(percent: Int) { withLedger { $0.minFreePercent = percent } }
+
+    /// Returns the part of these bytes that is trusted: see `SpaceCredit`.
+    @discardableResult
+    package func noteHydration(unwritten: UInt64) -> UInt64 {
+        withLedger { ledger in
+            ledger.noteHydration(unwritten: unwritten)
+            return ledger.trustedHydration
+        }
+    }
 
     /// What downloads and copies have yet to write.
-    package func unwritten(on space: FileSystemSpace) -> UInt64 { ledger.withLock { $0.unwritten(total: space.total) } }
+    package func unwritten(on space: FileSystemSpace) -> UInt64 { withLedger { $0.unwritten(total: space.total) } }
+
+    private func withLedger<Value: Sendable>(_ body: (inout SpaceLedger) -> Value) -> Value {
+        ledger.withLock { ledger in
+            ledger.advance(to: started.duration(to: .now))
+            return body(&ledger)
+        }
+    }
 
     // MARK: - Copies
 
@@ -68,17 +85,19 @@ package final class SpaceBudget: Sendable {
 
     // MARK: - Downloads
 
-    /// Counts a download until the caller ends it.
+    /// Counts a download until the caller ends it, as far as its progress supports: see `SpaceCredit`.
     /// - Parameter sizes: the bytes that each layer is expected to take.
-    package func begin(_ sizes: [Digest: UInt64]) -> UInt64 {
+    package func begin(_ sizes: [Digest: UInt64], isPreheat: Bool = false) -> UInt64 {
         let id: UInt64 = lastID.add(1, ordering: .relaxed).newValue
-        ledger.withLock { $0.claims[id] = SpaceLedger.Claim(layers: sizes) }
+        var claim = SpaceLedger.Claim(credit: SpaceCredit(), isPreheat: isPreheat)
+        claim.update { $0.layers = sizes }
+        withLedger { $0.claims[id] = claim }
         return id
     }
 
     /// Gives optional layers to a download that began without any, if they fit. Returns the bytes that they lack.
     package func admit(_ sizes: [Digest: UInt64], to id: UInt64, on space: FileSystemSpace) -> UInt64 {
-        ledger.withLock { ledger in
+        withLedger { ledger in
             let claim = SpaceLedger.Claim(layers: sizes)
             let lacking: UInt64 = ledger.shortfall(for: claim, free: space.free, total: space.total)
             if lacking == 0 { ledger.claims[id] = claim }
@@ -86,9 +105,14 @@ package final class SpaceBudget: Sendable {
         }
     }
 
-    package func note(_ id: UInt64, done: UInt64, of total: UInt64) {
-        ledger.withLock { $0.claims[id]?.left = done < total ? 1 - Double(done) / Double(total) : 0 }
+    /// The bytes to free before preheating may write these, besides `others` for its other images.
+    package func shortfall(forPreheating bytes: UInt64, others: UInt64, on space: FileSystemSpace) -> UInt64 {
+        withLedger { $0.shortfall(forPreheating: bytes, others: others, free: space.free, total: space.total) }
     }
 
-    package func end(_ id: UInt64) { ledger.withLock { $0.claims[id] = nil } }
+    package func note(_ id: UInt64, done: UInt64, of total: UInt64) {
+        withLedger { $0.claims[id]?.update { $0.left = done < total ? 1 - Double(done) / Double(total) : 0 } }
+    }
+
+    package func end(_ id: UInt64) { withLedger { $0.claims[id] = nil } }
 }

@@ -9,6 +9,20 @@ package struct SpaceLedger: Sendable {
         var left: Double = 1
         /// The bytes of a copy, which no other claim shares.
         var copy: UInt64 = 0
+        /// Nil for optional data that was admitted: nothing checks it again, so it keeps all its space.
+        var credit: SpaceCredit?
+        var isPreheat: Bool = false
+
+        var unwritten: UInt64 { layers.values.reduce(min(copy, maxSize)) { $0 + part(left, of: $1) } }
+        var trustedShare: Double { credit?.share(of: unwritten) ?? 1 }
+
+        /// Makes a change, and credits it.
+        mutating func update(_ change: (inout Claim) -> Void) {
+            let old: UInt64 = unwritten
+            change(&self)
+            let new: UInt64 = unwritten
+            credit?.note(from: old, to: new)
+        }
     }
 
     /// Limit of a size that is believed. Sizes come from registries, and their sums must not overflow.
@@ -18,25 +32,62 @@ package struct SpaceLedger: Sendable {
     /// The bytes that hydration has yet to write.
     var hydration: UInt64 = 0
     var claims: [UInt64: Claim] = [:]
+    var hydrationCredit: SpaceCredit?
+    /// The number of the current `SpaceCredit.period`.
+    var period: Int = 0
+
+    var trustedHydration: UInt64 { Self.part(hydrationCredit?.share(of: hydration) ?? 1, of: hydration) }
+
+    mutating func noteHydration(unwritten: UInt64) {
+        hydrationCredit?.note(from: hydration, to: unwritten)
+        hydration = unwritten
+    }
+
+    /// Lets credit expire.
+    mutating func advance(to now: Duration) {
+        let current = Int(now / SpaceCredit.period)
+        precondition(current >= period, "time runs backward")
+        for _ in 0..<min(current - period, 2) {
+            hydrationCredit?.endPeriod()
+            for id in claims.keys { claims[id]?.credit?.endPeriod() }
+        }
+        period = current
+    }
 
     /// The bytes that stay free whatever `quota.minFree` is: twice what chunkgate leaves to other programs, so that
     /// readers can still get chunks.
     package static func leastFree(of total: UInt64) -> UInt64 { min(max(total / 25, 128 << 20), 2 << 30, total / 8) }
 
-    /// What all claims have yet to write, except for layers that the whole disk could not hold.
-    func unwritten(total: UInt64) -> UInt64 { layers.values.reduce(copies) { $0 + ($1 < total ? $1 : 0) } }
+    /// What all claims are trusted to write yet, except for layers that the whole disk could not hold.
+    func unwritten(total: UInt64) -> UInt64 {
+        let copies: UInt64 = claims.values.reduce(0) { $0 + Self.part($1.trustedShare, of: $1.copy) }
+        return layers.values.reduce(copies) { $0 + ($1.declared < total ? $1.trusted : 0) }
+    }
 
     /// The bytes to free before an optional claim leaves `quota.minFree`, after all that is promised.
     /// - Parameter chunks: the bytes that will be stored from a copy, which hydration may have counted already.
     func shortfall(for claim: Claim, chunks: UInt64 = 0, free: UInt64, total: UInt64) -> UInt64 {
-        let running: [Digest: UInt64] = layers
+        let running: [Digest: Layer] = layers
         var added: UInt64 = min(claim.copy, Self.maxSize)
-        for (layer, size) in claim.layers where running[layer] == nil { added += min(size, Self.maxSize) }
+        for (layer, size) in claim.layers {
+            added += running[layer].map { $0.declared - $0.trusted } ?? min(size, Self.maxSize)
+        }
         guard added > 0 else { return 0 }
         let floor: UInt64 = max(total / 100 * UInt64(minFreePercent), Self.leastFree(of: total))
-        let stored: UInt64 = max(min(chunks, Self.maxSize), hydration < total ? hydration : 0)
+        let stored: UInt64 = max(min(chunks, Self.maxSize), hydration < total ? trustedHydration : 0)
         let wanted: UInt64 = floor + unwritten(total: total) + stored + added
         return wanted - min(wanted, free)
+    }
+
+    /// Like `shortfall`, for the next bytes of a preheated image. The estimates for preheating's own downloads do not
+    /// count, since an image that does not compress would never fit. A margin covers what its pieces unpack to.
+    /// - Parameter others: the bytes that other preheated images have yet to write.
+    func shortfall(forPreheating bytes: UInt64, others: UInt64, free: UInt64, total: UInt64) -> UInt64 {
+        var ledger: SpaceLedger = self
+        ledger.claims = claims.filter { !$0.value.isPreheat }
+        let margin: UInt64 = min(total / 100 * UInt64(minFreePercent), Self.leastFree(of: total))
+        return ledger.shortfall(
+            for: Claim(copy: min(bytes, Self.maxSize) + margin), chunks: others, free: free, total: total)
     }
 
     /// The ledger for a copy without which a read would fail. It yields neither to `quota.minFree` nor to estimates.
@@ -44,11 +95,20 @@ package struct SpaceLedger: Sendable {
 
     private var copies: UInt64 { claims.values.reduce(0) { $0 + min($1.copy, Self.maxSize) } }
 
-    private var layers: [Digest: UInt64] {
-        var layers: [Digest: UInt64] = [:]
+    private static func part(_ share: Double, of size: UInt64) -> UInt64 { UInt64(Double(min(size, maxSize)) * share) }
+
+    /// The unwritten bytes of a layer. `trusted` is at most `declared`.
+    private typealias Layer = (declared: UInt64, trusted: UInt64)
+
+    private var layers: [Digest: Layer] {
+        var layers: [Digest: Layer] = [:]
         for claim in claims.values {
+            let share: Double = claim.trustedShare
             for (layer, size) in claim.layers {
-                layers[layer] = min(layers[layer] ?? .max, UInt64(Double(min(size, Self.maxSize)) * claim.left))
+                let known: Layer = layers[layer] ?? (.max, 0)
+                let left: UInt64 = Self.part(claim.left, of: size)
+                let declared: UInt64 = min(known.declared, left)
+                layers[layer] = (declared, min(declared, max(known.trusted, Self.part(share, of: left))))
             }
         }
         return layers
