@@ -6,7 +6,7 @@ import Synchronization
 /// A value in memory with a copy in a JSON file of mode 0600. Thread-safe.
 ///
 /// The file is read at the first use, because the agent reads its settings before it drops its privileges. A missing or
-/// damaged file counts as the empty value.
+/// damaged file counts as the empty value. One that cannot be read is tried again at each use, until the value changes.
 final class StateFile<Value: Codable & Equatable & Sendable>: Sendable {
     /// Limit of the file in bytes.
     static var maxBytes: Int { 16 << 20 }
@@ -46,8 +46,9 @@ final class StateFile<Value: Codable & Equatable & Sendable>: Sendable {
         let isChanged: Bool = value.withLock { value in
             var changed: Value = value ?? initial
             change(&changed)
-            defer { value = changed }
-            return changed != value
+            guard changed != value ?? initial else { return false }
+            value = changed
+            return true
         }
         if isPersistent, isChanged || problem != nil { await onOwnThread { self.save() } }
     }
@@ -58,12 +59,23 @@ final class StateFile<Value: Codable & Equatable & Sendable>: Sendable {
             // A write that was interrupted leaves this file behind.
             unlink(path + ".new")
             if !isPersistent { unlink(path) }
-            let bytes: [UInt8]? =
-                isPersistent ? try? File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxBytes) : nil
-            let loaded: Value = bytes.flatMap { try? JSONDecoder().decode(Value.self, from: Data($0)) } ?? empty
+            guard let loaded: Value = isPersistent ? stored() : empty else { return empty }
             saved = loaded
             value.withLock { $0 = loaded }
             return loaded
+        }
+    }
+
+    /// Nil if the file cannot be read now.
+    private func stored() -> Value? {
+        do throws(SystemError) {
+            let bytes: [UInt8] = try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxBytes)
+            // The decoder's error could quote a credential.
+            if let decoded = try? JSONDecoder().decode(Value.self, from: Data(bytes)) { return decoded }
+            throw SystemError(EBADMSG, "decode", path)
+        } catch {
+            if error.errno != ENOENT { ToleratedErrors.note("cannot read a state file", error) }
+            return [ENOENT, EBADMSG, EFBIG].contains(error.errno) ? empty : nil
         }
     }
 

@@ -70,7 +70,9 @@ final class VisibilityFile: Sendable {
     /// A missing or damaged file, and a torn line, count as empty.
     private func load() {
         func contents(_ path: String) -> [UInt8] {
-            (try? File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxBytes)) ?? []
+            tolerating("cannot read which images are public", mayBeMissing: true) {
+                try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxBytes)
+            } ?? []
         }
         journalLines.withLock { count in
             guard records.withLock({ $0 == nil }) else { return }

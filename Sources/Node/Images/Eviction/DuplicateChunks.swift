@@ -40,8 +40,8 @@ final class DuplicateChunks {
             lastTurn = Task { [lastTurn, key = blob.key, index = blob.description.layout.index] in
                 await lastTurn?.value
                 waiting.remove(key)
-                // A failure costs only space, and the catalogue's other users report it.
-                try? await share(key, index)
+                // A failure costs only space.
+                await tolerating("cannot share duplicate chunks") { try await share(key, index) }
             }
         }
     }

@@ -5,6 +5,7 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
+import Glibc
 import LinuxSystem
 import Logging
 import Telemetry
@@ -67,7 +68,9 @@ package struct Evictor {
                 continue
             }
             // An error concerns only this image, so the next one is tried.
-            if info.mounted { guard (try? await close(info.manifest)) == true else { continue } }
+            if info.mounted, await tolerating("cannot unmount an image", { try await close(info.manifest) }) != true {
+                continue
+            }
             let freed: UInt64
             if dryRun {
                 freed = EvictionPolicy.freed(by: info, among: left)
@@ -229,8 +232,11 @@ package struct Evictor {
 
     /// Removes the layers of pulls that have failed or were given up. Returns the bytes freed.
     package func removeSpareLayers() async -> UInt64 {
-        // An earlier chunkgate does not know the request. Any other trouble shows when images are listed.
-        let freed = (try? await parts.gate.removeLayers(but: Set(locks.neededLayers.joined()))) ?? 0
+        var freed: UInt64 = 0
+        do { freed = try await parts.gate.removeLayers(but: Set(locks.neededLayers.joined())) } catch {
+            // An earlier chunkgate does not know the request.
+            if (error as? AgentError)?.errno != ENOSYS { ToleratedErrors.note("cannot remove unused layers", error) }
+        }
         parts.metrics.evictedBytes.increment(by: freed)
         if freed > 0 { parts.logger.info("layers without an image removed", metadata: ["bytes": "\(freed)"]) }
         return freed

@@ -3,6 +3,7 @@ import ChunkModel
 import ControlAPI
 import Fetching
 import Glibc
+import LinuxSystem
 
 /// Tells chunkgate which images must stay when containerd removes them. It frees all others at once, also while this
 /// process is away.
@@ -31,9 +32,10 @@ package final class KeptImages {
     }
 
     private func tellNow() async {
-        guard let pinned: [Digest] = try? await parts.catalogue.pinnedImages(), let gate = parts.gate.current else {
-            return
+        let pinned: [Digest]? = await tolerating("cannot list pinned images") {
+            try await parts.catalogue.pinnedImages()
         }
+        guard let pinned, let gate = parts.gate.current else { return }
         let fetched: [Digest] = locks.held.keys.filter { table.states[$0]?.info.isPartial == false }
         let images: Set<Digest> = preheat.images.union(pinned).union(fetched)
         guard told?.connection != gate.number || told?.images != images else { return }

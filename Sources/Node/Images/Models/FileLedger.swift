@@ -50,7 +50,10 @@ final class FileLedger: Sendable {
     }
 
     private func read(_ layer: Digest) -> [FileAccess] {
-        let bytes: [UInt8] = (try? content.file(.access, layer).contents(limit: Self.maxBytes)) ?? []
+        let bytes: [UInt8] =
+            tolerating("cannot read the rights to a file", mayBeMissing: true) {
+                try content.file(.access, layer).contents(limit: Self.maxBytes)
+            } ?? []
         // A torn last line could name another repository.
         return bytes.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false).dropLast().compactMap {
             let fields: [Substring] = String(decoding: $0, as: UTF8.self).split(separator: " ")

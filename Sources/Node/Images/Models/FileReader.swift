@@ -112,9 +112,10 @@ final class FileReader: Sendable {
         let range: Range<UInt64> = start..<min(content.size, start + UInt64(FileContent.chunkSize))
         guard let draft: FilePuller.Draft = draft(), range.clamped(to: draft.fromOrigin) == range else { return nil }
         return await work.run { [self] in
-            guard let bytes = try? draft.file.bytes(at: start, count: range.count), bytes.count == range.count else {
-                return nil
+            let bytes: [UInt8]? = tolerating("cannot read a running download") {
+                try draft.file.bytes(at: start, count: range.count)
             }
+            guard let bytes, bytes.count == range.count else { return nil }
             let chain: (count: Int, state: Digest?) = state.withLock { $0.chain }
             guard chain.count == number else {
                 note(bytes, at: range)

@@ -90,9 +90,10 @@ final class StoredFile: Sendable {
     /// Nil if the chunk is absent, damaged or unreadable.
     private func read(_ number: Int) async -> [UInt8]? {
         await work.run { [file, entry = index[number]] in
-            (try? file.bytes(at: entry.range.lowerBound, count: entry.size)).flatMap {
-                Self.matches($0, entry) ? $0 : nil
-            }
+            tolerating("cannot read a stored file") { try file.bytes(at: entry.range.lowerBound, count: entry.size) }
+                .flatMap {
+                    Self.matches($0, entry) ? $0 : nil
+                }
         }
     }
 
@@ -103,9 +104,11 @@ final class StoredFile: Sendable {
     /// Has the gate discard the damaged chunks among these, and the pipeline fetch all that are absent.
     private func restore(_ chunks: Range<Int>) async {
         // Another gate has other handles.
-        guard parts.gate.current?.number == blob.connection.number,
-            let found = try? await parts.gate.verify(blob.handle, first: chunks.lowerBound, count: chunks.count)
-        else { return }
+        guard parts.gate.current?.number == blob.connection.number else { return }
+        let found = await tolerating("cannot verify a stored file") {
+            try await parts.gate.verify(blob.handle, first: chunks.lowerBound, count: chunks.count)
+        }
+        guard let found else { return }
         if !found.bad.isEmpty {
             parts.logger.error(
                 "the disk returned corrupt data: damaged chunks are fetched again",

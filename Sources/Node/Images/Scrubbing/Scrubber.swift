@@ -57,9 +57,16 @@ package actor Scrubber {
     /// Runs until the task is cancelled.
     package func run() async {
         let bytes = await parts.disk.run { [file] in
-            try? File(path: file, flags: O_RDONLY).contents(limit: Self.maxFile)
+            tolerating("cannot read the scrub position", mayBeMissing: true) {
+                try File(path: file, flags: O_RDONLY).contents(limit: Self.maxFile)
+            }
         }
-        progress = bytes.flatMap { try? ControlJSON.decode(Progress.self, from: $0, what: file) } ?? Progress()
+        progress =
+            bytes.flatMap { bytes in
+                tolerating("the scrub position is damaged") {
+                    try ControlJSON.decode(Progress.self, from: bytes, what: file)
+                }
+            } ?? Progress()
         while !Task.isCancelled { try? await Task.sleep(for: await step()) }
         await save()
     }
@@ -166,7 +173,10 @@ package actor Scrubber {
     /// Saves the progress. If this fails, a pass may start again from its beginning after a restart.
     private func save() async {
         saved = .now
-        guard let bytes = try? ControlJSON.encode(progress) else { return }
-        await parts.disk.run { [file] in try? Directory.replaceFile(file, bytes) }
+        await parts.disk.run { [file, progress] in
+            _ = tolerating("cannot save the scrub position") {
+                try Directory.replaceFile(file, ControlJSON.encode(progress))
+            }
+        }
     }
 }

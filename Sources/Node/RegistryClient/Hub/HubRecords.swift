@@ -116,7 +116,9 @@ package final class HubRecords: Sendable {
         guard let directory else { return }
         let needed: Set<String> = Set(repositories.map(Self.fileName))
         await onOwnThread { [self] in
-            let stored: [String] = ((try? Directory.names(directory)) ?? []).filter { $0.hasSuffix(".json") }
+            let stored: [String] =
+                (tolerating("cannot list the Hub records", mayBeMissing: true) { try Directory.names(directory) } ?? [])
+                .filter { $0.hasSuffix(".json") }
             // Files are deleted under the lock, so that a concurrent `record` cannot lose its own.
             state.withLock { state in
                 state.recorded = state.recorded.filter { now - $0.value < Self.gracePeriod }
