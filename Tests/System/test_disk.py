@@ -109,6 +109,7 @@ def test_finished_files_are_kept(hub):
         node.start_agent()
         node.control("image", "rm", "hf://test/other")
         assert not torn.exists()
+        assert stored_layers(node) == 2, "the removed model's file is no part of the download"
         hub.options.outage_from = None
         hub.log.clear()
         node.control("prefetch", "hf://test/model")

@@ -33,4 +33,13 @@ import Testing
         #expect(layers.spared(at: Monotonic.now.adding(milliseconds: 23 * hour)) == [kept])
         #expect(layers.spared(at: Monotonic.now.adding(milliseconds: 24 * hour)).isEmpty)
     }
+
+    @Test func aRemovedImagesLayerIsResumableOnlyIfADownloadCountsOnIt() throws {
+        let stored: [Digest] = try "abcd".map(digest)
+        let layers = NewLayers()
+        layers.note(stored[1])
+        layers.release(Array(stored[..<3]))
+        layers.note(stored[2])
+        #expect(layers.unreleased(among: stored) == Array(stored[1...]))
+    }
 }

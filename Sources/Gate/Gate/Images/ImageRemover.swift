@@ -46,11 +46,12 @@ struct ImageRemover {
     }
 
     /// The rule of every search for layers without an image: downloaded ones stay as long as any unfinished file does,
-    /// since they may belong to its download. Only chunkd gives them up earlier, with `removeLayers`.
+    /// since they may belong to its download. Those of a removed image do not, and `removeLayers` gives up any.
     private func resumable() -> Set<Digest> {
         store.directory.unfinished.remove(but: nil)
+        let layers: [Digest] = newLayers.unreleased(among: storedLayers)
         if store.directory.unfinished.isEmpty { return [] }
-        return Set(storedLayers.filter { !store.trust.isVouched($0) })
+        return Set(layers.filter { !store.trust.isVouched($0) })
     }
 
     private var spared: Set<Digest> {
@@ -59,6 +60,7 @@ struct ImageRemover {
 
     /// Removes those of these blobs and layers that no image names. Returns the bytes freed.
     func removeUnneeded(among parts: ImageIndex.Parts) -> UInt64 {
+        newLayers.release(parts.layers)
         // A torn image would keep all blobs. The full search also reports an index that cannot be read.
         guard (try? store.index.read(\.unreadable.isEmpty)) == true else { return removeUnneeded() }
         do throws(StoreError) { return try release(try store.removeUnnamed(parts, kept: spared)) } catch {
@@ -134,8 +136,25 @@ final class NewLayers: Sendable {
     private static let milliseconds: Int = 86_400_000
     /// Whether the disk may have layers that were new when chunkd or the last worker ended.
     let areAbandoned: Atomic<Bool> = Atomic(true)
+    /// Layers whose image was removed, and on which no download has counted since.
+    private let released: Mutex<Set<Digest>> = Mutex([])
 
-    func note(_ layer: Digest) { layers.withLock { $0[layer] = .now } }
+    func note(_ layer: Digest) {
+        layers.withLock { $0[layer] = .now }
+        released.withLock { _ = $0.remove(layer) }
+    }
+
+    func release(_ unneeded: [Digest]) {
+        released.withLock { $0.formUnion(Set(unneeded).subtracting(spared(at: .now))) }
+    }
+
+    /// Those of all stored layers that may belong to a download. Released layers that are gone are forgotten.
+    func unreleased(among stored: [Digest]) -> [Digest] {
+        released.withLock { released in
+            released.formIntersection(stored)
+            return stored.filter { !released.contains($0) }
+        }
+    }
 
     func forget(where isGone: (Digest) -> Bool) { layers.withLock { $0 = $0.filter { !isGone($0.key) } } }
 
