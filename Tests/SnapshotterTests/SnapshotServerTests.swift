@@ -113,18 +113,17 @@ struct SnapshotServerTests {
         let image = rig.addImage(10)
         rig.host.state.withLock { $0.isSlow = true }
         try await serving(rig) { _ in
-            let client = SnapshotsClient(socket: rig.directory.path + "/snapshotter.sock", timeout: .milliseconds(300))
-            await #expect(throws: RPCError.self) {
-                try await client.prepare(
-                    .with {
-                        $0.key = "x"
-                        $0.labels = image.labels[0]
-                    })
-            }
-            let end = ContinuousClock.now + .seconds(10)
-            while !rig.host.state.withLock({ $0.hasSeenLeaving }), .now < end {
-                // The server notices it soon afterwards.
-                try await Task.sleep(for: .milliseconds(20))
+            // On a busy machine, the first call may time out before it reaches the service.
+            for timeout: TimeAmount in [.milliseconds(300), .seconds(5)] {
+                let client = SnapshotsClient(socket: rig.directory.path + "/snapshotter.sock", timeout: timeout)
+                await #expect(throws: RPCError.self) {
+                    try await client.prepare(
+                        .with {
+                            $0.key = "x"
+                            $0.labels = image.labels[0]
+                        })
+                }
+                if await Wait.eventually(.seconds(10), { rig.host.state.withLock { $0.hasSeenLeaving } }) { break }
             }
             #expect(rig.host.state.withLock { $0.hasSeenLeaving })
         }
