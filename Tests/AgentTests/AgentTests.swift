@@ -172,7 +172,7 @@ import Testing
             let (blob, range) = (image.blob, image.range(10..<12))
             async let blocked = off { gate.read(blob, range) }
             let connections = gate.connections
-            _ = await off { Wait.until(.seconds(5)) { gate.resident(blob) == 4 } }
+            #expect(await off { Wait.until(.seconds(20)) { gate.hasReaders } })
             gate.dropConnection()
             let isBack = await off { gate.waitConnected(after: connections) }
             #expect(isBack)

@@ -173,6 +173,7 @@ struct ContainerImageTests {
         }
         // This chunkd finds it unmounted.
         try await workshop.run { agent in
+            #expect(try await agent.service.images().images.map(\.mounted) == [false])
             workshop.gate.setMountedForContainers(image.manifest, true)
             let read = await off { workshop.gate.read(image.blob, 0..<1000) }
             #expect(read == .bytes(Array(raw[..<1000])))

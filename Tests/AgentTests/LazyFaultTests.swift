@@ -21,6 +21,7 @@ private struct Pair {
     static let bootstrap = [UInt8](repeating: 7, count: 4096)
 
     let image: TestImage
+    let registry: RegistryFixture
     let workshop: Workshop
     let agent: AgentRuntime
     let holder: ClusterNode
@@ -66,7 +67,10 @@ private struct Pair {
                     first.registry.stop()
                     asker.view.state.withLock { $0.selector.noteSilent(holder.own, now: asker.view.now) }
                 }
-                try await body(Pair(image: image, workshop: second, agent: agent, holder: holder, asker: asker))
+                try await body(
+                    Pair(
+                        image: image, registry: first.registry, workshop: second, agent: agent, holder: holder,
+                        asker: asker))
             }
         }
     }
@@ -83,6 +87,10 @@ private struct Pair {
     func reads(_ chunks: Range<Int>) async -> Bool {
         await off { [gate = workshop.gate, blob = image.blob, range = image.range(chunks)] in gate.read(blob, range) }
             == .bytes(image.bytes(image.range(chunks)))
+    }
+
+    var isHolderQuarantined: Bool {
+        asker.view.snapshot.selector.status(of: holder.own, now: asker.view.now)?.quarantineReason != nil
     }
 
     func getsBootstrap(isLastResort: Bool) async -> Bool {
@@ -116,7 +124,14 @@ extension TransferFaultTests {
             let start = ContinuousClock.now
             switch kind {
             case .chunks:
-                #expect(await pair.reads(fault == .waitingReader ? 15..<16 : 0..<16))
+                // Otherwise the registry could overtake a slow peer, whose damaged chunk would then never arrive.
+                if fault == .damagedPeer { pair.registry.pause() }
+                async let isRight = pair.reads(fault == .waitingReader ? 15..<16 : 0..<16)
+                if fault == .damagedPeer {
+                    _ = await Wait.eventually(.seconds(8)) { pair.isHolderQuarantined }
+                    pair.registry.resume()
+                }
+                #expect(await isRight)
                 if fault == .rateLimit { #expect(.now - start >= .seconds(1)) }
                 let source = isServed ? "peer" : "registry/\(try Reference(pair.image.reference).registry)"
                 #expect(await Wait.eventually(.seconds(30)) { pair.agent.metrics.fetchedBytes[source].value > 0 })
@@ -126,8 +141,7 @@ extension TransferFaultTests {
                 #expect(await pair.getsBootstrap(isLastResort: fault == .backoff) == isServed)
             }
             if fault == .waitingReader { #expect(pair.workshop.gate.resident(pair.image.blob) < 16) }
-            let status = pair.asker.view.snapshot.selector.status(of: pair.holder.own, now: pair.asker.view.now)
-            #expect((status?.quarantineReason != nil) == (fault == .damagedPeer))
+            #expect(pair.isHolderQuarantined == (fault == .damagedPeer))
         }
     }
 }

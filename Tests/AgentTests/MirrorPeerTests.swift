@@ -74,10 +74,10 @@ import Testing
         }
 
         func areTogether() async -> Bool {
-            let (all, others) = (rigs, rigs.count - 1)
+            let all = rigs
             return await off {
                 Wait.until(.seconds(30)) {
-                    all.allSatisfy { $0.cluster?.view.state.withLock { $0.membership.counts.alive } ?? 0 >= others }
+                    all.allSatisfy { $0.cluster?.view.state.withLock { $0.membership.counts.alive } == all.count }
                 }
             }
         }

@@ -172,7 +172,9 @@ import Testing
         try File(path: data, flags: O_WRONLY).writeAll([image.blobs[1][1000] ^ 1], at: 1000)
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             _ = try await rig.manifest(image)
-            await #expect(throws: (any Error).self) { try await rig.blob(1, of: image) }
+            // If the download fails before the response has begun, the request is refused instead.
+            let status = try? await rig.blob(1, of: image).head.status
+            #expect(status == nil || status == 502)
             #expect(await Wait.eventually(.seconds(20)) { rig.mirrorMetrics.failures["wrong_bytes"].value == 1 })
             #expect(
                 try Directory.names(rig.directory + "/blobs") == [] && Directory.names(rig.directory + "/new") == [])

@@ -188,6 +188,9 @@ import Testing
             #expect(await waitResident(workshop, image, 5))
             let ranges = agent.metrics.rangeSeconds["registry/\(workshop.host)"]
             #expect(await Wait.eventually(.seconds(20)) { outcome(agent, .replayed) == 1 })
+            // A range is counted after its chunks are resident.
+            let chunks = agent.metrics.fetchedChunks["registry/\(workshop.host)"]
+            #expect(await Wait.eventually(.seconds(20)) { chunks.value >= 5 && ranges.count >= 2 })
             #expect(ranges.count == 2, "\(ranges.count) requests for two pieces")
         }
     }

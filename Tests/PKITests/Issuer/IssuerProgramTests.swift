@@ -141,7 +141,8 @@ import Testing
                 await eventually { await agent.certificateCheck().contains("has not arrived yet") },
                 "\(agent.process.log)")
         }
-        #expect(await agents[0].get("/startupz").status == 503)
+        // The control socket is opened before this port.
+        #expect(await eventually { await agents[0].get("/startupz").status == 503 })
         try #require(await eventually { await indexer.get("/livez").status == 200 }, "\(indexer.process.log)")
         #expect(await indexer.get("/readyz").text.contains("waiting for the issuer"))
 

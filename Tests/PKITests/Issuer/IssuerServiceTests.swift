@@ -128,7 +128,8 @@ import Testing
             }
             try rig.api.directory.write("token", "issuer-2")
             #expect(await eventually { rig.api.publishedBundle == before.configMap.data["ca.crt"] })
-            #expect(rig.api.state.secret.data == before.secret.data)
+            // A pass that read the Secret just before it was emptied restores only the ConfigMap.
+            #expect(await eventually { rig.api.state.secret.data == before.secret.data })
             #expect(rig.api.state.configMap.data["other"] == "kept")
         }
     }
