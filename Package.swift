@@ -19,7 +19,7 @@ let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "Ima
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
-    "Settings", "Images",
+    "Settings", "Images", "Indexer", "Issuer",
 ]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
@@ -230,12 +230,22 @@ let package = Package(
                 nioCore,
             ]),
         ours(
+            "Issuer",
+            ["ControlAPI", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork", "Settings", "Telemetry", logging]),
+        ours(
+            "Indexer",
+            [
+                "AgentTelemetry", "ChunkModel", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "Issuer",
+                "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry",
+                logging,
+            ]),
+        ours(
             "Agent",
             [
                 "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency", "ControlAPI",
                 "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
-                "ChartPrograms", "Integrity", nioCore,
+                "ChartPrograms", "Indexer", "Integrity", "Issuer", nioCore,
             ]),
 
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
@@ -310,7 +320,8 @@ let package = Package(
                 "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
                 "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "ImageFormat", "Images", "Integrity", "LazyIndex",
                 "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient",
-                "ChartPrograms", "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
+                "ChartPrograms", "HTTPServing", "Indexer", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
+                nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
         tests(
@@ -378,8 +389,10 @@ let package = Package(
                 "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
                 "TestSupport", logging,
             ]),
+        tests("IndexerTests", ["ChunkModel", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
         tests("InstallerTests", ["Installer", "NodePlan", "NodeTestSupport"]),
         tests("IntegrityTests", ["ChunkModel", "Integrity"]),
+        tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),
         tests(
             "KernelTests",
             [

@@ -1,5 +1,6 @@
 import ChunkModel
 import Foundation
+import Indexer
 import LinuxSystem
 import Telemetry
 import TestSupport

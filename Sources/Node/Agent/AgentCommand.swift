@@ -3,6 +3,8 @@ import ChartPrograms
 import ChunkModel
 import ControlAPI
 import Glibc
+import Indexer
+import Issuer
 import LinuxSystem
 import Logging
 import Settings
@@ -146,10 +148,11 @@ package struct AgentCommand: ParsableCommand {
             (run, stop) = ({ try await runtime.run() }, { runtime.stop() })
         case .indexer:
             // It reads its configuration once.
-            if let enrollment: IndexerEnrollment = try IndexerEnrollment(configuration, logger: logger) {
+            let settings: AgentSettings = configuration.settings
+            if let enrollment = try IndexerEnrollment(settings, registries: configuration.registry, logger: logger) {
                 (run, stop) = Self.stoppedByCancelling { try await enrollment.run() }
             } else {
-                let runtime = try IndexerRuntime(configuration, logger: logger)
+                let runtime = try IndexerRuntime(settings, registries: configuration.registry, logger: logger)
                 (run, stop) = ({ try await runtime.run() }, { runtime.stop() })
             }
         case .issuer:

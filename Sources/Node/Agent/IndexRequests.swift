@@ -1,6 +1,7 @@
 import AgentTelemetry
 import ChunkModel
 import HTTPTransfer
+import Indexer
 import Logging
 import OCISpec
 import PeerNetwork

@@ -1,6 +1,7 @@
 import ChunkModel
 import Cluster
 import ControlAPI
+import Issuer
 import Logging
 import PKI
 import PeerNetwork
@@ -30,20 +31,5 @@ struct NodeEnrollment: Sendable {
             cluster.store.tick()
             cluster.issuerProblem.withLock { $0 = nil }
         }
-    }
-}
-
-extension Enrollment.Source {
-    /// Nil without `issuer.address`.
-    init?(_ settings: AgentSettings) throws(AgentError) {
-        guard let address: AgentSettings.ListenAddress = settings.issuer.address else { return nil }
-        let cluster: AgentSettings.Cluster = settings.cluster
-        guard ![settings.issuer.tokenFile, cluster.caFile, cluster.certFile, cluster.keyFile].contains("") else {
-            throw AgentError(
-                .cluster, "issuer.address needs issuer.tokenFile, cluster.caFile, cluster.certFile and cluster.keyFile")
-        }
-        self.init(
-            address: PeerAddress(configuredHost: address.host, port: address.port),
-            domain: try cluster.validTrustDomain(), tokenFile: settings.issuer.tokenFile, bundleFile: cluster.caFile)
     }
 }

@@ -2,6 +2,7 @@ import AgentTelemetry
 import ChartPrograms
 import Cluster
 import ControlAPI
+import Indexer
 import Mirror
 import PKI
 import Settings

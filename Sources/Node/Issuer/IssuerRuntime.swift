@@ -8,11 +8,11 @@ import Settings
 import Telemetry
 
 /// chunkd as the cluster's certificate issuer (`--role issuer`). It writes no files.
-struct IssuerRuntime: Sendable {
+package struct IssuerRuntime: Sendable {
     private let settings: AgentSettings
     private let service: IssuerService
 
-    init(_ settings: AgentSettings, serviceAccountDirectory: String, logger: Logger) throws {
+    package init(_ settings: AgentSettings, serviceAccountDirectory: String, logger: Logger) throws {
         self.settings = settings
         var configuration: IssuerService.Configuration = IssuerService.Configuration(
             domain: try settings.cluster.validTrustDomain())
@@ -28,7 +28,7 @@ struct IssuerRuntime: Sendable {
     }
 
     /// Runs until the task is cancelled.
-    func run() async throws {
+    package func run() async throws {
         var telemetry: HTTPServer?
         if let address: AgentSettings.ListenAddress = settings.metricsAddress {
             telemetry = try await TelemetryServer.start(
@@ -38,14 +38,5 @@ struct IssuerRuntime: Sendable {
         let listen: AgentSettings.ListenAddress = settings.cluster.listen
         try await service.run(host: listen.host, port: listen.port, group: EventLoops.peers)
         await telemetry?.stop()
-    }
-}
-
-extension AgentSettings.Cluster {
-    func validTrustDomain() throws(AgentError) -> TrustDomain {
-        guard let domain: TrustDomain = TrustDomain(trustDomain) else {
-            throw AgentError(.cluster, "cluster.trustDomain: \"\(trustDomain)\" is not a trust domain")
-        }
-        return domain
     }
 }

@@ -4,8 +4,8 @@ import PeerNetwork
 import Synchronization
 
 /// Takes the requests of nodes for lazy indexes.
-final class IndexerServer: PeerRequestHandler {
-    static let path = "/v1/indexes"
+package final class IndexerServer: PeerRequestHandler {
+    package static let path = "/v1/indexes"
     private static let maxBody = 1024
 
     private let queue: Mutex<IndexQueue> = Mutex(IndexQueue())
@@ -14,9 +14,9 @@ final class IndexerServer: PeerRequestHandler {
 
     var count: Int { queue.withLock { $0.count } }
 
-    func bodyLimit(method: String, target: String) -> Int { target == Self.path ? Self.maxBody : 0 }
+    package func bodyLimit(method: String, target: String) -> Int { target == Self.path ? Self.maxBody : 0 }
 
-    func respond(to request: PeerRequest) async -> PeerResponse {
+    package func respond(to request: PeerRequest) async -> PeerResponse {
         guard request.target == Self.path else { return PeerResponse(404) }
         guard request.method == "POST" else { return PeerResponse(405) }
         guard let image = try? Reference(String(decoding: request.body, as: UTF8.self)), let digest = image.digest

@@ -1,28 +1,31 @@
 import ControlAPI
 import HTTPServing
+import Issuer
 import Logging
 import PKI
+import RegistryClient
 import Settings
 import Synchronization
 import Telemetry
 
 /// Runs the indexer with certificates from the issuer. The indexer starts when it has both, and they are renewed while
 /// it runs.
-final class IndexerEnrollment: Sendable {
-    private let configuration: AgentRuntime.Configuration
+package final class IndexerEnrollment: Sendable {
+    private let settings: AgentSettings
+    private let registries: RegistryConfiguration
     private let enrollments: [CertificateKind: Enrollment]
     private let logger: Logger
     /// The certificates that have not arrived yet, each with the reason.
     private let missing: Mutex<[CertificateKind: String]> = Mutex([.node: "starting", .indexer: "starting"])
 
     /// Nil without `issuer.address`. Blocks on file I/O.
-    init?(_ configuration: AgentRuntime.Configuration, logger: Logger) throws(AgentError) {
-        let settings: AgentSettings = configuration.settings
+    package init?(_ settings: AgentSettings, registries: RegistryConfiguration, logger: Logger) throws(AgentError) {
         guard let source: Enrollment.Source = try Enrollment.Source(settings) else { return nil }
         guard !settings.indexer.certFile.isEmpty, !settings.indexer.keyFile.isEmpty else {
             throw AgentError(.cluster, "an indexer with issuer.address needs indexer.certFile and indexer.keyFile")
         }
-        self.configuration = configuration
+        self.settings = settings
+        self.registries = registries
         self.logger = logger
         enrollments = [
             .node: Enrollment(
@@ -38,7 +41,7 @@ final class IndexerEnrollment: Sendable {
     ///
     /// The indexer reads its signing certificate once. Expiry does not invalidate its signatures, but a new CA does. So
     /// this throws after a change of the CA, and the restarted process uses the new certificate.
-    func run() async throws {
+    package func run() async throws {
         let (arrivals, arrival): (AsyncStream<Void>, AsyncStream<Void>.Continuation) = AsyncStream.makeStream()
         let (changes, change): (AsyncStream<Void>, AsyncStream<Void>.Continuation) = AsyncStream.makeStream()
         try await withThrowingTaskGroup(of: Void.self) { tasks in
@@ -69,7 +72,7 @@ final class IndexerEnrollment: Sendable {
     /// The wait can take minutes, and must not fail the liveness probe.
     private func serveProbes(until arrivals: AsyncStream<Void>) async throws {
         var telemetry: HTTPServer?
-        if let address: AgentSettings.ListenAddress = configuration.settings.metricsAddress {
+        if let address: AgentSettings.ListenAddress = settings.metricsAddress {
             let registry: MetricsRegistry = MetricsRegistry()
             IndexerMetrics(registry).ready.set(0)
             telemetry = try await TelemetryServer.start(
@@ -83,7 +86,7 @@ final class IndexerEnrollment: Sendable {
     }
 
     private func runIndexer() async throws {
-        let runtime: IndexerRuntime = try IndexerRuntime(configuration, logger: logger)
+        let runtime = try IndexerRuntime(settings, registries: registries, logger: logger)
         // The runtime shuts down in order on `stop`, which cancelling its task would cut short.
         let task: Task<Void, any Error> = Task { try await runtime.run() }
         try await withTaskCancellationHandler {

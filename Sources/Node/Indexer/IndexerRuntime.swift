@@ -16,7 +16,7 @@ import Telemetry
 
 /// chunkd as the cluster's indexer (`--role indexer`). It has no chunkgate, and reads whole layers, from registries or
 /// from nodes: docs/internals/formats/lazy.md, "The indexer".
-final class IndexerRuntime: Sendable {
+package final class IndexerRuntime: Sendable {
     /// The parts that depend on `indexer.store`.
     private enum Mode {
         case registry(RegistryClient, IndexMaker, IndexerServer)
@@ -41,8 +41,8 @@ final class IndexerRuntime: Sendable {
         AsyncStream.makeStream()
 
     /// Reads files, so it blocks.
-    init(_ configuration: AgentRuntime.Configuration, logger: Logger) throws {
-        settings = configuration.settings
+    package init(_ settings: AgentSettings, registries: RegistryConfiguration, logger: Logger) throws {
+        self.settings = settings
         self.logger = logger
         guard let domain = TrustDomain(settings.cluster.trustDomain), settings.cluster.isEnabled,
             !settings.indexer.certFile.isEmpty, !settings.indexer.keyFile.isEmpty
@@ -61,8 +61,7 @@ final class IndexerRuntime: Sendable {
         switch settings.indexer.store {
         case .registry:
             do throws(IdentityError) { _ = try store.require() } catch { throw AgentError(.cluster, error.message) }
-            let registry: RegistryClient = RegistryClient(
-                configuration: configuration.registry, observer: metrics.observe)
+            let registry = RegistryClient(configuration: registries, observer: metrics.observe)
             let maker = IndexMaker(registry: registry, signer: try signer(), work: work, directory: directory)
             mode = .registry(registry, maker, IndexerServer())
         case .cluster:
@@ -108,10 +107,10 @@ final class IndexerRuntime: Sendable {
         }
     }
 
-    func stop() { stopping.continuation.finish() }
+    package func stop() { stopping.continuation.finish() }
 
     /// Runs until `stop`.
-    func run() async throws {
+    package func run() async throws {
         let listen = settings.cluster.listen
         let handler: any PeerRequestHandler =
             switch mode {

@@ -4,7 +4,7 @@ import LazyIndex
 import OCISpec
 import Testing
 
-@testable import Agent
+@testable import Indexer
 @testable import PeerNetwork
 
 @Suite("The indexer's queue")

@@ -1,10 +1,10 @@
 import Telemetry
 
 /// What only the indexer exports. It shares its other metrics with the agent, so alerts tell the two apart by this.
-struct IndexerMetrics: Sendable {
-    let ready: Gauge
+package struct IndexerMetrics: Sendable {
+    package let ready: Gauge
 
-    init(_ registry: MetricsRegistry) {
+    package init(_ registry: MetricsRegistry) {
         ready = registry.gauge(
             "chunkd_indexer_ready", "Indexer only: 1 while it has a valid certificate, which nodes need to reach it.")
     }
