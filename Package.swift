@@ -19,7 +19,7 @@ let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "Ima
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
-    "Settings", "Images", "Indexer", "Issuer",
+    "Settings", "Images", "Indexer", "Issuer", "PKI", "Kubernetes", "Catalogue",
 ]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
