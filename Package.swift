@@ -226,8 +226,7 @@ let package = Package(
             "Mirror",
             [
                 "AgentTelemetry", "ChunkModel", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
-                "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", http1, logging,
-                nioCore,
+                "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", logging, nioCore,
             ]),
         ours(
             "Issuer",
@@ -279,7 +278,7 @@ let package = Package(
                 "CLinux", "CWebPage", "ChunkModel", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
                 "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings",
-                "TOMLReading", "Zstandard", argumentParser, http1, nioCore, nioPosix,
+                "TOMLReading", "Zstandard", argumentParser, nioCore,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
@@ -373,7 +372,12 @@ let package = Package(
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests("GateTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
         tests("GossipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Membership/Transcripts"]),
-        tests("HTTPServingTests", ["HTTPServing", http1, nioCore, nioPosix]),
+        tests(
+            "HTTPServingTests",
+            [
+                "Agent", "Concurrency", "ControlTool", "HTTPServing", "LinuxSystem", "Mirror", "PKI", "TestSupport",
+                http1, nioCore, nioPosix,
+            ]),
         tests("HTTPTransferTests", ["HTTPTransfer", "LinuxSystem", "TestSupport"]),
         tests(
             "ImageBuildTests",

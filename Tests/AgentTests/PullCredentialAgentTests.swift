@@ -1,5 +1,6 @@
 import ChunkModel
 import ControlAPI
+import HTTPServing
 import HTTPTransfer
 import LinuxSystem
 import Logging

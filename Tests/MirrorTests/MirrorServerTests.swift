@@ -31,12 +31,12 @@ import Testing
     }
 
     func serve<Value>(
-        _ echo: Echo, limits: MirrorServerLimits = MirrorServerLimits(),
+        _ echo: Echo, policy: ResponderPolicy = .mirror,
         _ body: (String, TransferClient) async throws -> Value
     ) async throws -> Value {
         let group = MultiThreadedEventLoopGroup(numberOfThreads: 1)
-        let server = try await MirrorServer.start(
-            host: "127.0.0.1", port: 0, group: group, responder: echo, limits: limits)
+        let server = try await HTTPServer.start(
+            host: "127.0.0.1", port: 0, group: group, policy: policy, respond: echo.respond)
         let client = TransferClient()
         let result: Result<Value, any Error>
         do { result = .success(try await body("http://127.0.0.1:\(server.port)", client)) } catch {
@@ -90,10 +90,10 @@ import Testing
 
     @Test("there are only so many connections")
     func connections() async throws {
-        var limits = MirrorServerLimits()
-        limits.connections = 0
+        var policy: ResponderPolicy = .mirror
+        policy.maxConnections = 0
         await #expect(throws: TransferError.self) {
-            try await serve(Echo(), limits: limits) { url, client in
+            try await serve(Echo(), policy: policy) { url, client in
                 _ = try await client.perform(TransferRequest(url: url), sink: .collecting(limit: 1000))
             }
         }

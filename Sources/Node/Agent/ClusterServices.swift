@@ -4,6 +4,7 @@ import Cluster
 import Concurrency
 import ControlAPI
 import HTTPTransfer
+import Issuer
 import PKI
 import PeerNetwork
 import Settings

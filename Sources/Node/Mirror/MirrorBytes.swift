@@ -1,4 +1,5 @@
 import Concurrency
+import HTTPServing
 import LinuxSystem
 import NIOCore
 import Synchronization

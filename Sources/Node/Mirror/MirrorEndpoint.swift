@@ -105,13 +105,10 @@ package final class MirrorEndpoint: Sendable {
         service.restoring.withLock { $0 = restoring }
         if waitsForImages { await restoring.value }
         await servedPort.open { [self] in
-            var limits = MirrorServerLimits()
-            limits.body = MirrorToken.maxBodyBytes
-            let server = try await MirrorServer.start(
-                host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror,
-                responder: PrefixedResponder(service), limits: limits,
-                onLoss: parts.metrics.serving.losses(at: .mirror),
-                onShortage: onShortage)
+            let server = try await HTTPServer.start(
+                host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, policy: .mirror,
+                onLoss: parts.metrics.serving.losses(at: .mirror), onShortage: onShortage,
+                respond: PrefixedResponder(service).respond)
             self.server.withLock { $0 = server }
             return server.channel
         }

@@ -1,5 +1,6 @@
 import ChunkModel
 import Cluster
+import HTTPServing
 import OCISpec
 import RegistryClient
 

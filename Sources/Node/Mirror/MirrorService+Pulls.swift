@@ -1,6 +1,7 @@
 import ChunkModel
 import Cluster
 import Concurrency
+import HTTPServing
 import HTTPTransfer
 import OCISpec
 import RegistryClient

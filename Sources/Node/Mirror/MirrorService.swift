@@ -2,6 +2,7 @@ import AgentTelemetry
 import ChunkModel
 import Cluster
 import Concurrency
+import HTTPServing
 import Integrity
 import Logging
 import OCISpec

@@ -1,3 +1,5 @@
+import HTTPServing
+
 /// Asks containerd for a pull's credentials without requiring any: docs/internals/formats/mirror.md, "Credentials".
 ///
 /// After a Basic challenge, a pull that has none leaves the mirror. After a Bearer challenge it fetches a token in any

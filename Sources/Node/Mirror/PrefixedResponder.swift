@@ -1,4 +1,5 @@
 import ChunkModel
+import HTTPServing
 import OCISpec
 import RegistryClient
 import Synchronization

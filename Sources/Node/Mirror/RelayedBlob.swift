@@ -1,5 +1,6 @@
 import ChunkModel
 import Concurrency
+import HTTPServing
 import HTTPTransfer
 import LinuxSystem
 import NIOCore

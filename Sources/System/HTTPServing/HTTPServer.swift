@@ -1,8 +1,11 @@
 import NIOCore
 import NIOPosix
 
-/// A server of HTTP/1.1 on a TCP address. Safe from any thread.
+/// A server of HTTP/1.1. Safe from any thread.
 package final class HTTPServer: Sendable {
+    /// See `MirrorResponder`.
+    package typealias Respond = @Sendable (MirrorCall) async -> MirrorAnswer
+
     /// The listening socket.
     package let channel: any Channel
     private let connections: ServerConnections
@@ -24,7 +27,42 @@ package final class HTTPServer: Sendable {
         makeHandler: @escaping @Sendable () -> any ChannelHandler
     ) async throws -> HTTPServer {
         let connections = ServerConnections(limit: maxConnections, onLoss: onLoss)
-        var bootstrap = Listener.bootstrap(group, onShortage: onShortage).childChannelInitializer { channel in
+        var bootstrap = bootstrap(group, connections, limits, onShortage, prepare, makeHandler)
+        if let sendBuffer {
+            bootstrap = bootstrap.childChannelOption(ChannelOptions.socketOption(.so_sndbuf), value: .init(sendBuffer))
+        }
+        let channel = try await Listener.listen(bootstrap, host: host, port: port, group)
+        return HTTPServer(channel: channel, connections: connections)
+    }
+
+    /// Like the above, but each request is answered by `respond` in a task of its own.
+    package static func start(
+        host: String, port: Int, group: any EventLoopGroup, policy: ResponderPolicy,
+        onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void = { _ in },
+        onShortage: @escaping @Sendable () -> Void = {}, prepare: (@Sendable (any Channel) throws -> Void)? = nil,
+        respond: @escaping Respond
+    ) async throws -> HTTPServer {
+        try await start(
+            host: host, port: port, group: group, maxConnections: policy.maxConnections, limits: policy.flow,
+            onLoss: onLoss, onShortage: onShortage, prepare: prepare,
+            makeHandler: { MirrorHandler(policy, respond: respond) })
+    }
+
+    /// Serves on a bound socket, such as a Unix socket, and takes ownership of the descriptor.
+    package static func start(
+        socket: Int32, group: any EventLoopGroup, policy: ResponderPolicy, respond: @escaping Respond
+    ) async throws -> HTTPServer {
+        let connections = ServerConnections(limit: policy.maxConnections)
+        let bootstrap = bootstrap(group, connections, policy.flow, {}, nil, { MirrorHandler(policy, respond: respond) })
+        return HTTPServer(channel: try await bootstrap.withBoundSocket(socket).get(), connections: connections)
+    }
+
+    private static func bootstrap(
+        _ group: any EventLoopGroup, _ connections: ServerConnections, _ limits: RequestFlowLimits,
+        _ onShortage: @escaping @Sendable () -> Void, _ prepare: (@Sendable (any Channel) throws -> Void)?,
+        _ makeHandler: @escaping @Sendable () -> any ChannelHandler
+    ) -> ServerBootstrap {
+        Listener.bootstrap(group, onShortage: onShortage).childChannelInitializer { channel in
             channel.eventLoop.makeCompletedFuture {
                 guard connections.admit(channel) else { throw ChannelError.eof }
                 try prepare?(channel)
@@ -32,11 +70,6 @@ package final class HTTPServer: Sendable {
                 try channel.pipeline.syncOperations.addHandler(makeHandler())
             }
         }
-        if let sendBuffer {
-            bootstrap = bootstrap.childChannelOption(ChannelOptions.socketOption(.so_sndbuf), value: .init(sendBuffer))
-        }
-        let channel = try await Listener.listen(bootstrap, host: host, port: port, group)
-        return HTTPServer(channel: channel, connections: connections)
     }
 
     /// The bound port, which the system chose if 0 was requested.

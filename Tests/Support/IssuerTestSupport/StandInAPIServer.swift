@@ -98,11 +98,11 @@ final class StandInAPIServer: Sendable {
         return token
     }
 
-    private static func respond(to request: TLSEndpoint.Request, _ state: inout State) -> TLSEndpoint.Response {
-        guard request.head.headers.first(name: "authorization") == "Bearer " + state.issuerToken else {
+    private static func respond(to request: MirrorCall, _ state: inout State) -> MirrorAnswer {
+        guard request.field("authorization") == "Bearer " + state.issuerToken else {
             return .init(status: .unauthorized, text: #"{"message":"Unauthorized"}"#)
         }
-        switch request.head.uri {
+        switch request.target {
         case "/apis/authentication.k8s.io/v1/tokenreviews":
             struct Review: Decodable {
                 struct Spec: Decodable {
@@ -118,7 +118,7 @@ final class StandInAPIServer: Sendable {
             let status: String = state.reviews[review.spec.token] ?? #"{"user":{},"error":"bad \#(review.spec.token)"}"#
             return .init(status: .created, text: #"{"status":\#(status)}"#)
         case "/api/v1/namespaces/chunkd/secrets/ca":
-            if request.head.method == .PATCH, let rival: [String: String] = state.rival {
+            if request.method == "PATCH", let rival: [String: String] = state.rival {
                 (state.secret, state.rival) = (Object(version: state.secret.version + 1, data: rival), nil)
             }
             return respond(to: request, object: &state.secret)
@@ -127,9 +127,9 @@ final class StandInAPIServer: Sendable {
         }
     }
 
-    private static func respond(to request: TLSEndpoint.Request, object: inout Object) -> TLSEndpoint.Response {
-        if request.head.method == .PATCH {
-            guard request.head.headers.first(name: "content-type") == "application/merge-patch+json",
+    private static func respond(to request: MirrorCall, object: inout Object) -> MirrorAnswer {
+        if request.method == "PATCH" {
+            guard request.field("content-type") == "application/merge-patch+json",
                 let patch: KubernetesAPI.Object = try? JSONDecoder().decode(
                     KubernetesAPI.Object.self, from: Data(request.body))
             else { return .init(status: .badRequest, text: "{}") }

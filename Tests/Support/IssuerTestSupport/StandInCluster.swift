@@ -1,5 +1,6 @@
 import Concurrency
 import FoundationEssentials
+import HTTPServing
 import NIOHTTP1
 import Synchronization
 
@@ -65,20 +66,20 @@ final class StandInCluster: Sendable {
         changes.wake()
     }
 
-    func respond(to request: TLSEndpoint.Request) async -> TLSEndpoint.Response {
-        let path = String(request.head.uri.prefix { $0 != "?" })
+    func respond(to request: MirrorCall) async -> MirrorAnswer {
+        let path = String(request.target.prefix { $0 != "?" })
         func number(_ name: String) -> Int {
-            let pair = request.head.uri.split { "?&".contains($0) }.first { $0.hasPrefix(name + "=") }
+            let pair = request.target.split { "?&".contains($0) }.first { $0.hasPrefix(name + "=") }
             return pair.flatMap { Int($0.dropFirst(name.count + 1)) } ?? 0
         }
-        let isWatch = request.head.uri.contains("watch=true")
+        let isWatch = request.target.contains("watch=true")
         let version = number("resourceVersion")
         if isWatch { await changes.wait(atMost: .milliseconds(500)) { state.withLock { $0.events.count > version } } }
         return state.withLock { state in
             state.reads += 1
             if state.isDown { return .init(status: .serviceUnavailable, text: "{}") }
-            guard request.head.method == .GET else {
-                state.writes.append("\(request.head.method) \(path) \(String(decoding: request.body, as: UTF8.self))")
+            guard request.method == "GET" else {
+                state.writes.append("\(request.method) \(path) \(String(decoding: request.body, as: UTF8.self))")
                 return .init(status: .ok, text: "{}")
             }
             if isWatch { return .init(status: .ok, text: Self.events(at: path, after: version, state)) }

@@ -1,5 +1,5 @@
 import ChunkModel
-import Mirror
+import HTTPServing
 import OCISpec
 import RegistryClient
 

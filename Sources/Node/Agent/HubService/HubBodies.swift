@@ -1,5 +1,5 @@
 import Concurrency
-import Mirror
+import HTTPServing
 import NIOCore
 import RegistryClient
 import Synchronization

@@ -2,9 +2,9 @@ import ChunkModel
 import Concurrency
 import ControlAPI
 import FoundationEssentials
+import HTTPServing
 import Images
 import Logging
-import Mirror
 import OCISpec
 import RegistryClient
 

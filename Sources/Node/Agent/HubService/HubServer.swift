@@ -9,6 +9,8 @@ import Synchronization
 
 /// The listener of the Hub service.
 final class HubServer: Sendable {
+    static let policy: ResponderPolicy = .downloads(maxBodyBytes: 64 << 10)
+
     let servedPort: ServedPort
     private let address: AgentSettings.ListenAddress
     private let images: ImageService
@@ -20,13 +22,11 @@ final class HubServer: Sendable {
     }
 
     func run(onShortage: @escaping @Sendable () -> Void) async {
-        var limits = MirrorServerLimits()
-        limits.body = 64 << 10
-        await servedPort.open { [self, limits] in
-            let server: HTTPServer = try await MirrorServer.start(
-                host: address.host, port: address.port, group: EventLoops.mirror, responder: HubResponder(images),
-                limits: limits, headers: [], onLoss: images.parts.metrics.serving.losses(at: .hub),
-                onShortage: onShortage)
+        await servedPort.open { [self] in
+            let server = try await HTTPServer.start(
+                host: address.host, port: address.port, group: EventLoops.mirror, policy: Self.policy,
+                onLoss: images.parts.metrics.serving.losses(at: .hub), onShortage: onShortage,
+                respond: HubResponder(images).respond)
             self.server.withLock { $0 = server }
             return server.channel
         }

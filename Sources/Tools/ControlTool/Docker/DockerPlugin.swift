@@ -4,8 +4,6 @@ import Glibc
 import HTTPServing
 import LinuxSystem
 import NIOCore
-import NIOHTTP1
-import NIOPosix
 import RegistryClient
 
 /// An authorization plugin for dockerd, which is its only hook before a request. It holds `docker save` and `docker push`
@@ -23,10 +21,21 @@ final class DockerPlugin: Sendable {
     }
 
     static let socket = "/run/docker/plugins/\(DaemonFile.name).sock"
-    fileprivate static let requestPath = "/AuthZPlugin.AuthZReq"
-    fileprivate static let responsePath = "/AuthZPlugin.AuthZRes"
-    /// Limit of connections: one for each request that Docker is authorizing.
-    private static let maxConnections = 512
+    private static let requestPath = "/AuthZPlugin.AuthZReq"
+    private static let responsePath = "/AuthZPlugin.AuthZRes"
+
+    /// There is one connection for each request that Docker is authorizing.
+    static var policy: ResponderPolicy {
+        var policy = ResponderPolicy(
+            maxConnections: 512, maxBodyBytes: DockerRequest.maxBytes, idle: .seconds(30), stall: .seconds(30))
+        policy.oversizedBody = .discard
+        policy.headers = [("Content-Type", "application/json")]
+        // dockerd could otherwise send a call just as an idle connection is closed.
+        policy.keepsAlive = false
+        // The user's next attempt joins the download.
+        policy.cancelsAbandonedRequests = false
+        return policy
+    }
 
     /// Limit of the delay of a container's start while chunkd is told of new images.
     private static let reportPatience: Duration = .seconds(2)
@@ -49,22 +58,16 @@ final class DockerPlugin: Sendable {
         if (try? StreamListener.connect(path: socket)) != nil { throw ToolError("conflict", "\(socket) is in use") }
         unlink(socket)
         let listener = try StreamListener.duplicate(try StreamListener.listen(path: socket))
-        let (plugin, connections) = (DockerPlugin(pulled, complete), ServerConnections(limit: maxConnections))
-        var limits = RequestFlowLimits(idle: .seconds(30), stall: .seconds(30))
-        limits.takesBodies = true
-        let server = try await Listener.bootstrap(EventLoops.control, onShortage: {})
-            .childChannelInitializer { [limits] channel in
-                channel.eventLoop.makeCompletedFuture {
-                    guard connections.admit(channel) else { throw ChannelError.eof }
-                    try RequestFlow.configure(channel, limits, connections)
-                    try channel.pipeline.syncOperations.addHandler(PluginHandler(plugin))
-                }
-            }.withBoundSocket(listener).get()
-        try await server.closeFuture.get()
+        let plugin = DockerPlugin(pulled, complete)
+        let server = try await HTTPServer.start(socket: listener, group: EventLoops.control, policy: policy) { call in
+            let body: [UInt8]? = call.isBodyDiscarded ? nil : call.body
+            return MirrorAnswer(200, body: .bytes(await plugin.answer(call.target, body: body)))
+        }
+        try await server.channel.closeFuture.get()
     }
 
     /// `body` is nil if it exceeds the limit, which a request for layers never does.
-    fileprivate func answer(_ path: String, body: [UInt8]?) async -> [UInt8] {
+    private func answer(_ path: String, body: [UInt8]?) async -> [UInt8] {
         if path == "/Plugin.Activate" { return Array(#"{"Implements":["authz"]}"#.utf8) }
         var verdict = Verdict(isAllowed: true)
         if path == Self.requestPath, let body { verdict = await self.verdict(on: DockerRequest(json: body)) }
@@ -93,40 +96,5 @@ final class DockerPlugin: Sendable {
         }
         for failure in failures { Console.note("chunkctl: \(failure)") }
         return failures
-    }
-}
-
-/// Answers one call, and closes the connection. dockerd could otherwise send a call just as an idle connection is closed.
-private final class PluginHandler: ChannelInboundHandler {
-    typealias InboundIn = HTTPServerRequestPart
-
-    private let plugin: DockerPlugin
-    private var path = ""
-    private var body: [UInt8]?
-
-    init(_ plugin: DockerPlugin) { self.plugin = plugin }
-
-    func errorCaught(context: ChannelHandlerContext, error: any Error) { context.close(promise: nil) }
-
-    func channelRead(context: ChannelHandlerContext, data: NIOAny) {
-        switch unwrapInboundIn(data) {
-        case .head(let head):
-            path = head.uri
-            body = [DockerPlugin.requestPath, DockerPlugin.responsePath].contains(path) ? [] : nil
-        case .body(let part):
-            if (body?.count ?? 0) + part.readableBytes > DockerRequest.maxBytes { body = nil }
-            body?.append(contentsOf: part.readableBytesView)
-        case .end:
-            Task { [plugin, path, body, channel = context.channel] in
-                let answer = await plugin.answer(path, body: body)
-                let headers: HTTPHeaders = [
-                    "Content-Type": "application/json", "Content-Length": "\(answer.count)", "Connection": "close",
-                ]
-                let head = HTTPResponseHead(version: .http1_1, status: .ok, headers: headers)
-                channel.write(HTTPServerResponsePart.head(head), promise: nil)
-                channel.write(HTTPServerResponsePart.body(.byteBuffer(ByteBuffer(bytes: answer))), promise: nil)
-                channel.writeAndFlush(HTTPServerResponsePart.end(nil)).whenComplete { _ in channel.close(promise: nil) }
-            }
-        }
     }
 }

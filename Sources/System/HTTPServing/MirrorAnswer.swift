@@ -1,10 +1,12 @@
 import NIOCore
 
-/// One request as the endpoint received it. Nothing in it is checked.
+/// One request as a server received it. Nothing in it is checked.
 package struct MirrorCall: Sendable {
     package let method: String
     package let target: String
     package var body: [UInt8] = []
+    /// The body exceeded the limit, so `body` is empty. See `ResponderPolicy.OversizedBody.discard`.
+    package var isBodyDiscarded: Bool = false
     /// The two ends of the connection.
     package var addresses: (client: String?, server: String?)
     /// Names in lower case.
@@ -33,13 +35,13 @@ package protocol MirrorBody: Sendable {
     func next() async -> ByteBuffer?
 }
 
-/// An answer.
+/// A response. The server adds `Content-Length` unless it is among the headers.
 package struct MirrorAnswer: Sendable {
     package enum Body: Sendable {
         case bytes([UInt8])
         case stream(any MirrorBody, length: UInt64)
 
-        var length: UInt64 {
+        package var length: UInt64 {
             switch self {
             case .bytes(let bytes): UInt64(bytes.count)
             case .stream(_, let length): length
@@ -62,6 +64,6 @@ package struct MirrorAnswer: Sendable {
 
 /// Answers requests. Safe from any thread; must not block.
 package protocol MirrorResponder: Sendable {
-    /// Answers one request. The task is cancelled when the connection is gone.
+    /// Answers one request. The task is cancelled when the connection is gone, unless the policy says otherwise.
     func respond(to call: MirrorCall) async -> MirrorAnswer
 }

@@ -1,7 +1,7 @@
 import NIOCore
 import NIOHTTP1
 
-/// Handles one connection of the endpoint. `RequestFlow` makes sure that requests come one after the other.
+/// Passes the requests of one connection to a responder. `RequestFlow` makes sure that they come one after the other.
 ///
 /// All state belongs to the channel's event loop. Each request has a number, so that late results of an earlier one are
 /// ignored.
@@ -9,17 +9,19 @@ final class MirrorHandler: ChannelInboundHandler {
     typealias InboundIn = HTTPServerRequestPart
     typealias OutboundOut = HTTPServerResponsePart
 
-    private let responder: any MirrorResponder
-    private let commonHeaders: [(name: String, value: String)]
-    private let maxBody: Int
-    private var body: [UInt8] = []
+    private let respond: HTTPServer.Respond
+    private let policy: ResponderPolicy
+    /// Nil once it has exceeded the limit.
+    private var body: [UInt8]?
     private var context: ChannelHandlerContext?
+    /// Nil unless a request is being received.
     private var head: HTTPRequestHead?
     private var work: Task<Void, Never>?
     private var number: UInt64 = 0
 
-    init(responder: any MirrorResponder, headers: [(name: String, value: String)], maxBody: Int) {
-        (self.responder, commonHeaders, self.maxBody) = (responder, headers, maxBody)
+    init(_ policy: ResponderPolicy, respond: @escaping HTTPServer.Respond) {
+        self.policy = policy
+        self.respond = respond
     }
 
     func handlerAdded(context: ChannelHandlerContext) { self.context = context }
@@ -35,40 +37,51 @@ final class MirrorHandler: ChannelInboundHandler {
 
     private func end() {
         number += 1
-        work?.cancel()
+        if policy.cancelsAbandonedRequests { work?.cancel() }
         work = nil
         context = nil
     }
 
     func channelRead(context: ChannelHandlerContext, data: NIOAny) {
         switch unwrapInboundIn(data) {
-        case .head(let head): self.head = head
+        case .head(let head):
+            self.head = head
+            body = []
         case .body(let part):
-            guard body.count + part.readableBytes <= maxBody else {
-                head = nil
-                return context.close(promise: nil)
-            }
-            body += part.readableBytesView
-        case .end:
-            guard let head else { return }
-            self.head = nil
-            begin(head)
+            guard let count: Int = body?.count else { return }
+            guard count + part.readableBytes <= policy.maxBodyBytes else { return dropOversizedBody() }
+            body?.append(contentsOf: part.readableBytesView)
+        case .end: begin(keepsAlive: policy.keepsAlive, respond)
         }
     }
 
-    private func begin(_ head: HTTPRequestHead) {
-        guard let context else { return }
+    private func dropOversizedBody() {
+        body = nil
+        switch policy.oversizedBody {
+        case .disconnect:
+            head = nil
+            context?.close(promise: nil)
+        case .refuse(let answer): begin(keepsAlive: false) { _ in answer }
+        case .discard: break
+        }
+    }
+
+    private func begin(keepsAlive: Bool, _ respond: @escaping HTTPServer.Respond) {
+        guard let context, let head: HTTPRequestHead = head.take() else { return }
+        assert(work == nil, "a request began before the previous response ended")
         number += 1
-        let (loop, responder, number) = (context.eventLoop, responder, number)
+        let loop: any EventLoop = context.eventLoop
         let this = NIOLoopBound(self, eventLoop: loop)
         var call = MirrorCall(
             method: head.method.rawValue, target: head.uri,
             fields: head.headers.map { (name: $0.name, value: $0.value) })
         call.addresses = (context.remoteAddress?.ipAddress, context.localAddress?.ipAddress)
-        swap(&call.body, &body)
-        let (isHead, isLast) = (head.method == .HEAD, !head.isKeepAlive)
-        work = Task { [call] in
-            let answer: MirrorAnswer = await responder.respond(to: call)
+        call.isBodyDiscarded = body == nil
+        call.body = body.take() ?? []
+        let isHead: Bool = head.method == .HEAD
+        let isLast: Bool = !keepsAlive || !head.isKeepAlive
+        work = Task { [call, number] in
+            let answer: MirrorAnswer = await respond(call)
             loop.execute { this.value.write(answer, isHead: isHead, isLast: isLast, number) }
             var isWhole: Bool = true
             if !isHead {
@@ -88,7 +101,7 @@ final class MirrorHandler: ChannelInboundHandler {
 
     private func write(_ answer: MirrorAnswer, isHead: Bool, isLast: Bool, _ request: UInt64) {
         guard request == number, let context else { return }
-        var headers = HTTPHeaders((answer.headers + commonHeaders).map { ($0.name, $0.value) })
+        var headers = HTTPHeaders((answer.headers + policy.headers).map { ($0.name, $0.value) })
         // The answer to HEAD has the length that the body would have.
         if !headers.contains(name: "Content-Length") {
             headers.add(name: "Content-Length", value: String(answer.body.length))
