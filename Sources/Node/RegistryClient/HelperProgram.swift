@@ -12,27 +12,13 @@ enum HelperProgram {
         _ words: [String], environment: [String: String]? = nil, input: [UInt8], discardsErrors: Bool = false,
         timeout: Duration
     ) throws(RegistryError) -> (status: Int32, output: [UInt8]) {
+        var runner = ProgramRunner(timeout: timeout, maxOutput: maxOutput)
+        runner.environment = environment?.map { "\($0)=\($1)" }
+        runner.input = input
+        runner.errors = discardsErrors ? .discarded : .inherited
         do throws(SystemError) {
-            let standardInput: File = try File.memory(name: "input")
-            let standardOutput: File = try File.memory(name: "output")
-            try standardInput.writeAll(input, at: 0)
-            var streams: [File] = [standardInput, standardOutput]
-            if discardsErrors { streams.append(try File(path: "/dev/null", flags: O_WRONLY)) }
-            let child: pid_t = try Program.start(
-                words, environment: environment?.map { "\($0)=\($1)" }, streams: streams)
-            let end: ContinuousClock.Instant = .now + timeout
-            var (status, reaped): (Int32, pid_t) = (0, 0)
-            while reaped == 0, ContinuousClock.now < end, try standardOutput.size() <= maxOutput {
-                usleep(2_000)
-                reaped = waitpid(child, &status, WNOHANG)
-            }
-            if reaped == 0 {
-                kill(child, SIGKILL)
-                Program.reap(child)
-            }
-            if reaped != 0, try standardOutput.size() <= maxOutput {
-                return (status, try standardOutput.contents(limit: maxOutput))
-            }
+            let capture: ProgramRunner.Capture = try runner.run(words)
+            if !capture.isTimedOut, !capture.isTruncated { return (capture.status, capture.output) }
         } catch {
             let reason = String(cString: strerror(error.errno))
             throw RegistryError(.credentials, "cannot run \(words[0]): \(reason) (errno \(error.errno))")

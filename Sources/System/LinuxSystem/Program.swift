@@ -35,16 +35,17 @@ package enum Program {
     /// is no deadline.
     package static func run(_ path: String, _ arguments: [String]) throws(SystemError) -> Outcome {
         let name = path.split(separator: "/").last.map(String.init) ?? path
-        // Both streams go to one memory file, since a pipe that is not read would block the program.
-        let output = try File.memory(name: name)
-        let child = try start(
-            [path] + arguments, name: name, environment: environment,
-            streams: [File(path: "/dev/null", flags: O_RDONLY), output, output])
-        return Outcome(status: reap(child), output: shown(output))
+        var runner = ProgramRunner(timeout: nil, maxOutput: maxOutput, keeping: .tail)
+        runner.environment = environment
+        runner.errors = .withOutput
+        let capture: ProgramRunner.Capture = try runner.run([path] + arguments, name: name)
+        return Outcome(status: capture.status, output: shown(capture.output))
     }
 
-    /// The environment of `run`. It is small, since SOURCE_DATE_EPOCH or a locale must not change a program's results.
-    private static let environment = ["LC_ALL=C", "TZ=UTC", "HOME=/", "PATH=" + directories.joined(separator: ":")]
+    /// The environment of system tools. It is small, since SOURCE_DATE_EPOCH or a locale must not change a program's results.
+    package static let environment: [String] = [
+        "LC_ALL=C", "TZ=UTC", "HOME=/", "PATH=" + directories.joined(separator: ":"),
+    ]
 
     /// Starts a program, which is searched for in PATH unless its name has a slash. `streams` become its standard input,
     /// output and error; those left out are our own. Without `environment` it gets ours.
@@ -91,10 +92,7 @@ package enum Program {
         return status
     }
 
-    private static func shown(_ output: File) -> String {
-        guard let size = try? output.size() else { return "" }
-        let count = min(Int(size), maxOutput)
-        guard let bytes = try? output.bytes(at: size - UInt64(count), count: count) else { return "" }
+    private static func shown(_ bytes: [UInt8]) -> String {
         let text = bytes.map { $0 == 10 || (32...126).contains($0) ? $0 : UInt8(ascii: " ") }
         return String(decoding: text, as: UTF8.self).split(separator: "\n")
             .map { $0.split(separator: " ").joined(separator: " ") }.filter { !$0.isEmpty }.joined(separator: "; ")

@@ -9,29 +9,21 @@ struct Subprocess {
     let output: String
     let errors: String
 
-    /// Limit of each of its streams.
+    /// Limit of its output.
     private static let maxBytes = 64 << 20
 
     /// Blocks, and kills the program after `seconds`. Without `environment` it gets ours.
     init(_ words: [String], environment: [String]? = nil, input: [UInt8] = [], seconds: Int = 60) throws {
-        let streams = [
-            try File.sealed(name: "input", input), try File.memory(name: "output"), try File.memory(name: "errors"),
-        ]
-        let child = try Program.start(words, environment: environment, streams: streams)
-        let deadline = Monotonic.now.adding(milliseconds: seconds * 1000)
-        var (raw, microseconds) = (Int32(0), useconds_t(500))
-        while waitpid(child, &raw, WNOHANG) != child {
-            guard Monotonic.now < deadline else {
-                kill(child, SIGKILL)
-                Program.reap(child)
-                throw InstallError("\(words.joined(separator: " ")) has not ended within \(seconds) s")
-            }
-            usleep(microseconds)
-            microseconds = min(microseconds + 500, 50_000)
-        }
-        status = raw & 0x7F == 0 ? raw >> 8 & 0xFF : -1
-        output = String(decoding: try streams[1].contents(limit: Self.maxBytes), as: UTF8.self)
-        errors = String(decoding: try streams[2].contents(limit: Self.maxBytes), as: UTF8.self)
+        var runner = ProgramRunner(timeout: .seconds(seconds), maxOutput: Self.maxBytes)
+        runner.environment = environment
+        runner.input = input
+        let capture: ProgramRunner.Capture = try runner.run(words)
+        let command: String = words.joined(separator: " ")
+        if capture.isTimedOut { throw InstallError("\(command) has not ended within \(seconds) s") }
+        if capture.isTruncated { throw InstallError("\(command) wrote more than \(Self.maxBytes) bytes") }
+        status = capture.exitCode ?? -1
+        output = String(decoding: capture.output, as: UTF8.self)
+        errors = String(decoding: capture.errors, as: UTF8.self)
     }
 
     /// The output of a program that has succeeded.

@@ -23,37 +23,21 @@ package enum SupportCapture {
         return SupportCollector.Piece(bytes: text)
     }
 
-    /// The part of a program's output that is kept when there is more than fits.
-    package enum Part: String { case head, tail }
-
-    /// Arguments: LIMIT SECONDS PART DIRECTORY PROGRAM…. At most LIMIT bytes of the output are written to a file. A
-    /// program that does not end is killed.
-    private static let script = """
-        limit=$1 seconds=$2 part=$3 directory=$4
-        shift 4
-        { timeout -k 2 "$seconds" "$@" 2>"$directory/errors"; echo $? >"$directory/status"; } |
-            "$part" -c "$limit" >"$directory/output"
-        """
-
     /// The standard output of a program. Throws when it is not installed.
     package static func program(
-        _ name: String, _ arguments: [String], keeping part: Part = .head, limit: Int = 8 << 20, seconds: Int = 15
+        _ name: String, _ arguments: [String], keeping part: ProgramRunner.Part = .head, limit: Int = 8 << 20,
+        seconds: Int = 15
     ) throws -> SupportCollector.Piece {
         guard let path = Program.find(name) else { throw ToolError("notFound", "\(name) is not installed") }
-        let scratch = try TemporaryFolder()
-        let words = ["-c", script, "sh", "\(limit + 1)", "\(seconds)", part.rawValue, scratch.path, path] + arguments
-        let shell = try Program.run("/bin/sh", words)
-        guard shell.status == 0 else { throw ToolError("failed", "\(name): \(shell.output)") }
-        func text(_ file: String) throws -> [UInt8] { try readProcFile(scratch.path + "/" + file, limit: limit + 1) }
-        var bytes = try text("output")
-        let isCut = bytes.count > limit
-        if isCut { if part == .head { bytes.removeLast() } else { bytes.removeFirst() } }
-        let status = String(decoding: try text("status"), as: UTF8.self).split(separator: "\n").first ?? ""
-        var piece = SupportCollector.Piece(bytes: bytes, isCut: isCut)
-        if status == "124" || status == "137" {
+        var runner = ProgramRunner(timeout: .seconds(seconds), maxOutput: limit, keeping: part)
+        runner.environment = Program.environment
+        let capture: ProgramRunner.Capture = try runner.run([path] + arguments)
+        var piece = SupportCollector.Piece(bytes: capture.output, isCut: capture.isTruncated)
+        if capture.isTimedOut {
             piece.error = "\(name) timed out after \(seconds) s"
-        } else if status != "0", !isCut {
-            let errors = String(decoding: try text("errors").prefix(500), as: UTF8.self)
+        } else if capture.status != 0, !capture.isTruncated {
+            let status: Int32 = capture.exitCode ?? 128 + (capture.status & 0x7F)
+            let errors = String(decoding: capture.errors.prefix(500), as: UTF8.self)
             let reason = errors.split(separator: "\n").joined(separator: "; ")
             piece.error = "\(name) exited with status \(status): \(reason)"
         }
