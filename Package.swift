@@ -186,8 +186,8 @@ let package = Package(
         ours(
             "PKI",
             [
-                "CTLS", "ChunkModel", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes", "LinuxSystem",
-                "PEMText", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
+                "CTLS", "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
+                "LinuxSystem", "PEMText", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
             ]),
         ours(
             "ChartPrograms",

@@ -170,8 +170,10 @@ package final class Controller: Sendable {
                 report(error)
             }
             // Lists are expensive, so they back off further. A server that ends each watch at once is not flooded.
-            let pause = Duration.milliseconds(100) * (1 << min(failures, version.isEmpty ? 7 : 4))
-            try? await Task.sleep(for: max(.zero, pause - (failures == 0 ? now - began : .zero)))
+            let backoff = Backoff(first: .milliseconds(200), limit: .milliseconds(version.isEmpty ? 12_800 : 1600))
+            let pause: Duration =
+                failures == 0 ? .milliseconds(100) - (now - began) : backoff.delay(afterFailures: failures)
+            try? await Task.sleep(for: max(.zero, pause))
         }
     }
 

@@ -1,3 +1,5 @@
+import Concurrency
+
 /// Decides when a node loses its startup taints. A value: it does no I/O, and time is an argument.
 ///
 /// Each action is answered with `probed` or `patched`. Replicas need no leader, since only one patch can succeed.
@@ -160,7 +162,8 @@ struct StartupTaints {
         patches -= 1
         guard var entry = entries[removal.node], entry.uid == removal.uid else { return 0 }
         (entry.isPatching, entry.failures) = (false, isRemoved ? 0 : entry.failures + 1)
-        entry.nextPatch = now + (isRemoved ? .seconds(5) : .milliseconds(50) * (1 << min(entry.failures, 7)))
+        let backoff = Backoff(first: .milliseconds(100), limit: .milliseconds(6400))
+        entry.nextPatch = now + (isRemoved ? .seconds(5) : backoff.delay(afterFailures: entry.failures))
         entries[removal.node] = entry
         return entry.failures
     }

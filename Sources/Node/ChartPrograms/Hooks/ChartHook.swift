@@ -1,3 +1,4 @@
+import Concurrency
 import HTTPTransfer
 import Kubernetes
 import Settings
@@ -213,12 +214,13 @@ struct ChartHook: Sendable {
 
     /// Retries for three minutes. The status 410 means that a paged list has expired.
     private func retrying<Value>(_ body: () async throws -> Value) async throws -> Value {
-        for attempt in 0..<Self.maxAttempts {
+        var backoff = Backoff(first: .seconds(1), limit: .seconds(30))
+        for _ in 0..<Self.maxAttempts {
             do { return try await body() } catch let error as KubernetesError {
                 guard error.isTransient || error.status == 410 else { throw error }
                 say("retrying: \(error)")
             }
-            try await Task.sleep(for: .seconds(min(30, 1 << attempt)))
+            try await Task.sleep(for: backoff.next())
         }
         return try await body()
     }

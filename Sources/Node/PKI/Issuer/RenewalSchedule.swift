@@ -1,7 +1,8 @@
+import Concurrency
+
 /// When a client contacts the issuer. `jitter` is a random number in 0..<1.
 enum RenewalSchedule {
-    private static let firstRetry: Duration = .seconds(1)
-    private static let longestRetry: Duration = .seconds(30)
+    private static let backoff = Backoff(first: .seconds(1), limit: .seconds(30), jitter: 0.5)
 
     /// A new node's Services begin to work at an unknown moment. For this long after its start, a client gives up on a
     /// connection quickly, and soon tries again.
@@ -17,6 +18,6 @@ enum RenewalSchedule {
 
     /// The pause after a number of consecutive failures: between half and all of 1, 2, 4, 8, 16 and then 30 seconds.
     static func retryPause(failures: Int, jitter: Double) -> Duration {
-        min(longestRetry, firstRetry * (1 << min(max(failures - 1, 0), 5))) * (0.5 + jitter / 2)
+        backoff.delay(afterFailures: failures, random: 1 - jitter)
     }
 }
