@@ -10,11 +10,15 @@ enum LossReports {
 
     /// Blocking. Each report is announced once.
     static func announce(from directory: String, to events: EventLog) {
-        let (path, taken) = (directory + "/losses", directory + "/losses.read")
-        guard Directory.exists(path), rename(path, taken) == 0 else { return }
-        defer { unlink(taken) }
-        let bytes: [UInt8] = (try? File(path: taken, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxBytes)) ?? []
-        for line in String(decoding: bytes, as: UTF8.self).split(separator: "\n").suffix(maxReports) {
+        let path: String = directory + "/losses"
+        let taken: String = path + ".read"
+        guard Directory.exists(path) else { return }
+        let bytes: [UInt8]? = tolerating("cannot read the installer's reports of losses") {
+            try retrying("rename", path) { rename(path, taken) }
+            defer { unlink(taken) }
+            return try File(path: taken, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxBytes)
+        }
+        for line in String(decoding: bytes ?? [], as: UTF8.self).split(separator: "\n").suffix(maxReports) {
             let subject: Substring = line.prefix { $0 != "\t" }
             events.note(.stateLost, String(subject), String(line[subject.endIndex...].dropFirst()))
         }

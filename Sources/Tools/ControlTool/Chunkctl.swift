@@ -59,7 +59,7 @@ package enum ChunkctlProgram {
     /// Runs the program. Never returns.
     package static func start() -> Never {
         StandardStreams.open()
-        ToleratedErrors.report { StandardStreams.complain("chunkctl: warning: \($0): \($1)") }
+        ToleratedErrors.report { Console.note("chunkctl: \($0): \(TerminalText.escaped(ToolError($1).message))") }
         let status = Monitor<Int32?>(nil)
         Task.detached {
             let code = await run(Array(CommandLine.arguments.dropFirst()))

@@ -1,5 +1,6 @@
 import Concurrency
 import Images
+import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
@@ -52,8 +53,10 @@ final class SmallDelivery: Delivery {
 
     func readFromOrigin(atMost count: Int, within limit: Duration) async -> [UInt8]? {
         let next: Range<Int> = state.withLock { $0.rest.prefix(count) }
-        let bytes: [UInt8]? = try? await withTimeout(limit) { [relay, grant] in
-            try await relay.bytes(UInt64(next.lowerBound)..<UInt64(next.upperBound), of: grant)
+        let bytes: [UInt8]? = await tolerating("cannot read the start of a file from the Hub") {
+            try await withTimeout(limit) { [relay, grant] in
+                try await relay.bytes(UInt64(next.lowerBound)..<UInt64(next.upperBound), of: grant)
+            }
         }
         guard let bytes, bytes.count == next.count else { return nil }
         state.withLock { state in

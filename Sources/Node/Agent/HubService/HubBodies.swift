@@ -117,6 +117,7 @@ final class RelayedBody: MirrorBody {
     }
 
     func next() async -> ByteBuffer? {
+        // `onFailure` has reported the error.
         guard (try? await awaitBytes()) != nil else { return nil }
         return inbox.state.withLock { state in
             defer { state.bytes = [] }

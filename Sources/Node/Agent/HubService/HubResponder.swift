@@ -4,6 +4,7 @@ import ControlAPI
 import FoundationEssentials
 import HTTPServing
 import Images
+import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
@@ -118,7 +119,10 @@ struct HubResponder: MirrorResponder {
         if request.mayBeRelayed {
             if model.isOnNode {
                 let delivery: FileDelivery = begin()
-                if let first: [UInt8] = try? await delivery.read(within: Self.nodePatience) {
+                let first: [UInt8]? = await tolerating("cannot read a range of a cached model file") {
+                    try await delivery.read(within: Self.nodePatience)
+                }
+                if let first {
                     return try await FileBody(delivery, first: first, onFailure: onFailure)
                 }
             } else if request.startsDownload {

@@ -13,7 +13,9 @@ extension PodEnvironment {
         if [.incomplete, .failed].contains(status.state) { return ControllerProtocol.refused + status.reason }
         if let own { return own }
         if (1...Self.maxQueryBytes).contains(query.utf8.count) {
-            try? Directory.replaceFile(root + runDirectory + "/awaited", Array(query.utf8))
+            tolerating("cannot tell the installer that the node is waiting") {
+                try Directory.replaceFile(root + runDirectory + "/awaited", Array(query.utf8))
+            }
         }
         return "waiting for the installer (kubectl logs POD -c gate): \(status.reason)"
     }

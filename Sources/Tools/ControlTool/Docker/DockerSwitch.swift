@@ -79,7 +79,9 @@ struct DockerSwitch: Sendable {
             for unit in ["docker", DockerUnits.containerd, DockerUnits.plugin] { try? Self.systemctl("stop", unit) }
             unlink(DockerPlugin.socket)
             // Docker has to come back even if chunkd does not.
-            if plan.changesSettings { try? Self.systemctl("try-restart", "chunksnap", "chunkd") }
+            if plan.changesSettings {
+                tolerating("cannot restart chunkd") { try Self.systemctl("try-restart", "chunksnap", "chunkd") }
+            }
             try restartDocker()
             try Self.write(nil, to: DockerPlan.recordFile)
         }

@@ -78,8 +78,9 @@ package struct ImageOpener: Sendable {
         let pem: [UInt8] = (try? File(path: indexers, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
         let finder: IndexFinder = IndexFinder(client: registry, repository: indexRepository)
         // A model is readable without an index.
-        let index: IndexFinder.Found? =
-            pem.isEmpty ? nil : try? await finder.index(of: published, at: location, trusting: pem)
+        let index: IndexFinder.Found? = await tolerating("cannot read the model's lazy index") {
+            pem.isEmpty ? nil : try await finder.index(of: published, at: location, trusting: pem)
+        }
         return ModelOpener(
             location: location, reader: reader, index: index, authorities: VoucherAuthorities(pem: pem),
             downloads: TemporaryDownloads(directory: temporaryDirectory, work: work, progress: progress))

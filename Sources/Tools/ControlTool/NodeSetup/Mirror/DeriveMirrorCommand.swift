@@ -45,7 +45,7 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
         let agent: GeneratedDirectory = GeneratedDirectory(path: try node.resolve(forAgent), group: group)
         try Self.checkSeparate(containerd.path, from: [agent.path] + (try sources.map { try node.resolve($0) }))
         try Self.checkSeparate(agent.path, from: try sources.map { try node.resolve($0) })
-        if let foreign = [containerd, agent].first(where: \.isForeign) {
+        if let foreign = try [containerd, agent].first(where: { try $0.isForeign() }) {
             throw ToolError(
                 "conflict", "\(foreign.path) has files that this command did not generate, and would delete",
                 hint: "choose a new or empty directory")

@@ -28,9 +28,10 @@ struct GeneratedDirectory {
     private var fileMode: mode_t { group == nil ? 0o600 : 0o640 }
     private var directoryMode: mode_t { group == nil ? 0o700 : 0o750 }
 
-    /// Whether an update would delete files of a directory that was never generated.
-    var isForeign: Bool {
-        let entries = ((try? Directory.names(path)) ?? []).filter { $0 != Self.temporary && $0 != MirrorBypass.marker }
+    /// Whether an update would delete files of a directory that was never generated. Throws if it cannot be listed.
+    func isForeign() throws(SystemError) -> Bool {
+        guard Directory.exists(path) else { return false }
+        let entries = try Directory.names(path).filter { $0 != Self.temporary && $0 != MirrorBypass.marker }
             .map { path + "/" + $0 }
         // A registry whose own file cannot be parsed has only links.
         return !entries.contains(where: Self.hasHeader) && !entries.allSatisfy(Self.hasOnlyLinks)

@@ -93,8 +93,8 @@ package struct HostsDirectory: Sendable {
         guard Directory.exists(path) else { return [] }
         var found: [(made: Int, name: String)] = []
         for name in try Directory.names(path) where Directory.exists(file(name)) {
-            // An entry that is not a directory is not ours.
-            guard let bytes = try? bytes(file(name)), let made = HostsFile.madeDirectories(of: bytes) else { continue }
+            let text: [UInt8]? = tolerating("skipping a registry", mayBeMissing: true) { try bytes(file(name)) }
+            guard let text, let made = HostsFile.madeDirectories(of: text) else { continue }
             found.append((made, name))
         }
         return found.sorted { ($0.made, $0.name) < ($1.made, $1.name) }.map(\.name)
