@@ -78,11 +78,12 @@ package struct ProgramRunner: Sendable {
             kill(child, SIGKILL)
             return Program.reap(child)
         }
-        let start: SuspendingClock.Instant = .now
+        let start: Monotonic = .now
         var status: Int32 = 0
         var pause: useconds_t = 0
         while try retrying("waitpid", "", { waitpid(child, &status, WNOHANG) }) == 0 {
-            if let timeout, start.duration(to: .now) >= timeout { return (stop(), true) }
+            let elapsed: Duration = .milliseconds(Monotonic.now.milliseconds(since: start))
+            if let timeout, elapsed >= timeout { return (stop(), true) }
             do throws(SystemError) {
                 if part == .head, try output.size() > maxOutput { return (stop(), false) }
                 if part == .tail { try output.discard(allButLast: maxOutput) }
