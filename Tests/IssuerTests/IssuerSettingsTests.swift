@@ -1,8 +1,9 @@
 import ControlAPI
 import Issuer
 import PKI
-import Settings
 import Testing
+
+@testable import Settings
 
 @Suite struct IssuerSettingsTests {
     @Test func anIssuersAddressRequiresEveryFileAndATrustDomain() throws {

@@ -1,3 +1,4 @@
+import CLinux
 import Glibc
 import ImageBuild
 import ImageFormat
