@@ -190,7 +190,7 @@ final class TreeWriter: @unchecked Sendable {
                         guard let target = try? tree.target(ofLink: node.number) else { return -1 }
                         return symlinkat(Self.entryName(target), folder, temporary)
                     case .characterDevice, .blockDevice:
-                        let kind = node.type == .blockDevice ? S_IFBLK : S_IFCHR
+                        let kind = node.type == .blockDevice ? Glibc.S_IFBLK : Glibc.S_IFCHR
                         return mknodat(folder, temporary, kind | 0o600, dev_t(node.device?.encoded ?? 0))
                     default:
                         return mknodat(folder, temporary, (node.type == .fifo ? S_IFIFO : S_IFSOCK) | 0o600, 0)
