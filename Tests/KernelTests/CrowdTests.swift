@@ -55,8 +55,7 @@ struct CrowdTests {
     }
 
     @Test func tenThousandReadersOfAChunkCostOneFillAndNoMemory() throws {
-        // The first reader must not reach its deadline while a busy machine starts the others.
-        let gate = try RunningGate(scratch, arguments: ["--deadline", "180s"])
+        let gate = try RunningGate(scratch)
         let client = try gate.connect()
         let path = try client.open(image).path + "/big"
         let worker = try gate.child()
