@@ -167,7 +167,7 @@ let package = Package(
             "RegistryClient",
             ["ChunkModel", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PEMText", toml, yams]),
         ours("Settings", ["ChunkModel", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
-        ours("Telemetry", ["ChunkModel", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
+        ours("Telemetry", ["ChunkModel", "Concurrency", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(
             "ControlAPI", ["CCommit", "ChunkModel", "HTTPServing", "HTTPTransfer", http1, logging, nioCore, nioPosix]),
         ours(
@@ -250,7 +250,10 @@ let package = Package(
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
         ours(
             "Installer",
-            ["CLinux", "Containerd", "LinuxSystem", "NodePlan", "PEMText", "TOMLReading", nioCore, protobuf],
+            [
+                "CLinux", "Concurrency", "Containerd", "LinuxSystem", "NodePlan", "PEMText", "TOMLReading", nioCore,
+                protobuf,
+            ],
             exclude: ["Protos"]),
         ours(
             "Snapshotter",

@@ -1,3 +1,4 @@
+import Concurrency
 import Glibc
 import LinuxSystem
 
@@ -20,7 +21,7 @@ package enum ChartProgram: String, CaseIterable, Sendable {
         }
         let (pod, rest) = (PodEnvironment(), Array(arguments.dropFirst()))
         let say: @Sendable (String) -> Void = { program.say($0) }
-        ToleratedErrors.report { say("\($0): \($1)") }
+        ToleratedErrors.reportUnlessCancelled { say("\($0): \($1)") }
         do {
             switch program {
             case .agentStart: try AgentStart(pod: pod).execute(rest)

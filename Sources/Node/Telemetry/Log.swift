@@ -1,3 +1,4 @@
+import Concurrency
 import Glibc
 import LinuxSystem
 import Logging
@@ -34,7 +35,7 @@ package final class Log: Sendable {
     /// Makes every new `Logger` write here. Call it once per process.
     package func bootstrap() {
         LoggingSystem.bootstrap { label in self.handler(label) }
-        ToleratedErrors.report { [logger = logger("errors")] message, error in
+        ToleratedErrors.reportUnlessCancelled { [logger = logger("errors")] message, error in
             logger.warning("\(message)", metadata: ["error": "\(error)"])
         }
     }

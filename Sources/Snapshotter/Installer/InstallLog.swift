@@ -1,3 +1,4 @@
+internal import Concurrency
 internal import Foundation
 internal import LinuxSystem
 internal import Synchronization
@@ -11,7 +12,9 @@ final class InstallLog {
 
     /// Has the process's tolerated errors logged, each once.
     static func bootstrap() {
-        ToleratedErrors.report { message, error in tolerated.withLock { $0.sayOnce("\(message): \(error)") } }
+        ToleratedErrors.reportUnlessCancelled { message, error in
+            tolerated.withLock { $0.sayOnce("\(message): \(error)") }
+        }
     }
 
     func say(_ text: String) { StandardStreams.complain("chunkgate-host: \(text)") }

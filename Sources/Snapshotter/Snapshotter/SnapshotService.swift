@@ -1,4 +1,5 @@
 internal import ChunkModel
+internal import Concurrency
 internal import LinuxSystem
 internal import Logging
 internal import Synchronization

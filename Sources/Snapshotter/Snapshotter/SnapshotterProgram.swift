@@ -1,4 +1,5 @@
 internal import Catalogue
+internal import Concurrency
 internal import Glibc
 internal import LinuxSystem
 internal import Logging

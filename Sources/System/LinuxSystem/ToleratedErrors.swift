@@ -4,25 +4,25 @@ import Synchronization
 /// Counts and logs the errors after which the process continues without a step's result. Thread-safe.
 package enum ToleratedErrors {
     package typealias Reporter = @Sendable (_ message: String, _ error: any Error) -> Void
+    package typealias Filter = @Sendable (any Error) -> Bool
 
     private static let total = Atomic<UInt64>(0)
-    private static let reporter = Mutex<Reporter?>(nil)
+    private static let handlers = Mutex<(isIgnored: Filter, log: Reporter)?>(nil)
 
     package static var count: UInt64 { total.load(ordering: .relaxed) }
 
-    /// Sets the process's log.
-    package static func report(to log: @escaping Reporter) { reporter.withLock { $0 = log } }
-
-    /// A cancellation is not an error.
-    /// - Parameter message: what failed, such as "cannot save the scrub position".
-    package static func note(_ message: StaticString, _ error: any Error) {
-        guard !(error is CancellationError), !Task.isCancelled else { return }
-        total.wrappingAdd(1, ordering: .relaxed)
-        reporter.withLock { $0 }?("\(message)", error)
+    /// Sets the process's log, and the errors that it neither logs nor counts.
+    package static func report(ignoring isIgnored: @escaping Filter = { _ in false }, to log: @escaping Reporter) {
+        handlers.withLock { $0 = (isIgnored, log) }
     }
 
-    fileprivate static func note(_ message: StaticString, _ error: any Error, mayBeMissing: Bool) {
-        if !mayBeMissing || (error as? SystemError)?.errno != ENOENT { note(message, error) }
+    /// - Parameter message: what failed, such as "cannot save the scrub position".
+    package static func note(_ message: StaticString, _ error: any Error, mayBeMissing: Bool = false) {
+        if mayBeMissing, (error as? SystemError)?.errno == ENOENT { return }
+        let current = handlers.withLock { $0 }
+        if current?.isIgnored(error) == true { return }
+        total.wrappingAdd(1, ordering: .relaxed)
+        current?.log("\(message)", error)
     }
 }
 
@@ -33,14 +33,5 @@ package func tolerating<Value>(_ message: StaticString, mayBeMissing: Bool = fal
     -> Value?
 {
     do { return try body() } catch { ToleratedErrors.note(message, error, mayBeMissing: mayBeMissing) }
-    return nil
-}
-
-/// Like `try? await`, but the error is logged and counted.
-@discardableResult
-package nonisolated(nonsending) func tolerating<Value>(
-    _ message: StaticString, mayBeMissing: Bool = false, _ body: nonisolated(nonsending) () async throws -> Value?
-) async -> Value? {
-    do { return try await body() } catch { ToleratedErrors.note(message, error, mayBeMissing: mayBeMissing) }
     return nil
 }

@@ -1,5 +1,6 @@
 import ArgumentParser
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Glibc
 import LinuxSystem
@@ -59,7 +60,9 @@ package enum ChunkctlProgram {
     /// Runs the program. Never returns.
     package static func start() -> Never {
         StandardStreams.open()
-        ToleratedErrors.report { Console.note("chunkctl: \($0): \(TerminalText.escaped(ToolError($1).message))") }
+        ToleratedErrors.reportUnlessCancelled {
+            Console.note("chunkctl: \($0): \(TerminalText.escaped(ToolError($1).message))")
+        }
         let status = Monitor<Int32?>(nil)
         Task.detached {
             let code = await run(Array(CommandLine.arguments.dropFirst()))

@@ -2,6 +2,7 @@ import AgentTelemetry
 import Catalogue
 import ChunkModel
 import ChunkResolution
+import Concurrency
 import Gossip
 import Integrity
 import LinuxSystem

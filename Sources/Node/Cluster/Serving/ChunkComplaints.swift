@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Catalogue
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import LinuxSystem

@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import Concurrency
 import ControlAPI
 import Fetching
 import Glibc

@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkModel
+import Concurrency
 import Fetching
 import ImageFormat
 import LinuxSystem

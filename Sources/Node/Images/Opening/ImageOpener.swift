@@ -2,6 +2,7 @@ import AgentTelemetry
 import Catalogue
 import ChunkModel
 import Cluster
+import Concurrency
 import ControlAPI
 import Fetching
 import Glibc

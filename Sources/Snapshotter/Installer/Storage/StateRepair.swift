@@ -1,3 +1,4 @@
+internal import Concurrency
 internal import Containerd
 internal import Foundation
 internal import LinuxSystem

@@ -1,3 +1,4 @@
+import Concurrency
 import Glibc
 import LinuxSystem
 import Testing
@@ -7,7 +8,7 @@ import Testing
 
     /// The reporter and the count belong to the process, in which other tests tolerate errors too.
     init() {
-        ToleratedErrors.report { [reports] message, error in
+        ToleratedErrors.reportUnlessCancelled { [reports] message, error in
             if message == "a test step" { reports.withLock { $0.append((error as? SystemError)?.name ?? "other") } }
         }
     }
